@@ -141,7 +141,7 @@ impl UpdateOrchestrator {
             nodes: Some(names),
             accept_loss: self.accept_loss.clone(),
             skip_rehearsal: self.skip_rehearsal,
-            ..CreatePlan::of(Kind::Update)
+            ..CreatePlan::new(Kind::Update)
         };
         let response: PlanWriteResponse =
             self.call_blocking(|client| async move { client.post("/plan", &body).await })?;

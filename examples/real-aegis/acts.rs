@@ -33,19 +33,19 @@ const WRITES_MIN_SHORT: usize = 50;
 /// Runs all scenarios in order on one cluster.
 pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<ScenarioResult>, Error> {
     let path = |cluster: &Cluster, name: &str| cluster.directory().join(name);
-    let mut acts = vec![roll(cluster, new).await?];
+    let mut results = vec![roll(cluster, new).await?];
     let truncated = files::truncated(new, "0.9.1", &path(cluster, "truncated"))?;
     let title = "a truncated binary with a matching digest fails at staging";
-    acts.push(fail_at_staging(cluster, "b", title, &truncated).await?);
+    results.push(fail_at_staging(cluster, "b", title, &truncated).await?);
     let foreign = files::for_other_architecture(new, "0.9.2", &path(cluster, "foreign"))?;
     let title = "a binary for another architecture fails at staging";
-    acts.push(fail_at_staging(cluster, "c", title, &foreign).await?);
+    results.push(fail_at_staging(cluster, "c", title, &foreign).await?);
     let misnamed = files::padded(new, "0.9.3", &path(cluster, "misnamed"))?;
-    acts.push(wrong_version(cluster, &misnamed).await?);
+    results.push(wrong_version(cluster, &misnamed).await?);
     let repackaged = files::padded(new, &new.version, &path(cluster, "again"))?;
-    acts.push(control(cluster, "e", None, &repackaged).await?);
-    acts.push(control(cluster, "f", Some(Millis(1_000)), new).await?);
-    Ok(acts)
+    results.push(control(cluster, "e", None, &repackaged).await?);
+    results.push(control(cluster, "f", Some(Millis(1_000)), new).await?);
+    Ok(results)
 }
 
 /// Rolls the cluster to the new version. This is the main scenario.
@@ -53,9 +53,9 @@ async fn roll(cluster: &mut Cluster, new: &Release) -> Result<ScenarioResult, Er
     let before = cluster.installed.clone();
     let expected = expected_roll(cluster, new, &before);
     let title = format!("roll from {} to {}", before.version, new.version);
-    let act = run_act(cluster, "a", title, new, expected, &[]).await?;
+    let result = run_scenario(cluster, "a", title, new, expected, &[]).await?;
     cluster.installed = new.clone();
-    Ok(act)
+    Ok(result)
 }
 
 /// Returns the expectations for a successful roll: each node is updated once, under substantial
@@ -86,7 +86,7 @@ async fn fail_at_staging(
         writes_min: WRITES_MIN_SHORT,
         ..expected(cluster, before, bad, "Failed")
     };
-    run_act(cluster, name, title.to_owned(), bad, expected, &[]).await
+    run_scenario(cluster, name, title.to_owned(), bad, expected, &[]).await
 }
 
 /// Rolls a working binary that reports a different version than the plan expects. The first node
@@ -107,7 +107,7 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Scen
         "the plan expects {} but the binary is {}: {first} rolls back automatically",
         misnamed.version, before.version
     );
-    run_act(cluster, "d", title, misnamed, expected, &[]).await
+    run_scenario(cluster, "d", title, misnamed, expected, &[]).await
 }
 
 /// Runs a control roll with `drain_grace = 0`, to show the failed requests that the grace period
@@ -119,7 +119,7 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Scen
 async fn control(
     cluster: &mut Cluster,
     name: &'static str,
-    drain: Option<Millis>,
+    drain_timeout: Option<Millis>,
     repackaged: &Release,
 ) -> Result<ScenarioResult, Error> {
     let before = cluster.installed.clone();
@@ -132,14 +132,14 @@ async fn control(
         repackaged.version
     );
     let mut deadlines = vec![("drain_grace", Millis(0))];
-    if let Some(drain) = drain {
+    if let Some(drain_timeout) = drain_timeout {
         // Writing to a string cannot fail.
-        let _ = write!(title, " and drain_timeout = {drain}");
-        deadlines.push(("drain", drain));
+        let _ = write!(title, " and drain_timeout = {drain_timeout}");
+        deadlines.push(("drain", drain_timeout));
     }
-    let act = run_act(cluster, name, title, repackaged, expected, &deadlines).await;
+    let result = run_scenario(cluster, name, title, repackaged, expected, &deadlines).await;
     cluster.installed = repackaged.clone();
-    act
+    result
 }
 
 /// Returns the testbed's default expectations, with a lower request rate. Every node must end on
@@ -153,7 +153,7 @@ fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str)
 
 /// Runs one plan under traffic behind HAProxy, and returns the result. `deadlines` overrides the
 /// plan's timeouts by name.
-async fn run_act(
+async fn run_scenario(
     cluster: &mut Cluster,
     name: &'static str,
     title: String,
@@ -161,16 +161,16 @@ async fn run_act(
     expected: Expected,
     deadlines: &[(&str, Millis)],
 ) -> Result<ScenarioResult, Error> {
-    let (served, url) = cluster.serve(release).await?;
+    let (served, url) = cluster.publish_existing(release).await?;
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());
     for (deadline, value) in deadlines {
         plan["strategy"]["deadlines"][deadline] = json!(value);
     }
-    let script = ScenarioSpec::new(name, title, PlanAction::Roll(plan));
+    let spec = ScenarioSpec::new(name, title, PlanAction::Roll(plan));
     let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
-    let mut scene = ScenarioRun::start_behind(Box::new(balancer), cluster, script).await?;
-    let status = scene.wait_for_plan(cluster).await?;
-    scene.finish(cluster, status, expected).await
+    let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
+    let status = run.wait_for_plan(cluster).await?;
+    run.finish(cluster, status, expected).await
 }
 
 /// Returns the expected databases, with each node's number of starts replaced.
@@ -178,14 +178,14 @@ fn with_starts(
     expected: &Expected,
     starts: impl Fn(&str) -> usize,
 ) -> BTreeMap<String, scenario_result::ExpectedDatabase> {
-    let each = |(name, database): (&String, &scenario_result::ExpectedDatabase)| {
+    let replace_starts = |(name, database): (&String, &scenario_result::ExpectedDatabase)| {
         let database = scenario_result::ExpectedDatabase {
             starts: starts(name),
             ..database.clone()
         };
         (name.clone(), database)
     };
-    expected.databases.iter().map(each).collect()
+    expected.databases.iter().map(replace_starts).collect()
 }
 
 /// Returns the node that a plan updates first: the follower whose name sorts first.

@@ -106,7 +106,10 @@ async fn run(options: Options) -> Result<bool, Error> {
     let mut cluster = Cluster::form_with_release(tools, &options.old).await?;
     let acts = acts::run_all(&mut cluster, &options.new).await;
     if acts.is_err() || options.keep {
-        print_line(&format!("files kept in {}", cluster.keep().display()));
+        print_line(&format!(
+            "files kept in {}",
+            cluster.keep_directory().display()
+        ));
     }
     let acts = acts?;
     print_line("");

@@ -89,7 +89,7 @@ pub async fn log_in(State(node): State<Node>, Json(login): Json<Login>) -> Respo
 }
 
 /// Middleware that responds with 401 unless the request has a valid token or login is disabled.
-pub async fn require(State(node): State<Node>, request: Request, next: Next) -> Response {
+pub async fn require_token(State(node): State<Node>, request: Request, next: Next) -> Response {
     if node.auth.is_authorized(&request) {
         next.run(request).await
     } else {

@@ -8,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::node::Node;
-use crate::peers::{Greeting, Status};
+use crate::peers::{PeerAnnouncement, Status};
 use crate::unix_ms;
 
 pub async fn info(State(node): State<Node>) -> Response {
@@ -20,7 +20,7 @@ pub async fn peers(State(node): State<Node>) -> Response {
 }
 
 /// Registers the caller and returns all known nodes, including this one.
-pub async fn join(State(node): State<Node>, Json(greeting): Json<Greeting>) -> Response {
+pub async fn join(State(node): State<Node>, Json(greeting): Json<PeerAnnouncement>) -> Response {
     let caller = greeting.node_id.clone();
     node.peers.record_peer(greeting);
     let mut peers = node.peers.list();
@@ -29,7 +29,10 @@ pub async fn join(State(node): State<Node>, Json(greeting): Json<Greeting>) -> R
     Json(json!({ "success": true, "message": message, "peers": peers })).into_response()
 }
 
-pub async fn heartbeat(State(node): State<Node>, Json(greeting): Json<Greeting>) -> Response {
+pub async fn heartbeat(
+    State(node): State<Node>,
+    Json(greeting): Json<PeerAnnouncement>,
+) -> Response {
     node.peers.record_peer(greeting);
     Json(json!({ "success": true, "timestamp": unix_ms() })).into_response()
 }
@@ -57,7 +60,7 @@ pub async fn admin_cluster(State(node): State<Node>) -> Response {
 /// Marks a peer as draining. Responds with 200 even if the peer is unknown, as happens when a node
 /// is asked to drain itself.
 pub async fn drain(State(node): State<Node>, Path(node_id): Path<String>) -> Response {
-    let success = node.peers.drain(&node_id);
+    let success = node.peers.mark_offline(&node_id);
     let message = if success {
         format!("Node {node_id} marked as draining. Traffic will be redirected to other nodes.")
     } else {

@@ -79,7 +79,7 @@ impl Fault {
     }
 
     /// Returns the fault that `release` has on this node at start number `start`, counted from 1.
-    pub fn of_release(release: &Release, node_id: &str, start: u64) -> Result<Self, String> {
+    pub fn from_release(release: &Release, node_id: &str, start: u64) -> Result<Self, String> {
         let fault = release.fault.parse()?;
         let on_this_node =
             release.only_nodes.is_empty() || release.only_nodes.iter().any(|id| id == node_id);

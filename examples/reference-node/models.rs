@@ -16,22 +16,22 @@ use crate::fault::Fault;
 use crate::node::Node;
 
 /// The first line of a file that only a release with `compresses-documents` can read.
-const COMPRESSED: &str = "#compressed\n";
+const COMPRESSED_MARKER: &str = "#compressed\n";
 
 fn documents_path(data_dir: &Path) -> PathBuf {
     data_dir.join("documents/items")
 }
 
 /// Applies the faults that modify the documents at startup.
-pub fn open(data_dir: &Path, fault: &Fault) -> Result<(), String> {
+pub fn apply_startup_fault(data_dir: &Path, fault: &Fault) -> Result<(), String> {
     let path = documents_path(data_dir);
     let Ok(text) = fs::read_to_string(&path) else {
         return Ok(());
     };
     let changed = match fault {
         Fault::LosesDocuments => text.lines().skip(1).flat_map(|line| [line, "\n"]).collect(),
-        Fault::CompressesDocuments if !text.starts_with(COMPRESSED) => {
-            format!("{COMPRESSED}{text}")
+        Fault::CompressesDocuments if !text.starts_with(COMPRESSED_MARKER) => {
+            format!("{COMPRESSED_MARKER}{text}")
         }
         _ => return Ok(()),
     };
@@ -41,7 +41,7 @@ pub fn open(data_dir: &Path, fault: &Fault) -> Result<(), String> {
 fn documents(node: &Node) -> Result<Vec<String>, StatusCode> {
     let text =
         fs::read_to_string(documents_path(&node.data_dir)).map_err(|_| StatusCode::NOT_FOUND)?;
-    let readable = match (node.faults.read().0, text.strip_prefix(COMPRESSED)) {
+    let readable = match (node.faults.read().0, text.strip_prefix(COMPRESSED_MARKER)) {
         (Fault::DataRoutesFail, _) => return Err(StatusCode::SERVICE_UNAVAILABLE),
         (Fault::CompressesDocuments, Some(rest)) => rest,
         // Like Aegis 0.2.6, it skips a file that it cannot read, without an error.

@@ -39,7 +39,7 @@ pub struct Peer {
 
 /// The body of a join or heartbeat request, which describes the sender.
 #[derive(Debug, Deserialize)]
-pub struct Greeting {
+pub struct PeerAnnouncement {
     pub node_id: String,
     pub node_name: Option<String>,
     pub address: String,
@@ -106,7 +106,7 @@ impl Peers {
     }
 
     /// Adds or refreshes a peer after a join or heartbeat.
-    pub fn record_peer(&self, greeting: Greeting) {
+    pub fn record_peer(&self, greeting: PeerAnnouncement) {
         let peer = Peer {
             id: greeting.node_id,
             name: greeting.node_name,
@@ -139,7 +139,7 @@ impl Peers {
 
     /// Marks a peer, given by ID or name, as offline until its next heartbeat. Both a drain request
     /// and a failed heartbeat call this. Returns false if the peer is unknown.
-    pub fn drain(&self, node: &str) -> bool {
+    pub fn mark_offline(&self, node: &str) -> bool {
         let mut known = self.known();
         let found = known
             .iter_mut()
@@ -183,7 +183,7 @@ impl Peers {
             if let (Some(node_id), Some(address)) = (text("id"), text("address"))
                 && address != self.local.address
             {
-                let greeting = Greeting {
+                let greeting = PeerAnnouncement {
                     node_id,
                     node_name: text("name"),
                     address,
@@ -210,7 +210,7 @@ impl Peers {
                     HEARTBEAT_TIMEOUT,
                 )
                 .await
-                    && peers.drain(&peer.id)
+                    && peers.mark_offline(&peer.id)
                 {
                     log(&format!(
                         "heartbeat to {} at {} failed: {error}",
@@ -244,10 +244,10 @@ pub async fn run(peers: Arc<Peers>, timing: HeartbeatTiming) {
     for address in addresses {
         peers.join(&address).await;
     }
-    let mut beats = tokio::time::interval(timing.heartbeat_interval);
-    beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut ticks = tokio::time::interval(timing.heartbeat_interval);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
-        beats.tick().await;
+        ticks.tick().await;
         peers.send_heartbeats().await;
     }
 }

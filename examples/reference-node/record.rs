@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-const HEAD_LEN: usize = 4 + 8;
+const RECORD_HEADER_LEN: usize = 4 + 8;
 
 /// A key and its value, as the API returns them. The field names match the real database.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ pub fn encode(record: &Record) -> Result<Vec<u8>, String> {
     let payload = serde_json::to_vec(record).map_err(|source| source.to_string())?;
     let length =
         u32::try_from(payload.len()).map_err(|_| "the value is larger than 4 GiB".to_owned())?;
-    let mut bytes = Vec::with_capacity(HEAD_LEN + payload.len());
+    let mut bytes = Vec::with_capacity(RECORD_HEADER_LEN + payload.len());
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(&checksum(&payload));
     bytes.extend_from_slice(&payload);
@@ -74,13 +74,13 @@ pub fn replay(bytes: &[u8]) -> Result<Content, String> {
     let mut valid_len = header(parse_format(bytes)?).len();
     let mut entries = Entries::new();
     while let Some(rest) = bytes.get(valid_len..).filter(|rest| !rest.is_empty()) {
-        match next(rest) {
-            Next::Record { record, length } => {
+        match decode_record(rest) {
+            Decoded::Record { record, length } => {
                 record.apply(&mut entries);
                 valid_len += length;
             }
-            Next::Torn => break,
-            Next::Damaged => {
+            Decoded::Torn => break,
+            Decoded::Damaged => {
                 return Err(format!(
                     "the record at byte {valid_len} is damaged and others follow it"
                 ));
@@ -104,35 +104,35 @@ impl Record {
 }
 
 /// The result of decoding one record. `length` includes the record's length and checksum fields.
-enum Next {
+enum Decoded {
     Record { record: Record, length: usize },
     Torn,
     Damaged,
 }
 
-fn next(rest: &[u8]) -> Next {
+fn decode_record(rest: &[u8]) -> Decoded {
     let Some((length, after)) = rest.split_first_chunk::<4>() else {
-        return Next::Torn;
+        return Decoded::Torn;
     };
     let Some((sum, payloads)) = after.split_first_chunk::<8>() else {
-        return Next::Torn;
+        return Decoded::Torn;
     };
     let length = u32::from_le_bytes(*length) as usize;
     let Some(payload) = payloads.get(..length) else {
-        return Next::Torn;
+        return Decoded::Torn;
     };
     if checksum(payload) == *sum
         && let Ok(record) = serde_json::from_slice(payload)
     {
-        return Next::Record {
+        return Decoded::Record {
             record,
-            length: HEAD_LEN + length,
+            length: RECORD_HEADER_LEN + length,
         };
     }
     if payloads.len() == length {
-        Next::Torn
+        Decoded::Torn
     } else {
-        Next::Damaged
+        Decoded::Damaged
     }
 }
 

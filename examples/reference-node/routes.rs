@@ -31,7 +31,7 @@ pub fn router(node: Node) -> Router {
                 .put(sessions::work),
         )
         .route("/sessions", post(sessions::save))
-        .route_layer(from_fn_with_state(node.clone(), auth::require));
+        .route_layer(from_fn_with_state(node.clone(), auth::require_token));
     Router::new()
         .route("/health", get(health::health))
         .route("/fault", get(health::show_fault).post(health::change_fault))

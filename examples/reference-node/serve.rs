@@ -39,7 +39,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     let start = count_start(&options.data_dir)?;
     let fault = match &environment.fault {
         Some(text) => text.parse()?,
-        None => Fault::of_release(&release, &options.node_id, start)?,
+        None => Fault::from_release(&release, &options.node_id, start)?,
     };
     match fault {
         Fault::CrashAtStart => {
@@ -65,7 +65,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         .local_addr()
         .map_err(|source| format!("cannot read the bound address: {source}"))?;
     let store = Arc::new(Store::open(&options.data_dir, format)?);
-    crate::models::open(&options.data_dir, &fault)?;
+    crate::models::apply_startup_fault(&options.data_dir, &fault)?;
     let sessions = Arc::new(Sessions::new(&options.data_dir));
     let local = LocalNode {
         id: options.node_id,
@@ -124,17 +124,17 @@ async fn serve(
     faults: &Arc<FaultSwitch>,
 ) -> Result<(), String> {
     // The `keep-port` fault needs a second handle to pass to a child process.
-    let held = listener
+    let spare_listener = listener
         .try_clone()
         .map_err(|source| format!("cannot duplicate the listener: {source}"))?;
     let listener = tokio::net::TcpListener::from_std(listener)
         .map_err(|source| format!("cannot register the listener: {source}"))?;
     let exit_watch = tokio::spawn(exit_when_due(Arc::clone(faults)));
     let (stop, stopped) = tokio::sync::watch::channel(false);
-    let mut until = stopped.clone();
+    let mut stop_requested = stopped.clone();
     let server = axum::serve(listener, routes::router(node)).with_graceful_shutdown(async move {
         // An error means that the sender was dropped, which also means stop.
-        let _ = until.wait_for(|stop| *stop).await;
+        let _ = stop_requested.wait_for(|stop| *stop).await;
     });
     let mut server = tokio::spawn(server.into_future());
     tokio::select! {
@@ -146,10 +146,10 @@ async fn serve(
     let fault = faults.read().0;
     // Unless the fault needs the cloned listener, drop it now. Otherwise it would keep the port
     // open during shutdown.
-    let held = match fault {
-        Fault::KeepPort { ms } => Some((held, ms)),
+    let spare_listener = match fault {
+        Fault::KeepPort { ms } => Some((spare_listener, ms)),
         _ => {
-            drop(held);
+            drop(spare_listener);
             None
         }
     };
@@ -165,7 +165,7 @@ async fn serve(
     if let Fault::SlowStop { ms } = fault {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
-    match held {
+    match spare_listener {
         Some((listener, ms)) => hold_port(listener, ms),
         None => Ok(()),
     }
@@ -233,23 +233,23 @@ fn hold_port(listener: TcpListener, ms: u64) -> Result<(), String> {
 /// because a fault can depend on it.
 fn count_start(directory: &Path) -> Result<u64, String> {
     let path = directory.join("starts");
-    let at =
+    let io_error =
         |source: std::io::Error| format!("cannot count this start in {}: {source}", path.display());
-    fs::create_dir_all(directory).map_err(at)?;
+    fs::create_dir_all(directory).map_err(io_error)?;
     let earlier: u64 = match fs::read_to_string(&path) {
         Ok(text) => text
             .trim()
             .parse()
             .map_err(|_| format!("{} does not hold a number", path.display()))?,
         Err(source) if source.kind() == std::io::ErrorKind::NotFound => 0,
-        Err(source) => return Err(at(source)),
+        Err(source) => return Err(io_error(source)),
     };
     let start = earlier + 1;
     let temp_path = directory.join("starts.new");
-    let mut file = File::create(&temp_path).map_err(at)?;
+    let mut file = File::create(&temp_path).map_err(io_error)?;
     writeln!(file, "{start}")
         .and_then(|()| file.sync_all())
-        .map_err(at)?;
-    fs::rename(&temp_path, &path).map_err(at)?;
+        .map_err(io_error)?;
+    fs::rename(&temp_path, &path).map_err(io_error)?;
     Ok(start)
 }

@@ -23,9 +23,9 @@ pub struct Sessions {
     saved_path: PathBuf,
     /// A file with the ID of every session ever started here. It distinguishes an aborted session
     /// from an unknown one.
-    begun_path: PathBuf,
+    started_ids_path: PathBuf,
     /// The IDs of the sessions that earlier processes started.
-    begun_earlier: BTreeSet<String>,
+    started_earlier: BTreeSet<String>,
     open: Mutex<OpenSessions>,
 }
 
@@ -44,11 +44,11 @@ impl Sessions {
         // Delete the file, so that a restart after a crash does not restore stale sessions.
         let _ = fs::remove_file(&saved_path);
         let begun_path = data_dir.join("sessions.begun");
-        let begun = fs::read_to_string(&begun_path).unwrap_or_default();
+        let started_ids = fs::read_to_string(&begun_path).unwrap_or_default();
         Self {
             saved_path,
-            begun_path,
-            begun_earlier: begun.lines().map(str::to_owned).collect(),
+            started_ids_path: begun_path,
+            started_earlier: started_ids.lines().map(str::to_owned).collect(),
             open: Mutex::new(OpenSessions {
                 by_id: by_id.unwrap_or_default(),
                 saved: false,
@@ -61,8 +61,8 @@ impl Sessions {
     }
 
     /// Returns 410 for a session that was lost in a restart, and 404 for one that never existed.
-    fn not_open(&self, id: &str) -> Response {
-        if self.begun_earlier.contains(id) {
+    fn missing_session_response(&self, id: &str) -> Response {
+        if self.started_earlier.contains(id) {
             reject(StatusCode::GONE, "session_aborted")
         } else {
             reject(StatusCode::NOT_FOUND, "unknown_session")
@@ -80,7 +80,7 @@ pub async fn begin(
     if open.saved {
         return reject(StatusCode::SERVICE_UNAVAILABLE, "session_moves");
     }
-    let path = &node.sessions.begun_path;
+    let path = &node.sessions.started_ids_path;
     let file = OpenOptions::new().create(true).append(true).open(path);
     if let Err(error) = file.and_then(|mut file| writeln!(file, "{id}")) {
         return reject(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string());
@@ -98,17 +98,17 @@ pub async fn work(
     if open.saved {
         return reject(StatusCode::SERVICE_UNAVAILABLE, "session_moves");
     }
-    let Some(known) = open.by_id.get_mut(&id) else {
-        return node.sessions.not_open(&id);
+    let Some(stored) = open.by_id.get_mut(&id) else {
+        return node.sessions.missing_session_response(&id);
     };
-    *known = work;
-    session_response(&node, known)
+    *stored = work;
+    session_response(&node, stored)
 }
 
 pub async fn read(State(node): State<Node>, Named(id): Named<String>) -> Response {
     match node.sessions.open().by_id.get(&id) {
         Some(work) => session_response(&node, work),
-        None => node.sessions.not_open(&id),
+        None => node.sessions.missing_session_response(&id),
     }
 }
 

@@ -92,9 +92,11 @@ impl Store {
     /// Writes a record, and returns once it is durable and visible to reads.
     pub async fn write(&self, record: Record) -> Result<(), String> {
         let (done, written) = oneshot::channel();
-        let gone = || "the writer has stopped".to_owned();
-        self.jobs.send((record, done)).map_err(|_| gone())?;
-        written.await.map_err(|_| gone())
+        let writer_stopped = || "the writer has stopped".to_owned();
+        self.jobs
+            .send((record, done))
+            .map_err(|_| writer_stopped())?;
+        written.await.map_err(|_| writer_stopped())
     }
 
     /// Copies the current data to `backups/<name>`, and returns its size in bytes.
@@ -146,14 +148,14 @@ fn lock(directory: &Path) -> Result<File, String> {
 /// Replays the data file, and truncates a torn last record. Fails if its format is newer than
 /// `format`.
 fn load(path: &Path, bytes: &[u8], format: u32) -> Result<Entries, String> {
-    let at = |message: String| format!("cannot open {}: {message}", path.display());
-    let found = record::parse_format(bytes).map_err(at)?;
-    if found > format {
-        return Err(at(format!(
-            "it has format {found}, this release reads up to format {format}"
+    let open_error = |message: String| format!("cannot open {}: {message}", path.display());
+    let stored_format = record::parse_format(bytes).map_err(open_error)?;
+    if stored_format > format {
+        return Err(open_error(format!(
+            "it has format {stored_format}, this release reads up to format {format}"
         )));
     }
-    let content = record::replay(bytes).map_err(at)?;
+    let content = record::replay(bytes).map_err(open_error)?;
     if content.valid_len < bytes.len() {
         log(&format!(
             "{}: cutting off a torn tail of {} bytes",
@@ -163,10 +165,11 @@ fn load(path: &Path, bytes: &[u8], format: u32) -> Result<Entries, String> {
         let file = OpenOptions::new()
             .write(true)
             .open(path)
-            .map_err(|source| at(source.to_string()))?;
+            .map_err(|source| open_error(source.to_string()))?;
         file.set_len(content.valid_len as u64)
-            .map_err(|source| at(source.to_string()))?;
-        file.sync_all().map_err(|source| at(source.to_string()))?;
+            .map_err(|source| open_error(source.to_string()))?;
+        file.sync_all()
+            .map_err(|source| open_error(source.to_string()))?;
     }
     Ok(content.entries)
 }

@@ -103,11 +103,11 @@ impl std::error::Error for Error {
 pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result<(), Error> {
     let json = serde_json::to_vec(release).map_err(|source| Error::Io {
         operation: "encoding the release for",
-        path: name(out),
+        path: display_path(out),
         source: source.into(),
     })?;
-    let at = |operation: &'static str, path: &Path| {
-        let path = name(path);
+    let io_error = |operation: &'static str, path: &Path| {
+        let path = display_path(path);
         move |source| Error::Io {
             operation,
             path,
@@ -115,22 +115,23 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
         }
     };
     let body_len = body_len(base)?;
-    fs::copy(base, out).map_err(at("copying the executable to", out))?;
+    fs::copy(base, out).map_err(io_error("copying the executable to", out))?;
     fs::set_permissions(out, fs::Permissions::from_mode(0o755))
-        .map_err(at("setting the mode of", out))?;
+        .map_err(io_error("setting the mode of", out))?;
     let mut file = OpenOptions::new()
         .read(true)
         .write(true)
         .open(out)
-        .map_err(at("opening", out))?;
-    let body_len = strip_sections(&file, body_len).map_err(at("shortening", out))?;
+        .map_err(io_error("opening", out))?;
+    let body_len = strip_sections(&file, body_len).map_err(io_error("shortening", out))?;
     file.set_len(body_len)
-        .map_err(at("cutting the old trailer off", out))?;
+        .map_err(io_error("cutting the old trailer off", out))?;
     file.set_len(body_len.max(size_min))
-        .map_err(at("lengthening", out))?;
-    file.seek(SeekFrom::End(0)).map_err(at("seeking in", out))?;
+        .map_err(io_error("lengthening", out))?;
+    file.seek(SeekFrom::End(0))
+        .map_err(io_error("seeking in", out))?;
     let length = u32::try_from(json.len()).map_err(|_| Error::Damaged {
-        path: name(out),
+        path: display_path(out),
         reason: "the release is too large".to_owned(),
     })?;
     let mut footer = json.clone();
@@ -138,8 +139,8 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
     footer.extend_from_slice(&Sha256::digest(&json));
     footer.extend_from_slice(MAGIC);
     file.write_all(&footer)
-        .map_err(at("writing the trailer of", out))?;
-    file.sync_all().map_err(at("syncing", out))
+        .map_err(io_error("writing the trailer of", out))?;
+    file.sync_all().map_err(io_error("syncing", out))
 }
 
 /// Clears the section table fields of the ELF header, and returns the end of the last segment,
@@ -158,12 +159,12 @@ fn strip_sections(file: &File, length: u64) -> io::Result<u64> {
         bytes.fold(0, |number, byte| (number << 8) | u64::from(*byte))
     };
     // The header fields `e_phoff`, `e_phentsize` and `e_phnum` locate the segment table.
-    let first = number(&header[32..40]);
+    let table_offset = number(&header[32..40]);
     let (size, count) = (number(&header[54..56]), number(&header[56..58]));
-    let mut end = first + size * count;
+    let mut end = table_offset + size * count;
     for index in 0..count {
         let mut segment = [0; 56];
-        file.read_exact_at(&mut segment, first + size * index)?;
+        file.read_exact_at(&mut segment, table_offset + size * index)?;
         // A segment ends at `p_offset + p_filesz`.
         end = end.max(number(&segment[8..16]) + number(&segment[32..40]));
     }
@@ -190,7 +191,7 @@ fn body_len(path: &Path) -> Result<u64, Error> {
             .map(|metadata| metadata.len())
             .map_err(|source| Error::Io {
                 operation: "reading the metadata of",
-                path: name(path),
+                path: display_path(path),
                 source,
             }),
     }
@@ -198,19 +199,21 @@ fn body_len(path: &Path) -> Result<u64, Error> {
 
 /// Returns the trailer's offset and contents, or `None` if the file has no trailer.
 fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
-    let at = |operation: &'static str| {
+    let io_error = |operation: &'static str| {
         move |source| Error::Io {
             operation,
-            path: name(path),
+            path: display_path(path),
             source,
         }
     };
     let damaged = |reason: &str| Error::Damaged {
-        path: name(path),
+        path: display_path(path),
         reason: reason.to_owned(),
     };
-    let mut file = File::open(path).map_err(at("opening"))?;
-    let total = file.seek(SeekFrom::End(0)).map_err(at("seeking in"))?;
+    let mut file = File::open(path).map_err(io_error("opening"))?;
+    let total = file
+        .seek(SeekFrom::End(0))
+        .map_err(io_error("seeking in"))?;
     let Some(footer_offset) = total.checked_sub(FOOTER_LEN) else {
         return Ok(None);
     };
@@ -218,10 +221,10 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     let mut digest = [0; DIGEST_LEN as usize];
     let mut magic = [0; MAGIC.len()];
     file.seek(SeekFrom::Start(footer_offset))
-        .map_err(at("seeking in"))?;
+        .map_err(io_error("seeking in"))?;
     for part in [&mut length[..], &mut digest[..], &mut magic[..]] {
         file.read_exact(part)
-            .map_err(at("reading the trailer of"))?;
+            .map_err(io_error("reading the trailer of"))?;
     }
     if &magic != MAGIC {
         return Ok(None);
@@ -234,10 +237,10 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
         .checked_sub(length)
         .ok_or_else(|| damaged("it is longer than the file"))?;
     file.seek(SeekFrom::Start(body_len))
-        .map_err(at("seeking in"))?;
+        .map_err(io_error("seeking in"))?;
     let mut json = vec![0; length as usize];
     file.read_exact(&mut json)
-        .map_err(at("reading the trailer of"))?;
+        .map_err(io_error("reading the trailer of"))?;
     if Sha256::digest(&json).as_slice() != digest {
         return Err(damaged("its checksum does not match"));
     }
@@ -245,6 +248,6 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     Ok(Some((body_len, release)))
 }
 
-fn name(path: &Path) -> String {
+fn display_path(path: &Path) -> String {
     path.display().to_string()
 }

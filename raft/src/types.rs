@@ -131,8 +131,10 @@ pub(crate) struct VoteRecord {
 /// The serialized form of a log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct EntryRecord {
-    pub(crate) at: LogIdRecord,
-    pub(crate) body: PayloadRecord,
+    #[serde(rename = "at")]
+    pub(crate) log_id: LogIdRecord,
+    #[serde(rename = "body")]
+    pub(crate) payload: PayloadRecord,
 }
 
 /// The serialized form of an entry's payload. `FirstOfTerm` is openraft's blank entry.
@@ -146,15 +148,18 @@ pub(crate) enum PayloadRecord {
 /// A membership and the log ID of the entry that set it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct MembershipRecord {
-    pub(crate) at: Option<LogIdRecord>,
+    #[serde(rename = "at")]
+    pub(crate) log_id: Option<LogIdRecord>,
     pub(crate) membership: Membership,
 }
 
 /// The last log ID and the membership that a Raft snapshot or the stored state includes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SnapshotMetaRecord {
-    pub(crate) last: Option<LogIdRecord>,
-    pub(crate) configured: MembershipRecord,
+    #[serde(rename = "last")]
+    pub(crate) last_log_id: Option<LogIdRecord>,
+    #[serde(rename = "configured")]
+    pub(crate) last_membership: MembershipRecord,
 }
 
 impl From<LogId> for LogIdRecord {
@@ -190,13 +195,13 @@ impl From<Vote> for VoteRecord {
 }
 
 impl From<VoteRecord> for Vote {
-    fn from(ballot: VoteRecord) -> Self {
+    fn from(vote: VoteRecord) -> Self {
         Vote {
             leader_id: LeaderId {
-                term: ballot.term,
-                node: ballot.node,
+                term: vote.term,
+                node: vote.node,
             },
-            committed: ballot.committed,
+            committed: vote.committed,
         }
     }
 }
@@ -211,8 +216,8 @@ impl From<Entry> for EntryRecord {
             }
         };
         Self {
-            at: entry.log_id.into(),
-            body,
+            log_id: entry.log_id.into(),
+            payload: body,
         }
     }
 }
@@ -221,13 +226,13 @@ impl TryFrom<EntryRecord> for Entry {
     type Error = io::Error;
 
     fn try_from(record: EntryRecord) -> io::Result<Self> {
-        let payload = match record.body {
+        let payload = match record.payload {
             PayloadRecord::FirstOfTerm => EntryPayload::Blank,
             PayloadRecord::Normal(payload) => EntryPayload::Normal(payload),
             PayloadRecord::Membership(membership) => EntryPayload::Membership(to_raft(membership)?),
         };
         Ok(Entry {
-            log_id: record.at.into(),
+            log_id: record.log_id.into(),
             payload,
         })
     }
@@ -236,7 +241,7 @@ impl TryFrom<EntryRecord> for Entry {
 impl From<&StoredMembership> for MembershipRecord {
     fn from(stored: &StoredMembership) -> Self {
         Self {
-            at: (*stored.log_id()).map(LogIdRecord::from),
+            log_id: (*stored.log_id()).map(LogIdRecord::from),
             membership: from_raft(stored.membership()),
         }
     }
@@ -247,7 +252,7 @@ impl TryFrom<MembershipRecord> for StoredMembership {
 
     fn try_from(configured: MembershipRecord) -> io::Result<Self> {
         Ok(StoredMembership::new(
-            configured.at.map(LogId::from),
+            configured.log_id.map(LogId::from),
             to_raft(configured.membership)?,
         ))
     }
@@ -256,8 +261,8 @@ impl TryFrom<MembershipRecord> for StoredMembership {
 impl From<&SnapshotMeta> for SnapshotMetaRecord {
     fn from(meta: &SnapshotMeta) -> Self {
         Self {
-            last: meta.last_log_id.map(LogIdRecord::from),
-            configured: MembershipRecord::from(&meta.last_membership),
+            last_log_id: meta.last_log_id.map(LogIdRecord::from),
+            last_membership: MembershipRecord::from(&meta.last_membership),
         }
     }
 }
@@ -265,10 +270,10 @@ impl From<&SnapshotMeta> for SnapshotMetaRecord {
 impl TryFrom<SnapshotMetaRecord> for SnapshotMeta {
     type Error = io::Error;
 
-    fn try_from(covered: SnapshotMetaRecord) -> io::Result<Self> {
+    fn try_from(meta: SnapshotMetaRecord) -> io::Result<Self> {
         Ok(SnapshotMeta {
-            last_log_id: covered.last.map(LogId::from),
-            last_membership: covered.configured.try_into()?,
+            last_log_id: meta.last_log_id.map(LogId::from),
+            last_membership: meta.last_membership.try_into()?,
         })
     }
 }

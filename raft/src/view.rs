@@ -185,7 +185,7 @@ mod tests {
     use super::*;
     use crate::types::{RaftMembership, StoredMembership};
 
-    fn leader_of(voters: BTreeSet<u64>) -> ConsensusView {
+    fn leader_view(voters: BTreeSet<u64>) -> ConsensusView {
         let mut metrics = RaftMetrics::<Types>::new_initial(1);
         metrics.state = ServerState::Leader;
         let membership = RaftMembership::new_with_defaults(vec![voters], [1, 2]);
@@ -195,8 +195,8 @@ mod tests {
 
     #[test]
     fn only_a_sole_voter_leads_without_acknowledgements() {
-        assert!(leader_of([1].into()).leads_within(Duration::ZERO));
-        assert!(!leader_of([1, 2].into()).leads_within(Duration::from_secs(60)));
-        assert!(!leader_of([2].into()).leads_within(Duration::from_secs(60)));
+        assert!(leader_view([1].into()).leads_within(Duration::ZERO));
+        assert!(!leader_view([1, 2].into()).leads_within(Duration::from_secs(60)));
+        assert!(!leader_view([2].into()).leads_within(Duration::from_secs(60)));
     }
 }

@@ -166,7 +166,7 @@ impl OtaManager {
             sha256: self.sha256.clone(),
             nodes,
             scope,
-            ..CreatePlan::of(Kind::Update)
+            ..CreatePlan::new(Kind::Update)
         })
     }
 

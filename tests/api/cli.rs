@@ -20,8 +20,8 @@ use tempfile::TempDir;
 /// The exit code and output of a CLI run.
 struct CliOutput {
     status: i32,
-    out: String,
-    err: String,
+    stdout: String,
+    stderr: String,
 }
 
 /// Runs the CLI with its own home directory and a clean environment.
@@ -57,8 +57,8 @@ impl Operator {
         let output = output.await.unwrap().unwrap();
         CliOutput {
             status: output.status.code().unwrap(),
-            out: String::from_utf8(output.stdout).unwrap(),
-            err: String::from_utf8(output.stderr).unwrap(),
+            stdout: String::from_utf8(output.stdout).unwrap(),
+            stderr: String::from_utf8(output.stderr).unwrap(),
         }
     }
 
@@ -77,11 +77,11 @@ async fn token_sources_follow_precedence_order() {
     let operator = Operator::new(&rig);
     let whoami = ["token", "whoami", "-o", "name"];
     let anonymous = operator.run(&whoami, &[]).await;
-    assert_eq!(anonymous.status, 4, "{}", anonymous.err);
+    assert_eq!(anonymous.status, 4, "{}", anonymous.stderr);
     assert!(
-        anonymous.err.contains("AEGIS_UPDATES_TOKEN"),
+        anonymous.stderr.contains("AEGIS_UPDATES_TOKEN"),
         "{}",
-        anonymous.err
+        anonymous.stderr
     );
 
     let context = operator.file("context.token", &secret_of(Role::Viewer));
@@ -89,22 +89,28 @@ async fn token_sources_follow_precedence_order() {
         "current = \"here\"\n[contexts.here]\nendpoints = []\ntoken_file = \"{context}\"\n"
     );
     operator.file(".config/aegis-updates/cli.toml", &contexts);
-    assert_eq!(operator.run(&whoami, &[]).await.out, "token viewer-1\n");
+    assert_eq!(operator.run(&whoami, &[]).await.stdout, "token viewer-1\n");
 
     let secret = secret_of(Role::Operator);
-    let given = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
+    let token_env = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     assert_eq!(
-        operator.run(&whoami, &given).await.out,
+        operator.run(&whoami, &token_env).await.stdout,
         "token operator-1\n"
     );
     let empty = [("AEGIS_UPDATES_TOKEN", "")];
-    assert_eq!(operator.run(&whoami, &empty).await.out, "token viewer-1\n");
+    assert_eq!(
+        operator.run(&whoami, &empty).await.stdout,
+        "token viewer-1\n"
+    );
 
     let file = operator.file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
-    let both = [given[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
-    assert_eq!(operator.run(&whoami, &both).await.out, "token admin-1\n");
+    let both = [token_env[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
+    assert_eq!(operator.run(&whoami, &both).await.stdout, "token admin-1\n");
     let flag = [&whoami[..], &["--token-file", file.as_str()]].concat();
-    assert_eq!(operator.run(&flag, &given).await.out, "token admin-1\n");
+    assert_eq!(
+        operator.run(&flag, &token_env).await.stdout,
+        "token admin-1\n"
+    );
     rig.shutdown().await;
 }
 
@@ -133,19 +139,19 @@ async fn failures_have_expected_exit_codes_and_messages() {
     ];
     for (arguments, status, expected_text) in cases {
         let result = operator.run(arguments, &viewer).await;
-        assert_eq!(result.status, status, "{arguments:?}: {}", result.err);
+        assert_eq!(result.status, status, "{arguments:?}: {}", result.stderr);
         assert!(
-            result.err.contains(expected_text),
+            result.stderr.contains(expected_text),
             "{arguments:?}: {}",
-            result.err
+            result.stderr
         );
-        assert_eq!(result.out, "", "{arguments:?}");
+        assert_eq!(result.stdout, "", "{arguments:?}");
     }
     let whole = operator
         .run(&["cluster", "show", "-o", "json"], &viewer)
         .await;
-    assert_eq!(whole.status, 0, "{}", whole.err);
-    let whole: serde_json::Value = serde_json::from_str(&whole.out).unwrap();
+    assert_eq!(whole.status, 0, "{}", whole.stderr);
+    let whole: serde_json::Value = serde_json::from_str(&whole.stdout).unwrap();
     assert_eq!(whole["leader"], "node-1");
     rig.shutdown().await;
 }
@@ -157,11 +163,11 @@ async fn detached_watch_reports_plan_still_running() {
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     let timed_out = operator.run(&["watch", "--timeout", "1s"], &viewer).await;
-    assert_eq!(timed_out.status, 6, "{}", timed_out.err);
+    assert_eq!(timed_out.status, 6, "{}", timed_out.stderr);
     assert!(
-        timed_out.err.contains("the plan is still running"),
+        timed_out.stderr.contains("the plan is still running"),
         "{}",
-        timed_out.err
+        timed_out.stderr
     );
 
     // Without a plan ID, `watch` selects the active plan, even if a newer one is pending.
@@ -202,13 +208,13 @@ async fn closed_output_pipe_is_not_an_error() {
         &["plan", "show", "p-9"],
     ];
     for arguments in cases {
-        for close_errors in [false, true] {
+        for close_stderr in [false, true] {
             let mut command = operator.command(arguments, &viewer);
             let result = tokio::task::spawn_blocking(move || {
                 let (reader, writer) = std::io::pipe().unwrap();
                 drop(reader);
                 command.stdout(writer.try_clone().unwrap());
-                if close_errors {
+                if close_stderr {
                     command.stderr(writer)
                 } else {
                     command.stderr(Stdio::piped())
@@ -238,61 +244,64 @@ async fn journal_list_sorts_filters_and_paginates() {
     let admin = [("AEGIS_UPDATES_TOKEN", admin.as_str())];
     let pause = ["plan", "pause", "p-1", "--yes", "--reason", "db2 is slow"];
     let paused = operator.run(&pause, &admin).await;
-    assert_eq!(paused.status, 0, "{}", paused.err);
+    assert_eq!(paused.status, 0, "{}", paused.stderr);
 
     let list = async |more: &[&str]| {
         let arguments = [&["journal", "list"], more].concat();
         let result = operator.run(&arguments, &admin).await;
-        assert_eq!(result.status, 0, "{}", result.err);
+        assert_eq!(result.status, 0, "{}", result.stderr);
         result
     };
     let listed = list(&[]).await;
-    let lines: Vec<_> = listed.out.lines().collect();
-    assert!(lines[0].starts_with("TIME (UTC)"), "{}", listed.out);
+    let lines: Vec<_> = listed.stdout.lines().collect();
+    assert!(lines[0].starts_with("TIME (UTC)"), "{}", listed.stdout);
     assert!(
         lines[1].contains("  admin-1      plan p-1 paused"),
         "{}",
-        listed.out
+        listed.stdout
     );
-    assert!(lines[1].contains("db2 is slow"), "{}", listed.out);
+    assert!(lines[1].contains("db2 is slow"), "{}", listed.stdout);
     assert!(
         lines[2].contains("  the cluster  plan p-1 started"),
         "{}",
-        listed.out
+        listed.stdout
     );
     assert!(
         lines.iter().all(|line| line.chars().count() <= 100),
         "{}",
-        listed.out
+        listed.stdout
     );
 
-    let by = list(&["--by", "admin-1", "--since", "1h"]).await;
-    assert_eq!(by.out.lines().count(), 2, "{}", by.out);
+    let by_actor = list(&["--by", "admin-1", "--since", "1h"]).await;
+    assert_eq!(by_actor.stdout.lines().count(), 2, "{}", by_actor.stdout);
     let node = list(&["--node", "node-2"]).await;
     assert!(
-        node.out.ends_with("node-2 joined the cluster\n"),
+        node.stdout.ends_with("node-2 joined the cluster\n"),
         "{}",
-        node.out
+        node.stdout
     );
     let first = list(&["--plan", "p-1", "--limit", "2"]).await;
-    assert_eq!(first.out.lines().count(), 3, "{}", first.out);
+    assert_eq!(first.stdout.lines().count(), 3, "{}", first.stdout);
     // The hint on stderr contains a ready-to-run command for the next page.
-    let again = first.err.split('`').nth(1).unwrap();
-    let again: Vec<_> = again.split(' ').skip(3).collect();
-    let older = list(&again).await;
+    let next_page_args = first.stderr.split('`').nth(1).unwrap();
+    let next_page_args: Vec<_> = next_page_args.split(' ').skip(3).collect();
+    let older = list(&next_page_args).await;
     assert!(
-        older.out.ends_with("plan p-1 created to roll 1.1.0\n"),
+        older.stdout.ends_with("plan p-1 created to roll 1.1.0\n"),
         "{}",
-        older.out
+        older.stdout
     );
-    assert_eq!((older.out.lines().count(), older.err.as_str()), (2, ""));
+    assert_eq!(
+        (older.stdout.lines().count(), older.stderr.as_str()),
+        (2, "")
+    );
 
     let whole = list(&["--all", "--limit", "1"]).await;
-    let words: Vec<_> = whole.out.split_whitespace().collect();
+    let words: Vec<_> = whole.stdout.split_whitespace().collect();
     assert!(
         words.join(" ").contains("reason=db2 is slow"),
         "{}",
-        whole.out
+        whole.stdout
     );
     rig.shutdown().await;
 }
@@ -304,33 +313,33 @@ async fn journal_verify_detects_modified_export() {
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     let export = operator.run(&["journal", "export"], &viewer).await;
-    assert_eq!(export.status, 0, "{}", export.err);
+    assert_eq!(export.status, 0, "{}", export.stderr);
     let records = rig.journal().await.len();
-    assert_eq!(export.out.lines().count(), records);
+    assert_eq!(export.stdout.lines().count(), records);
 
     let verify = async |name: &str, text: &str| {
         let file = operator.file(name, text);
         operator.run(&["journal", "verify", &file], &[]).await
     };
-    let whole = verify("whole", &export.out).await;
-    assert_eq!(whole.status, 0, "{}", whole.err);
+    let whole = verify("whole", &export.stdout).await;
+    assert_eq!(whole.status, 0, "{}", whole.stderr);
     let chain = rig.state().head.journal.chain.to_string();
-    assert!(whole.out.contains(&chain), "{}", whole.out);
+    assert!(whole.stdout.contains(&chain), "{}", whole.stdout);
     let stored = operator.run(&["journal", "verify"], &viewer).await;
     assert!(
-        stored.status == 0 && stored.out.contains(&chain),
+        stored.status == 0 && stored.stdout.contains(&chain),
         "{}",
-        stored.err
+        stored.stderr
     );
 
-    let changed = export.out.replacen("\"operator\"", "\"viewer\"", 1);
-    let second = export.out.lines().nth(1).unwrap();
-    let missing = export.out.replacen(&format!("{second}\n"), "", 1);
+    let changed = export.stdout.replacen("\"operator\"", "\"viewer\"", 1);
+    let second = export.stdout.lines().nth(1).unwrap();
+    let missing = export.stdout.replacen(&format!("{second}\n"), "", 1);
     for (name, text) in [("changed", changed), ("missing", missing)] {
-        assert_ne!(text, export.out);
+        assert_ne!(text, export.stdout);
         let result = verify(name, &text).await;
-        assert_eq!(result.status, 3, "{name}: {}", result.err);
-        assert!(result.err.contains("was modified"), "{}", result.err);
+        assert_eq!(result.status, 3, "{name}: {}", result.stderr);
+        assert!(result.stderr.contains("was modified"), "{}", result.stderr);
     }
     rig.shutdown().await;
 }
@@ -378,8 +387,8 @@ async fn unauthorized_upload_reports_forbidden() {
         let result = operator
             .run(&["roll", "1.1.0", "--file", &file], &environment)
             .await;
-        assert_eq!(result.status, 4, "{}", result.err);
-        assert!(result.err.contains("(forbidden)"), "{}", result.err);
+        assert_eq!(result.status, 4, "{}", result.stderr);
+        assert!(result.stderr.contains("(forbidden)"), "{}", result.stderr);
     }
     rig.shutdown().await;
 }
@@ -399,15 +408,20 @@ async fn yes_flag_does_not_override_failed_preview() {
     ]
     .concat();
     let result = operator.run(&roll, &environment).await;
-    assert_eq!(result.status, 3, "{}", result.err);
+    assert_eq!(result.status, 3, "{}", result.stderr);
     assert!(
-        result.err.contains("cannot be rolled now"),
+        result.stderr.contains("cannot be rolled now"),
         "{}",
-        result.err
+        result.stderr
     );
     let plans = operator
         .run(&["plan", "list", "-o", "name"], &environment)
         .await;
-    assert_eq!((plans.status, plans.out.trim()), (0, ""), "{}", plans.err);
+    assert_eq!(
+        (plans.status, plans.stdout.trim()),
+        (0, ""),
+        "{}",
+        plans.stderr
+    );
     rig.shutdown().await;
 }

@@ -281,7 +281,7 @@ pub async fn not_armed() -> Case {
     let secret = Digest::of(b"adopted");
     rig.must_apply(ME, join_token("join-3", secret)).await;
     let adopted = JoinCluster {
-        watched: true,
+        observe_only: true,
         ..joiner(3, secret)
     };
     rig.must_apply(ME, Command::JoinCluster(adopted)).await;
@@ -357,7 +357,10 @@ pub async fn direction_needed() -> Case {
     let lost = vec![node_name(2), node_name(3)];
     rig.must_apply(
         ME,
-        Command::RecordQuorumLoss(RecordQuorumLoss { plan: PLAN, lost }),
+        Command::RecordQuorumLoss(RecordQuorumLoss {
+            plan: PLAN,
+            down_nodes: lost,
+        }),
     )
     .await;
     (rig, plan_action("resume"))
@@ -473,10 +476,10 @@ pub async fn version_unsupported() -> Case {
 }
 
 pub async fn ca_not_replaced() -> Case {
-    let own = json!({ "certificate": "none", "key": "none" });
+    let custom_ca = json!({ "certificate": "none", "key": "none" });
     (
         Rig::with_nodes(1).await,
-        ApiRequest::post("/cluster/ca", json!({ "ca": own })),
+        ApiRequest::post("/cluster/ca", json!({ "ca": custom_ca })),
     )
 }
 

@@ -61,16 +61,16 @@ fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
 
 /// Returns samples of each kind of host report.
 fn reports() -> Vec<Report> {
-    let answers = [
+    let results = [
         IntentResult::Staged,
-        IntentResult::AlreadyThere,
+        IntentResult::AlreadyOnTarget,
         IntentResult::Updated {
             rejoin: Rejoin::Peers,
         },
         IntentResult::RolledBack {
-            rejoin: Rejoin::Own,
+            rejoin: Rejoin::SelfCheck,
         },
-        IntentResult::Returned {
+        IntentResult::GrantReturned {
             reason: "no permit".to_owned(),
         },
         IntentResult::Recovered,
@@ -81,10 +81,10 @@ fn reports() -> Vec<Report> {
             detail: "sick".to_owned(),
         },
     ];
-    let answered = answers.into_iter().flat_map(|answer| {
-        [false, true].map(|acted| Report::Answered {
-            answer: answer.clone(),
-            acted,
+    let result_reports = results.into_iter().flat_map(|answer| {
+        [false, true].map(|acted| Report::Finished {
+            outcome: answer.clone(),
+            used_restart_permit: acted,
         })
     });
     let detail = || "somebody".to_owned();
@@ -99,7 +99,7 @@ fn reports() -> Vec<Report> {
         Report::Noticed(Notice::ExternalChange { detail: detail() }),
         Report::Noticed(Notice::ActedIsolated { detail: detail() }),
     ];
-    answered.chain(others).collect()
+    result_reports.chain(others).collect()
 }
 
 /// Returns variants of the commands that a host proposes, such as reports and requests for a permit
@@ -165,10 +165,13 @@ fn leader_commands(state: &State) -> Vec<Command> {
     commands.push(Command::RollNewest(RollNewest { sha256 }));
     commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
     let place = (1, 0);
-    commands.push(Command::RecordNotified(RecordNotified { place }));
+    commands.push(Command::RecordNotified(RecordNotified { position: place }));
     let (authority, phase) = (sha256, Phase::Trust);
     commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {
-        step: ca_rotation::Step { authority, phase },
+        step: ca_rotation::Step {
+            ca_digest: authority,
+            phase,
+        },
         ready: BTreeSet::new(),
     }));
     for target in [None, Some(MemberId(2))] {
@@ -180,36 +183,39 @@ fn leader_commands(state: &State) -> Vec<Command> {
     }
     for plan in PLANS {
         let lost = vec![node_name(2)];
-        commands.push(Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost }));
+        commands.push(Command::RecordQuorumLoss(RecordQuorumLoss {
+            plan,
+            down_nodes: lost,
+        }));
         let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
         for node in nodes() {
             let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
             commands.push(Command::RecordBackup(RecordBackup {
                 snapshot,
                 node: node.clone(),
-                made,
+                result: made,
             }));
             commands.extend([false, true].map(|is_heard| {
                 let node = node.clone();
                 Command::RecordUnreachable(RecordUnreachable {
                     plan,
                     node,
-                    is_heard,
+                    is_reachable: is_heard,
                 })
             }));
             for after in generations(state, &node) {
                 commands.push(Command::FailNode(FailNode {
                     plan,
                     node: node.clone(),
-                    after,
+                    expected_generation: after,
                     class: Class::Unreachable,
                     detail: "silent".to_owned(),
-                    seen_run_ms: None,
+                    last_progress_run_ms: None,
                 }));
                 commands.push(Command::HandleUnreachable(HandleUnreachable {
                     plan,
                     node: node.clone(),
-                    after,
+                    expected_generation: after,
                 }));
                 commands.extend(grants(plan, revision, &node, after));
             }
@@ -218,7 +224,10 @@ fn leader_commands(state: &State) -> Vec<Command> {
     for node in nodes() {
         for after in generations(state, &node) {
             let node = node.clone();
-            commands.push(Command::RevertNode(RevertNode { node, after }));
+            commands.push(Command::RevertNode(RevertNode {
+                node,
+                expected_generation: after,
+            }));
         }
     }
     commands
@@ -229,8 +238,10 @@ fn leader_commands(state: &State) -> Vec<Command> {
 fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
     let purposes = [
         Purpose::Update,
-        Purpose::Rollback { marked: false },
-        Purpose::Rollback { marked: true },
+        Purpose::Rollback {
+            is_unhealthy: false,
+        },
+        Purpose::Rollback { is_unhealthy: true },
     ];
     let seen = |healthy| {
         let seen = |number| Evidence {
@@ -248,7 +259,7 @@ fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Ve
                     plan,
                     revision,
                     node: node.clone(),
-                    after,
+                    expected_generation: after,
                     purpose,
                     evidence: evidence.clone(),
                     others: None,
@@ -278,7 +289,7 @@ async fn stages() -> Vec<(&'static str, State)> {
     let [trust, quarantine, ..] = &release_commands()[..] else {
         unreachable!("the list starts with the trust and quarantine commands");
     };
-    let more = [
+    let extra_commands = [
         ("trusting", trust.clone()),
         ("condemned", quarantine.clone()),
         ("paused", Command::PausePlan(PausePlan { plan: PLAN })),
@@ -301,7 +312,7 @@ async fn stages() -> Vec<(&'static str, State)> {
         ),
     ];
     for (stage, state) in stages.clone() {
-        for (added, command) in &more {
+        for (added, command) in &extra_commands {
             let mut state = state.clone();
             if try_apply(&mut state, ME, command).is_ok() {
                 let both = format!("{stage}, {added}");
@@ -379,12 +390,12 @@ async fn rejected_commands_leave_state_unchanged() {
                     scratch = state.clone();
                     continue;
                 };
-                let what = format!("{stage}: member {member}: {command:?}: {refusal:?}");
-                let impossible = matches!(refusal, Refusal::Internal { .. });
-                if impossible || !is_unchanged(&scratch, &state) {
+                let description = format!("{stage}: member {member}: {command:?}: {refusal:?}");
+                let is_internal = matches!(refusal, Refusal::Internal { .. });
+                if is_internal || !is_unchanged(&scratch, &state) {
                     failures
                         .entry((Command::name(command), refusal.to_string()))
-                        .or_insert(what);
+                        .or_insert(description);
                     scratch = state.clone();
                 }
                 refused.insert(refusal.code());

@@ -103,7 +103,7 @@ async fn plan_selects_nodes_matching_all_labels() {
     }
     send_expecting(&rig, label("node-1", json!({ "remove": ["role"] })), 200).await;
     send_expecting(&rig, label("node-2", json!({ "set": ["rack=b"] })), 200).await;
-    for (selector, found) in [
+    for (selector, expected_nodes) in [
         (
             json!({ "labels": ["role=replica", "rack=a"] }),
             json!(["node-3"]),
@@ -115,7 +115,7 @@ async fn plan_selects_nodes_matching_all_labels() {
         ),
     ] {
         let created = send_expecting(&rig, plan_request(selector), 201).await;
-        assert_eq!(created["plan"]["asked_nodes"], found);
+        assert_eq!(created["plan"]["asked_nodes"], expected_nodes);
     }
     rig.shutdown().await;
 }

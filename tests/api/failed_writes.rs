@@ -31,7 +31,7 @@ async fn only_accepted_commands_cancel_expired_plans() {
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
-        basis: None,
+        preview_digest: None,
     });
     let refused = rig.try_apply(ME, execute).await;
     assert!(

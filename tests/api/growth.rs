@@ -42,8 +42,8 @@ const STEPS: [Step; 7] = [
     Step::Rejoining,
     Step::Soaking,
 ];
-const FEW: u64 = 10;
-const NODES: u64 = 1_000;
+const SMALL_CLUSTER: u64 = 10;
+const LARGE_CLUSTER: u64 = 1_000;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Drives rolls on a `Rig` by acting as the leader's loop and as every host.
@@ -60,25 +60,28 @@ pub struct SimulatedRoll {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
-    let mut few = SimulatedRoll::new(FEW, Duration::ZERO).await;
-    let mut many = SimulatedRoll::new(NODES, Duration::ZERO).await;
+    let mut few = SimulatedRoll::new(SMALL_CLUSTER, Duration::ZERO).await;
+    let mut many = SimulatedRoll::new(LARGE_CLUSTER, Duration::ZERO).await;
     let (mut few_ms, started) = (0.0, cpu_ms());
     let plan = many.stage().await;
     // Update the same total number of nodes in both clusters, because a single roll of ten ends
     // before the store first flushes its tables. Interleave the two, because the machine's speed
     // varies.
-    for _ in 0..NODES / FEW {
+    for _ in 0..LARGE_CLUSTER / SMALL_CLUSTER {
         let started = cpu_ms();
         few.run_to_completion().await;
         few_ms += cpu_ms() - started;
-        for _ in 0..FEW {
+        for _ in 0..SMALL_CLUSTER {
             many.update_next_node().await;
         }
     }
     let many_ms = cpu_ms() - started - few_ms;
     assert_eq!(many.rig.state().plans[&plan].status, Status::Completed);
-    for (nodes, roll, used_ms) in [(FEW, few, few_ms), (NODES, many, many_ms)] {
-        let (bytes, cpu_ms) = (roll.log_bytes / NODES as usize, used_ms / NODES as f64);
+    for (nodes, roll, used_ms) in [(SMALL_CLUSTER, few, few_ms), (LARGE_CLUSTER, many, many_ms)] {
+        let (bytes, cpu_ms) = (
+            roll.log_bytes / LARGE_CLUSTER as usize,
+            used_ms / LARGE_CLUSTER as f64,
+        );
         roll.rig.shutdown().await;
         println!("measure growth: bytes_{nodes}={bytes} cpu_ms_{nodes}={cpu_ms:.2}");
     }
@@ -106,7 +109,7 @@ async fn an_hour_with_a_thousand_nodes() {
 async fn history() {
     let rig = Rig::with_nodes(3).await;
     let (stop, stopped) = watch::channel(false);
-    let approves = tokio::spawn(snapshots::run_approvals(
+    let approval_task = tokio::spawn(snapshots::run_approvals(
         rig.member_service.clone(),
         stopped,
     ));
@@ -117,7 +120,7 @@ async fn history() {
             ExecutePlan {
                 plan,
                 revision: None,
-                basis: None,
+                preview_digest: None,
             }
             .into(),
         )
@@ -129,7 +132,7 @@ async fn history() {
         }
     }
     drop(stop);
-    approves.await.unwrap();
+    approval_task.await.unwrap();
     let mut latencies = Vec::new();
     for _ in 0..1_000 {
         let started = Instant::now();
@@ -167,7 +170,7 @@ impl SimulatedRoll {
 
     async fn run_to_completion(&mut self) {
         let plan = self.stage().await;
-        while self.rig.state().live_plan().is_some() {
+        while self.rig.state().active_plan().is_some() {
             self.update_next_node().await;
         }
         assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
@@ -177,7 +180,7 @@ impl SimulatedRoll {
     pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create_plan(spec(None, Strategy::default())).await;
-        let plan = PlanId(self.rig.state().head.next_plan);
+        let plan = PlanId(self.rig.state().head.plans_created);
         let (revision, basis) = (None, None);
         self.rig
             .must_apply(
@@ -185,7 +188,7 @@ impl SimulatedRoll {
                 ExecutePlan {
                     plan,
                     revision,
-                    basis,
+                    preview_digest: basis,
                 }
                 .into(),
             )
@@ -201,9 +204,9 @@ impl SimulatedRoll {
             self.report(
                 name,
                 healthy_database(),
-                Report::Answered {
-                    answer,
-                    acted: false,
+                Report::Finished {
+                    outcome: answer,
+                    used_restart_permit: false,
                 },
             )
             .await;
@@ -214,12 +217,12 @@ impl SimulatedRoll {
     /// Updates the node that `decide` selects next.
     pub async fn update_next_node(&mut self) {
         let (replica, state) = (self.rig.member_service.replica(), self.rig.state());
-        let decided = decide(
+        let decision = decide(
             &state,
             &replica.evidence().view(&state, &replica.consensus()),
         );
-        let Some(Command::Grant(grant)) = decided.proposal else {
-            panic!("{decided:?}");
+        let Some(Command::Grant(grant)) = decision.proposal else {
+            panic!("{decision:?}");
         };
         // Drop the state, as the leader's loop does. Holding it would force the next entry to copy
         // part of it.
@@ -274,9 +277,9 @@ impl SimulatedRoll {
         self.report(
             name,
             database,
-            Report::Answered {
-                answer,
-                acted: true,
+            Report::Finished {
+                outcome: answer,
+                used_restart_permit: true,
             },
         )
         .await;

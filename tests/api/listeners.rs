@@ -73,12 +73,12 @@ async fn member_of_another_cluster_is_rejected() {
 async fn removed_member_is_rejected_despite_valid_certificate() {
     let rig = Rig::with_nodes(1).await;
     let second = start_peer(2, &rig.authority, &rig.peer).await;
-    let seat = aegis_updates_raft::application::Node {
+    let learner = aegis_updates_raft::application::Node {
         name: "node-2".to_owned(),
         peer_addr: "127.0.0.1:1".to_owned(),
         key: None,
     };
-    rig.member().add_learner(2, seat, TIMEOUT).await.unwrap();
+    rig.member().add_learner(2, learner, TIMEOUT).await.unwrap();
     assert!(matches!(
         request_hosts(&second).await,
         Ok(HostsResponse::Known(_))
@@ -111,16 +111,16 @@ async fn caller_without_certificate_may_only_join() {
 #[test]
 fn dev_mode_forms_cluster_once_and_requires_loopback() {
     let dir = tempfile::tempdir().unwrap();
-    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let occupied_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let serve = |members: &str| {
-        let (at, file) = (dir.path().display(), dir.path().join("config.toml"));
+        let (root, file) = (dir.path().display(), dir.path().join("config.toml"));
         let text = format!(
-            "node = {{ name = 'db1', data_dir = '{at}/data', control_socket = '{at}/socket' }}
+            "node = {{ name = 'db1', data_dir = '{root}/data', control_socket = '{root}/socket' }}
             listen = {{ members = '{members}' }}
             [database]
             address = 'http://127.0.0.1:1'
             address_advertised = 'http://192.0.2.1:1'
-            install_path = '{at}/database'"
+            install_path = '{root}/database'"
         );
         std::fs::write(&file, text).unwrap();
         let mut serve = Command::new(env!("CARGO_BIN_EXE_aegis-updates"));
@@ -136,7 +136,7 @@ fn dev_mode_forms_cluster_once_and_requires_loopback() {
         token.is_empty() && text_output.contains("--dev runs a single-host cluster"),
         "{text_output}"
     );
-    let local = taken.local_addr().unwrap().to_string();
+    let local = occupied_port.local_addr().unwrap().to_string();
     let [token, text_output] = serve(&local);
     assert!(token.starts_with("aut_"), "{text_output}");
     let [token, text_output] = serve(&local);

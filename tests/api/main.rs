@@ -280,9 +280,9 @@ async fn broken_invariant_records_alarm_and_pauses_plan() {
     // the leader's decision to update a node, requires that target.
     let rig = Rig::running().await;
     for number in 1..=3 {
-        let staged = Report::Answered {
-            answer: IntentResult::Staged,
-            acted: false,
+        let staged = Report::Finished {
+            outcome: IntentResult::Staged,
+            used_restart_permit: false,
         };
         rig.commit_report(number, fixtures::healthy_database(), staged)
             .await;

@@ -38,7 +38,7 @@ use hyper::body::Bytes;
 
 use crate::test_peer::start_peer;
 
-const SECOND: MemberId = MemberId(2);
+const SECOND_MEMBER: MemberId = MemberId(2);
 
 /// A request to the member under test.
 pub enum MemberRequest {
@@ -67,7 +67,9 @@ impl MemberRequest {
             }
             Self::Observe(observation) => {
                 let payload = SubmitRequest {
-                    actor: Principal::Member { member: SECOND },
+                    actor: Principal::Member {
+                        member: SECOND_MEMBER,
+                    },
                     reason: None,
                     request: None,
                     command: Command::Observe(observation),
@@ -94,7 +96,7 @@ async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
     path: &str,
     payload: &A,
 ) -> T {
-    let second = start_peer(SECOND.0, &rig.authority, &rig.peer).await;
+    let second = start_peer(SECOND_MEMBER.0, &rig.authority, &rig.peer).await;
     let peers = second.member.peer_client();
     let response = client::request(&peers, ME, path, payload, TIMEOUT)
         .await
@@ -139,7 +141,7 @@ pub async fn already_formed() -> Case {
         peer: String::new(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         settings: Settings::default(),
         token: None,
         version: None,
@@ -200,7 +202,7 @@ pub async fn stale_generation() -> Case {
     let after = rig.node(2).generation;
     let revert = Command::RevertNode(RevertNode {
         node: node_name(2),
-        after,
+        expected_generation: after,
     });
     rig.must_apply(ME, revert).await;
     rig.send_health_samples();
@@ -226,12 +228,12 @@ pub async fn foreign_report() -> Case {
 /// The host has already reported the result of this update, so it gets no further permit.
 pub async fn permit_answered() -> Case {
     let rig = Rig::granted().await;
-    let response = IntentResult::Returned {
+    let response = IntentResult::GrantReturned {
         reason: "no permit was granted".to_owned(),
     };
-    let answered = Report::Answered {
-        answer: response,
-        acted: false,
+    let answered = Report::Finished {
+        outcome: response,
+        used_restart_permit: false,
     };
     rig.commit_report(2, healthy_database(), answered).await;
     rig.send_health_samples();

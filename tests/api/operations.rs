@@ -40,11 +40,14 @@ async fn drain_is_immediate_idempotent_and_atomic() {
     let rig = Rig::with_nodes(3).await;
     rig.send_health_samples();
     let drain = |node| ApiRequest::post(&format!("/nodes/{node}/drain"), json!({ "ttl": "2h" }));
-    let once = drain("node-2").header("idempotency-key", "once");
-    let created = send_expecting(&rig, once.clone(), 201).await;
+    let keyed_request = drain("node-2").header("idempotency-key", "once");
+    let created = send_expecting(&rig, keyed_request.clone(), 201).await;
     assert_eq!(created["plan"]["status"], "InProgress");
     assert_eq!(created["plan"]["kind"], "drain");
-    assert_eq!(send_expecting(&rig, once, 200).await["plan"]["id"], "p-1");
+    assert_eq!(
+        send_expecting(&rig, keyed_request, 200).await["plan"]["id"],
+        "p-1"
+    );
     assert_rejected(&rig, drain("node-3"), 409, "plan_live").await;
     let supersede = post_release("/plans/p-1/supersede", json!({}));
     assert_rejected(&rig, supersede, 409, "wrong_status").await;
@@ -62,10 +65,10 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
     let supersede = |changed| post_release("/plans/p-1/supersede", changed);
     let elsewhere = json!({ "binary_url": "https://other.example/x" });
     assert_rejected(&rig, supersede(elsewhere), 422, "url_not_allowed").await;
-    let once = supersede(json!({ "version": "1.2.0" })).header("idempotency-key", "once");
-    send_expecting(&rig, once.clone(), 201).await;
+    let keyed_request = supersede(json!({ "version": "1.2.0" })).header("idempotency-key", "once");
+    send_expecting(&rig, keyed_request.clone(), 201).await;
     assert_eq!(rig.state().plans[&PLAN].status, Status::Cancelled);
-    let second = send_expecting(&rig, once, 200).await;
+    let second = send_expecting(&rig, keyed_request, 200).await;
 
     send_expecting(&rig, ApiRequest::post("/plans/p-2/cancel", json!({})), 200).await;
     let third = send_expecting(
@@ -95,8 +98,11 @@ async fn successor_plan_waits_for_node_in_progress() {
         "Pending"
     );
     assert!(rig.state().plans[&PLAN].cancelling);
-    let why = send_expecting(&rig, ApiRequest::get("/plans/p-2/explain"), 200).await;
-    assert!(why.to_string().contains("after p-1 ends"), "{why}");
+    let explanation = send_expecting(&rig, ApiRequest::get("/plans/p-2/explain"), 200).await;
+    assert!(
+        explanation.to_string().contains("after p-1 ends"),
+        "{explanation}"
+    );
     rig.shutdown().await;
 }
 
@@ -121,14 +127,14 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
             RecordUnreachable {
                 plan,
                 node,
-                is_heard,
+                is_reachable: is_heard,
             }
             .into(),
         )
         .await;
     }
-    let found = send_expecting(&rig, ApiRequest::get("/scopes/west/partitions"), 200).await;
-    let facts = found["records"].as_array().unwrap().iter();
+    let body = send_expecting(&rig, ApiRequest::get("/scopes/west/partitions"), 200).await;
+    let facts = body["records"].as_array().unwrap().iter();
     assert!(
         facts
             .map(|record| &record["fact"]["fact"])
@@ -249,9 +255,9 @@ async fn multi_page_journal_is_exported_and_verified() {
     };
     rig.must_apply_all((0..1_500).map(|_| hold())).await;
     let head = rig.state().head.journal.clone();
-    let found = send_expecting(&rig, ApiRequest::get("/journal/verify"), 200).await;
+    let body = send_expecting(&rig, ApiRequest::get("/journal/verify"), 200).await;
     assert_eq!(
-        (&found["intact"], &found["records"]),
+        (&body["intact"], &body["records"]),
         (&json!(true), &json!(head.count))
     );
     let export = ApiRequest::get("/journal/export")

@@ -38,9 +38,9 @@ async fn completed() -> Rig {
         let rollback_target = old_binary();
         let preflight = Report::Preflight { rollback_target };
         rig.commit_report(number, database.clone(), preflight).await;
-        let already_updated = Report::Answered {
-            answer: IntentResult::AlreadyThere,
-            acted: false,
+        let already_updated = Report::Finished {
+            outcome: IntentResult::AlreadyOnTarget,
+            used_restart_permit: false,
         };
         rig.commit_report(number, database.clone(), already_updated)
             .await;
@@ -60,7 +60,7 @@ pub async fn rolled_again() -> Case {
     let execute = ExecutePlan {
         plan: "p-2".parse().unwrap(),
         revision: None,
-        basis: None,
+        preview_digest: None,
     };
     rig.must_apply(ME, execute.into()).await;
     let rollback_target = old_binary();
@@ -119,8 +119,8 @@ async fn finished_rollback_does_not_suggest_another_rollback() {
     let rig = completed().await;
     let state = rig.state();
     let mut plan = state.plans[&PLAN].clone();
-    assert_eq!(Plan::of(&plan, &state).next, ["rollback p-1"]);
+    assert_eq!(Plan::from_state(&plan, &state).next, ["rollback p-1"]);
     plan.kind = Kind::Rollback;
-    assert_eq!(Plan::of(&plan, &state).next, [""; 0]);
+    assert_eq!(Plan::from_state(&plan, &state).next, [""; 0]);
     rig.shutdown().await;
 }

@@ -58,7 +58,7 @@ pub fn operator_commands() -> Vec<Command> {
             commands.push(Command::ExecutePlan(ExecutePlan {
                 plan,
                 revision,
-                basis: None,
+                preview_digest: None,
             }));
         }
         for direction in [None, Some(Direction::Forward), Some(Direction::Back)] {
@@ -102,7 +102,7 @@ pub fn operator_commands() -> Vec<Command> {
             commands.push(Command::ReleaseSlot(ReleaseSlot {
                 node,
                 host_is_off,
-                heard,
+                is_reachable: heard,
             }));
         }
     }
@@ -151,13 +151,13 @@ pub fn release_commands() -> Vec<Command> {
     metadata.versions.timestamp = 1;
     metadata.revoked.insert(sha256, revocation);
     let metadata = metadata.clone();
-    let keep = Command::UpdateMetadata(UpdateMetadata { metadata });
+    let update_metadata = Command::UpdateMetadata(UpdateMetadata { metadata });
     let window = "daily 00:00-00:00".parse().ok();
     let schedule = Command::ScheduleRolls(ScheduleRolls {
         window,
         cohorts: [].into(),
     });
-    vec![trust, quarantine, keep, lift, schedule]
+    vec![trust, quarantine, update_metadata, lift, schedule]
 }
 
 /// Commands for forming and joining a cluster, settings, CA rotation, the cluster version and
@@ -172,7 +172,7 @@ pub fn membership_commands() -> Vec<Command> {
         peer: String::new(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         settings: Settings::default(),
         token: None,
         version: None,
@@ -238,7 +238,7 @@ pub fn shared_state_commands() -> Vec<Command> {
         Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,
             node: node_name(1),
-            found: Digest::of(b"records"),
+            digest: Digest::of(b"records"),
             signed: None,
         }),
         Command::AbortSnapshot(AbortSnapshot { snapshot }),
@@ -272,7 +272,7 @@ pub fn shared_state_commands() -> Vec<Command> {
         Command::HoldRolls(HoldRolls { ttl_ms: 1 }),
         Command::ReleaseHold(ReleaseHold {
             all: false,
-            of: None,
+            holder: None,
         }),
         Command::UndrainNode(UndrainNode {
             node: node_name(2),

@@ -18,8 +18,8 @@ pub async fn unknown_scope() -> Case {
 }
 
 pub async fn not_drained() -> Case {
-    let ask = ApiRequest::post("/nodes/node-1/undrain", json!({}));
-    (Rig::with_nodes(3).await, ask)
+    let request = ApiRequest::post("/nodes/node-1/undrain", json!({}));
+    (Rig::with_nodes(3).await, request)
 }
 
 /// The scope names an approver that is not a token with an approval key.

@@ -44,7 +44,7 @@ pub async fn start_peer_in_cluster(
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials: issue_credentials(authority, id, cluster),
         handler: handler(Arc::new(OnceLock::new())),
-        joining: Arc::new(|_| false),
+        join_filter: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
         addresses: [(ME.0, peer.to_owned())].into(),

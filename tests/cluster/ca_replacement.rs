@@ -22,27 +22,32 @@ use aegis_updates_server::control::service::{
 use tokio::net::TcpListener;
 
 use super::support::{
-    CLUSTER, Group, Host, One, WAIT_TIMEOUT, admin_call, create_token, eventually, wall_now,
+    CLUSTER, Host, TestCluster, TestMember, WAIT_TIMEOUT, admin_call, create_token, eventually,
+    wall_now,
 };
 
 fn phase(member_service: &MemberService) -> Option<Phase> {
     let state = member_service.replica().state();
-    state.head.authority.as_ref().map(|known| known.step.phase)
+    state
+        .head
+        .ca_rotation
+        .as_ref()
+        .map(|known| known.step.phase)
 }
 
-async fn replace(member_service: &MemberService) {
+async fn start_rotation(member_service: &MemberService) {
     let actor = admin_call(create_token("x")).actor;
-    let begun = member_service.rotate_ca(actor, None, None).await;
-    assert_eq!(begun, Ok(Reply::Done));
+    let result = member_service.rotate_ca(actor, None, None).await;
+    assert_eq!(result, Ok(Reply::Done));
 }
 
 /// Starts an impostor with a certificate for member `id`, signed with the key of `authority`.
-async fn forger(group: &Group, authority: &Authority, id: u64) -> One {
+async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> TestMember {
     let request = Request::create().unwrap();
     let issued = authority.issue(&request.csr_pem, CLUSTER, id, &[], wall_now());
     // The impostor also trusts the members' current CA, so that any rejection comes from the
     // members.
-    let first = group.members[0].keys().credentials.authority_pem;
+    let first = cluster.members[0].keys().credentials.authority_pem;
     let keys = Keys {
         credentials: Credentials {
             authority_pem: format!("{}{first}", authority.certificate_pem),
@@ -53,126 +58,137 @@ async fn forger(group: &Group, authority: &Authority, id: u64) -> One {
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap().to_string();
-    let one = group.start(Host::new(9, id, &at, &keys), listener).await;
-    let peers = one.member_service.replica().member().peer_client();
-    peers.set_address(1, &group.member_service(0).identity().peer);
-    one
+    let member = cluster
+        .start_member(Host::new(9, id, &at, &keys), listener)
+        .await;
+    let peers = member.member_service.replica().member().peer_client();
+    peers.set_address(1, &cluster.member_service(0).identity().peer);
+    member
 }
 
-async fn request_hosts(forger: &One) -> Result<HostsResponse, PeerCallError> {
-    let peers = forger.member_service.replica().member().peer_client();
+async fn request_hosts(impostor: &TestMember) -> Result<HostsResponse, PeerCallError> {
+    let peers = impostor.member_service.replica().member().peer_client();
     peer::request(&peers, MemberId(1), wire::HOSTS, &(), WAIT_TIMEOUT).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_replacement_under_writes_rejects_old_certificates() {
     // Three voters and one learner.
-    let mut group = Group::of(4).await;
-    group.all_vote(3).await;
+    let mut cluster = TestCluster::new(4).await;
+    cluster.wait_for_voters(3).await;
     // One impostor claims an unused member ID, and the other claims that of member 2.
     let before = [
-        forger(&group, &group.authority, 99).await,
-        forger(&group, &group.authority, 2).await,
+        impostor(&cluster, &cluster.authority, 99).await,
+        impostor(&cluster, &cluster.authority, 2).await,
     ];
-    for forger in &before {
-        let response = request_hosts(forger).await;
+    for impostor in &before {
+        let response = request_hosts(impostor).await;
         assert!(
             response.is_ok(),
             "the old CA is still trusted: {response:?}"
         );
     }
-    group.members.iter_mut().for_each(One::tell);
-    let term = group.member_service(0).consensus().term;
-    let old = group.member_service(0).identity().ca_fingerprint;
-    replace(group.member_service((group.leader() + 1) % 4)).await;
+    cluster
+        .members
+        .iter_mut()
+        .for_each(TestMember::start_sampling);
+    let term = cluster.member_service(0).consensus().term;
+    let old = cluster.member_service(0).identity().ca_fingerprint;
+    start_rotation(cluster.member_service((cluster.leader() + 1) % 4)).await;
     let written = AtomicUsize::new(0);
     eventually("it is replaced", async || {
         let number = written.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}", number);
-        let result = group.write_at(number % 4, create_token(&name)).await;
+        let result = cluster.write_at(number % 4, create_token(&name)).await;
         assert!(result.is_ok(), "write {number}: {result:?}");
         let all = |is: fn(&MemberService) -> bool| {
-            group.members.iter().all(|one| is(&one.member_service))
+            cluster
+                .members
+                .iter()
+                .all(|member| is(&member.member_service))
         };
-        all(|one| phase(one).is_none()) && number > 20
+        all(|member| phase(member).is_none()) && number > 20
     })
     .await;
     assert_eq!(
-        group.member_service(0).consensus().term,
+        cluster.member_service(0).consensus().term,
         term,
         "an election"
     );
-    let new = group.member_service(0).identity().ca_fingerprint;
+    let new = cluster.member_service(0).identity().ca_fingerprint;
     assert_ne!(new, old);
-    for one in &group.members {
-        assert_eq!(one.member_service.identity().ca_fingerprint, new);
+    for member in &cluster.members {
+        assert_eq!(member.member_service.identity().ca_fingerprint, new);
     }
-    let after = forger(&group, &group.authority, 98).await;
-    for forger in before.into_iter().chain([after]) {
-        let response = request_hosts(&forger).await;
+    let after = impostor(&cluster, &cluster.authority, 98).await;
+    for impostor in before.into_iter().chain([after]) {
+        let response = request_hosts(&impostor).await;
         assert!(response.is_err(), "{response:?}");
-        forger.end().await;
+        impostor.shutdown().await;
     }
-    group.join(5).await;
-    for one in group.members {
-        let host = one.end().await;
+    cluster.join(5).await;
+    for member in cluster.members {
+        let host = member.shutdown().await;
         let keys = host.keys();
         let trusted = fingerprint(&keys.credentials.authority_pem).unwrap();
         assert_eq!(
             (trusted, keys.credentials.issuer()),
             (*new.as_bytes(), Some(trusted))
         );
-        assert!(!keys.credentials.trusts(&group.authority), "{}", host.id);
-        for held in &keys.authorities {
-            assert_eq!(fingerprint(&held.certificate_pem).unwrap(), trusted);
+        assert!(!keys.credentials.trusts(&cluster.authority), "{}", host.id);
+        for authority in &keys.authorities {
+            assert_eq!(fingerprint(&authority.certificate_pem).unwrap(), trusted);
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ca_replacement_waits_for_stopped_member() {
-    let mut group = Group::of(3).await;
-    group.all_vote(3).await;
-    let leader = group.member_service(group.leader()).replica().me();
-    group.members.iter_mut().for_each(One::tell);
-    replace(group.member_service(0)).await;
-    for due in [Phase::Trust, Phase::Show, Phase::Drop] {
-        let at = group
+    let mut cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
+    let leader = cluster.member_service(cluster.leader()).replica().me();
+    cluster
+        .members
+        .iter_mut()
+        .for_each(TestMember::start_sampling);
+    start_rotation(cluster.member_service(0)).await;
+    for expected_phase in [Phase::Trust, Phase::Present, Phase::DropOld] {
+        let at = cluster
             .members
             .iter()
-            .position(|one| one.id() != leader)
+            .position(|member| member.id() != leader)
             .unwrap();
-        let here = group
+        let leader_index = cluster
             .members
             .iter()
-            .position(|one| one.id() == leader)
+            .position(|member| member.id() == leader)
             .unwrap();
-        let leader_service = group.members[here].member_service.clone();
+        let leader_service = cluster.members[leader_index].member_service.clone();
         eventually("the phase begins", async || {
-            phase(&leader_service) == Some(due)
+            phase(&leader_service) == Some(expected_phase)
         })
         .await;
-        let host = group.members.remove(at).end().await;
-        let away = format!("node-{}", host.number);
+        let host = cluster.members.remove(at).shutdown().await;
+        let stopped_node = format!("node-{}", host.number);
         eventually("only it is waited for", async || {
             let waits = leader_service.explain().await.unwrap_or_default();
             let wait = waits.into_iter().find(|wait| wait.code == "replacing_ca");
-            wait.is_some_and(|wait| wait.detail.ends_with(&format!("yet: {away}")))
+            wait.is_some_and(|wait| wait.detail.ends_with(&format!("yet: {stopped_node}")))
         })
         .await;
         // Wait until the stopped member's last sample has expired.
         tokio::time::sleep(HEALTH_AGE_MAX.as_duration() + Duration::from_secs(1)).await;
         assert_eq!(
             phase(&leader_service),
-            Some(due),
+            Some(expected_phase),
             "the phase must wait for the stopped member"
         );
-        group.again(host).await;
-        group.members.iter_mut().last().unwrap().tell();
+        cluster.restart(host).await;
+        cluster.members.iter_mut().last().unwrap().start_sampling();
     }
     eventually("it is replaced", async || {
-        phase(group.member_service(0)).is_none()
+        phase(cluster.member_service(0)).is_none()
     })
     .await;
-    group.end().await;
+    cluster.shutdown().await;
 }

@@ -8,7 +8,7 @@ use aegis_updates_core::base::limits::CLOCK_SKEW_MAX;
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_raft::store::{ClockReading, HostClock, SystemClock};
 
-use super::support::{Group, create_token, eventually};
+use super::support::{TestCluster, create_token, eventually};
 
 const TEN_YEARS_MS: i64 = 10 * 365 * 86_400_000;
 
@@ -53,15 +53,15 @@ pub fn sample() -> Sample {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn replicated_time_ignores_skewed_leader_clock() {
-    let group = Group::of(3).await;
-    group.all_vote(3).await;
+    let cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
     let started_ms = SystemClock::new().unwrap().now().wall_ms;
     for (number, ahead_ms) in [TEN_YEARS_MS, -TEN_YEARS_MS].into_iter().enumerate() {
-        let leader = group.leader();
-        let clock = &group.members[leader].clock;
+        let leader = cluster.leader();
+        let clock = &cluster.members[leader].clock;
         clock.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         let wall_ms = || {
-            let state = group.member_service(leader).replica().state();
+            let state = cluster.member_service(leader).replica().state();
             i64::try_from(state.head.clock.wall_ms).unwrap()
         };
         let before_ms = wall_ms();
@@ -70,10 +70,10 @@ async fn replicated_time_ignores_skewed_leader_clock() {
         eventually("the replicated time advances", async || {
             written += 1;
             let name = create_token(&format!("{number}-{written}"));
-            let _ = group.write_at(leader, name).await;
-            for (at, one) in group.members.iter().enumerate() {
-                let node: NodeName = format!("node-{}", at + 1).parse().unwrap();
-                one.member_service.send_sample(node, sample()).await;
+            let _ = cluster.write_at(leader, name).await;
+            for (index, member) in cluster.members.iter().enumerate() {
+                let node: NodeName = format!("node-{}", index + 1).parse().unwrap();
+                member.member_service.send_sample(node, sample()).await;
             }
             wall_ms() > before_ms.max(started_ms)
         })
@@ -85,5 +85,5 @@ async fn replicated_time_ignores_skewed_leader_clock() {
         );
         clock.ahead_ms.store(0, Ordering::Relaxed);
     }
-    group.end().await;
+    cluster.shutdown().await;
 }

@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::support::Group;
+use super::support::TestCluster;
 
 const WRITERS: [usize; 3] = [1, 64, 256];
 /// The two systems are measured in alternating intervals, because a machine's speed varies over
@@ -30,45 +30,45 @@ const WARM_UP: Duration = Duration::from_millis(300);
 /// The payload size, which is about that of a host's report for one step.
 const BYTES: usize = 300;
 
-static NUMBER: AtomicU64 = AtomicU64::new(1);
+static NEXT_EPOCH: AtomicU64 = AtomicU64::new(1);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn commits() {
-    let group = Group::of(3).await;
-    group.all_vote(3).await;
-    let leader = group.leader();
+    let cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
+    let leader = cluster.leader();
     let etcd = std::env::var("ETCD").ok();
     for writers in WRITERS {
-        let ours = (0..writers).map(|writer| {
-            let service = group.members[leader].member_service.clone();
+        let our_writers = (0..writers).map(|writer| {
+            let service = cluster.members[leader].member_service.clone();
             let key = format!("{writer:0>BYTES$}");
             move || {
                 let (service, keys) = (service.clone(), vec![key.clone()]);
                 async move {
-                    let epoch = NUMBER.fetch_add(1, Ordering::Relaxed);
+                    let epoch = NEXT_EPOCH.fetch_add(1, Ordering::Relaxed);
                     let write = Command::InvalidateCache(InvalidateCache { keys, epoch });
                     let written = service.submit(crate::helpers::admin_call(write)).await;
                     assert_eq!(written.unwrap(), Reply::Done);
                 }
             }
         });
-        let mut theirs = Vec::new();
+        let mut etcd_writers = Vec::new();
         for (writer, etcd) in (0..writers).zip(etcd.iter().cycle().cloned()) {
             let connection = connect(&etcd).await;
-            theirs.push(move || put(connection.clone(), etcd.clone(), writer));
+            etcd_writers.push(move || put(connection.clone(), etcd.clone(), writer));
         }
         let (mut our_latencies, mut etcd_latencies) = (Vec::new(), Vec::new());
         for _ in 0..INTERVALS {
-            our_latencies.extend(measure_interval(ours.clone()).await);
-            etcd_latencies.extend(measure_interval(theirs.iter().cloned()).await);
+            our_latencies.extend(measure_interval(our_writers.clone()).await);
+            etcd_latencies.extend(measure_interval(etcd_writers.iter().cloned()).await);
         }
         print_result("ours", writers, our_latencies);
         if etcd.is_some() {
             print_result("etcd", writers, etcd_latencies);
         }
     }
-    group.end().await;
+    cluster.shutdown().await;
 }
 
 /// Runs the writers for one interval and returns the latency of each write.
@@ -97,13 +97,13 @@ async fn measure_interval<W: Future<Output = ()> + Send + 'static>(
 fn print_result(system: &str, writers: usize, mut latencies: Vec<Duration>) {
     latencies.sort_unstable();
     let rate = latencies.len() as f64 / (INTERVAL * INTERVALS).as_secs_f64();
-    let at = |share: f64| {
+    let percentile_ms = |share: f64| {
         latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1_000.0
     };
     println!(
         "measure commits: who={system} writers={writers} rate={rate:.0} p50_ms={:.2} p99_ms={:.2}",
-        at(0.5),
-        at(0.99)
+        percentile_ms(0.5),
+        percentile_ms(0.99)
     );
 }
 

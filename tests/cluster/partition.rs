@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::support::{Group, admin_call, create_token, eventually};
+use super::support::{TestCluster, admin_call, create_token, eventually};
 
 /// The write timeout plus a margin.
 const RESPONSE_TIME_MAX: Duration = Duration::from_millis(2_500);
@@ -29,26 +29,28 @@ const REQUESTS: usize = 100;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn majority_continues_when_leader_is_partitioned() {
-    let group = Group::of(3).await;
-    group.all_vote(3).await;
-    let old = group.leader();
+    let cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
+    let old = cluster.leader();
     let other = (old + 1) % 3;
-    group.write_at(old, create_token("before")).await.unwrap();
-    group.cuts.cut(group.members[old].id());
+    cluster.write_at(old, create_token("before")).await.unwrap();
+    cluster.partitions.isolate(cluster.members[old].id());
     eventually("a write is accepted again", async || {
         // An attempt with an unknown outcome may have been applied, and retries are then rejected
         // as duplicates.
-        let written = group.write_at(other, create_token("after")).await.is_ok();
-        written || group.has(other, "after")
+        let written = cluster.write_at(other, create_token("after")).await.is_ok();
+        written || cluster.has_token(other, "after")
     })
     .await;
-    let late = group.write_at(old, create_token("at-the-old-leader")).await;
+    let late = cluster
+        .write_at(old, create_token("at-the-old-leader"))
+        .await;
     assert!(is_unavailable(&late), "{late:?}");
-    group.cuts.heal();
+    cluster.partitions.heal();
     eventually(
         "the old leader has what was written without it",
         async || {
-            let local = group
+            let local = cluster
                 .member_service(old)
                 .read(Consistency::Local)
                 .await
@@ -57,29 +59,29 @@ async fn majority_continues_when_leader_is_partitioned() {
         },
     )
     .await;
-    let state = group
+    let state = cluster
         .member_service(old)
         .read(Consistency::Linearizable)
         .await;
     let tokens = &state.unwrap().state.tokens;
     assert!(tokens.contains_key("before"));
-    group.end().await;
+    cluster.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_leader_responds_in_time_and_reads_locally() {
-    let group = Group::of(3).await;
-    group.all_vote(3).await;
-    let leader = group.leader();
-    check_isolated_member(group, leader).await;
+    let cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
+    let leader = cluster.leader();
+    check_isolated_member(cluster, leader).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn isolated_follower_responds_in_time_and_reads_locally() {
-    let group = Group::of(3).await;
-    group.all_vote(3).await;
-    let follower = (group.leader() + 1) % 3;
-    check_isolated_member(group, follower).await;
+    let cluster = TestCluster::new(3).await;
+    cluster.wait_for_voters(3).await;
+    let follower = (cluster.leader() + 1) % 3;
+    check_isolated_member(cluster, follower).await;
 }
 
 /// Isolates one member while clients write to it continuously, sends many more requests, and checks
@@ -87,45 +89,45 @@ async fn isolated_follower_responds_in_time_and_reads_locally() {
 ///
 /// Each request gets its own task, as a connection does. Requests that share a task starve each
 /// other.
-async fn check_isolated_member(group: Group, isolated: usize) {
-    let group = Arc::new(group);
+async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
+    let cluster = Arc::new(cluster);
     let (cut, is_cut) = watch::channel(false);
-    let busy = (0..CLIENTS).map(|client| {
+    let writers = (0..CLIENTS).map(|client| {
         tokio::spawn(write_until_partitioned(
-            group.clone(),
+            cluster.clone(),
             isolated,
             client,
             is_cut.clone(),
         ))
     });
-    let busy: Vec<_> = busy.collect();
+    let writers: Vec<_> = writers.collect();
     let last = format!("busy-{}-5", CLIENTS - 1);
     eventually("the clients are well under way", async || {
-        group.has(isolated, &last)
+        cluster.has_token(isolated, &last)
     })
     .await;
-    for at in (0..3).filter(|at| *at != isolated) {
-        group.cuts.cut(group.members[at].id());
+    for index in (0..3).filter(|index| *index != isolated) {
+        cluster.partitions.isolate(cluster.members[index].id());
     }
     cut.send_replace(true);
 
     let after = (0..REQUESTS).map(|number| {
         tokio::spawn(write(
-            group.clone(),
+            cluster.clone(),
             isolated,
             format!("after-{number}"),
             true,
         ))
     });
     let after: Vec<_> = after.collect();
-    check_other_requests(&group, isolated).await;
+    check_other_requests(&cluster, isolated).await;
     let mut written = Vec::new();
     for one in after {
         let one = one.await.unwrap();
         assert!(one.response.is_err(), "written without quorum: {one:?}");
         written.push(one);
     }
-    for client in busy {
+    for client in writers {
         written.extend(client.await.unwrap());
     }
     assert!(
@@ -133,39 +135,39 @@ async fn check_isolated_member(group: Group, isolated: usize) {
         "no request was in flight at the loss"
     );
 
-    let local = group
+    let local = cluster
         .member_service(isolated)
         .read(Consistency::Local)
         .await
         .unwrap();
     assert!(local.state.tokens.contains_key("busy-0-0"));
     assert!(local.stale_ms.is_some_and(|age| age >= 1_000), "{local:?}");
-    group.cuts.heal();
-    let reading = eventually_read(&group, isolated).await;
+    cluster.partitions.heal();
+    let reading = read_with_retries(&cluster, isolated).await;
     for one in &written {
         one.check(reading.state.tokens.contains_key(&one.name));
     }
-    Arc::into_inner(group)
+    Arc::into_inner(cluster)
         .expect("every task has ended")
-        .end()
+        .shutdown()
         .await;
 }
 
 /// Checks that no other kind of request waits for a quorum longer than a write does.
-async fn check_other_requests(group: &Arc<Group>, isolated: usize) {
-    let other = group.member_service((isolated + 1) % 3).identity().node;
+async fn check_other_requests(cluster: &Arc<TestCluster>, isolated: usize) {
+    let other = cluster.member_service((isolated + 1) % 3).identity().node;
     let mut requests = JoinSet::new();
-    let ask = |what: &'static str,
-               of: fn(Arc<MemberService>, NodeName) -> BoxFuture<'static, ()>| {
+    let timed = |what: &'static str,
+                 send: fn(Arc<MemberService>, NodeName) -> BoxFuture<'static, ()>| {
         assert_in_time(
             what,
-            of(
-                group.members[isolated].member_service.clone(),
+            send(
+                cluster.members[isolated].member_service.clone(),
                 other.clone(),
             ),
         )
     };
-    requests.spawn(ask("a linearizable read", |one, _| {
+    requests.spawn(timed("a linearizable read", |one, _| {
         Box::pin(async move {
             let read = one.read(Consistency::Linearizable).await;
             let lost = read.expect_err("there is no quorum");
@@ -175,13 +177,13 @@ async fn check_other_requests(group: &Arc<Group>, isolated: usize) {
             ));
         })
     }));
-    requests.spawn(ask("a transfer", |one, other| {
+    requests.spawn(timed("a transfer", |one, other| {
         Box::pin(async move {
             let moved = one.transfer_leader(actor(), None, other).await;
             assert!(is_unavailable(&moved), "{moved:?}");
         })
     }));
-    requests.spawn(ask("a demotion", |one, other| {
+    requests.spawn(timed("a demotion", |one, other| {
         Box::pin(async move {
             let act = MembershipAction::Demote;
             let demoted = one.change_member(actor(), None, other, act).await;
@@ -190,19 +192,19 @@ async fn check_other_requests(group: &Arc<Group>, isolated: usize) {
     }));
     // An isolated leader serves `explain` and `hosts` from its own view. An isolated follower
     // cannot reach the leader.
-    requests.spawn(ask("explain", |one, _| {
+    requests.spawn(timed("explain", |one, _| {
         Box::pin(async move {
             let lost = one.explain().await.err();
             assert_ne!(lost, Some(Unavailable::ShuttingDown));
         })
     }));
-    requests.spawn(ask("the hosts", |one, _| {
+    requests.spawn(timed("the hosts", |one, _| {
         Box::pin(async move {
             assert_eq!(one.hosts().await.len(), 3);
         })
     }));
-    while let Some(answered) = requests.join_next().await {
-        answered.unwrap();
+    while let Some(result) = requests.join_next().await {
+        result.unwrap();
     }
 }
 
@@ -236,23 +238,28 @@ impl Write {
 }
 
 async fn write_until_partitioned(
-    group: Arc<Group>,
-    at: usize,
+    cluster: Arc<TestCluster>,
+    index: usize,
     client: usize,
     is_cut: watch::Receiver<bool>,
 ) -> Vec<Write> {
     let mut written = Vec::new();
     while !*is_cut.borrow() {
         let name = format!("busy-{client}-{}", written.len());
-        let mut one = write(group.clone(), at, name, false).await;
+        let mut one = write(cluster.clone(), index, name, false).await;
         one.was_in_flight = *is_cut.borrow();
         written.push(one);
     }
     written
 }
 
-async fn write(group: Arc<Group>, at: usize, name: String, was_in_flight: bool) -> Write {
-    let response = assert_in_time(&name, group.write_at(at, create_token(&name))).await;
+async fn write(
+    cluster: Arc<TestCluster>,
+    index: usize,
+    name: String,
+    was_in_flight: bool,
+) -> Write {
+    let response = assert_in_time(&name, cluster.write_at(index, create_token(&name))).await;
     Write {
         name,
         was_in_flight,
@@ -278,11 +285,11 @@ fn is_unavailable(response: &Result<Reply, WriteError>) -> bool {
     )
 }
 
-async fn eventually_read(group: &Group, at: usize) -> StateRead {
+async fn read_with_retries(cluster: &TestCluster, index: usize) -> StateRead {
     let mut reading = None;
     eventually("a linearizable read is answered again", async || {
-        reading = group
-            .member_service(at)
+        reading = cluster
+            .member_service(index)
             .read(Consistency::Linearizable)
             .await
             .ok();

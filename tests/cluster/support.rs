@@ -14,7 +14,7 @@ use aegis_updates_core::state_machine::commands::{
     Command, CreateToken, FormCluster, JoinCluster, Settings,
 };
 use aegis_updates_core::state_machine::state::Reply;
-use aegis_updates_raft::application::Node as Seat;
+use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy};
 use aegis_updates_raft::network::{FaultAction, Faults, JOIN, MessageKind, request_join};
@@ -45,13 +45,13 @@ pub use crate::helpers::{
 };
 
 /// A placeholder for the CA's fingerprint in a new member's identity.
-const SECRET: [u8; 32] = [7; 32];
+const PLACEHOLDER_FINGERPRINT: [u8; 32] = [7; 32];
 
 /// The members that are partitioned off. Every message to or from them is refused.
 #[derive(Default)]
-pub struct Cuts(Mutex<BTreeSet<u64>>);
+pub struct Partitions(Mutex<BTreeSet<u64>>);
 
-impl Faults for Cuts {
+impl Faults for Partitions {
     fn before(&self, from: u64, to: u64, _: MessageKind) -> FaultAction {
         let cut = self.0.lock().unwrap();
         if cut.contains(&from) || cut.contains(&to) {
@@ -62,8 +62,8 @@ impl Faults for Cuts {
     }
 }
 
-impl Cuts {
-    pub fn cut(&self, id: MemberId) {
+impl Partitions {
+    pub fn isolate(&self, id: MemberId) {
         self.0.lock().unwrap().insert(id.0);
     }
 
@@ -73,11 +73,11 @@ impl Cuts {
 }
 
 /// One running member and its background tasks.
-pub struct One {
+pub struct TestMember {
     pub member_service: Arc<MemberService>,
     pub clock: Arc<OffsetClock>,
     stop: watch::Sender<bool>,
-    work: JoinSet<()>,
+    tasks: JoinSet<()>,
     host: Host,
 }
 
@@ -100,7 +100,9 @@ impl Host {
             peer: peer.to_owned(),
             dir: TempDir::new().unwrap(),
         };
-        Files(host.dir.path().to_owned()).save_keys(keys).unwrap();
+        KeySavingHost(host.dir.path().to_owned())
+            .save_keys(keys)
+            .unwrap();
         host
     }
 
@@ -114,15 +116,15 @@ impl Host {
 }
 
 /// A stub host without a database that saves its keys to a directory, as the daemon does.
-struct Files(PathBuf);
+struct KeySavingHost(PathBuf);
 
-impl LocalHost for Files {
+impl LocalHost for KeySavingHost {
     fn check_release(
         &self,
-        ask: HostCheckRequest,
+        message: HostCheckRequest,
         origins: Vec<String>,
     ) -> BoxFuture<'_, HostCheck> {
-        StubHost.check_release(ask, origins)
+        StubHost.check_release(message, origins)
     }
 
     fn database_ready(&self) -> bool {
@@ -135,18 +137,18 @@ impl LocalHost for Files {
     }
 }
 
-impl One {
+impl TestMember {
     pub fn id(&self) -> MemberId {
         self.member_service.replica().me()
     }
 
     /// Starts a task that sends health samples until the member stops, as a host's driver does.
-    pub fn tell(&mut self) {
+    pub fn start_sampling(&mut self) {
         let (member_service, node) = (
             self.member_service.clone(),
             self.member_service.identity().node,
         );
-        self.work.spawn(async move {
+        self.tasks.spawn(async move {
             loop {
                 member_service.send_sample(node.clone(), sample()).await;
                 sleep(Duration::from_millis(200)).await;
@@ -160,42 +162,42 @@ impl One {
     }
 
     /// Stops the member and returns its host, from which `TestCluster::restart` can start it again.
-    pub async fn end(mut self) -> Host {
+    pub async fn shutdown(mut self) -> Host {
         let _ = self.stop.send(true);
         self.member_service.replica().member().shutdown().await;
-        self.work.shutdown().await;
+        self.tasks.shutdown().await;
         self.host
     }
 }
 
 /// A cluster of running members. Methods that take `index` address a member by its position in
 /// `members`.
-pub struct Group {
-    pub members: Vec<One>,
-    pub cuts: Arc<Cuts>,
+pub struct TestCluster {
+    pub members: Vec<TestMember>,
+    pub partitions: Arc<Partitions>,
     /// The CA that the cluster was formed with.
     pub authority: Authority,
 }
 
-impl Group {
+impl TestCluster {
     /// Starts a cluster of `count` members. The first forms it, and the others join through a peer
     /// listener.
-    pub async fn of(count: usize) -> Self {
+    pub async fn new(count: usize) -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
-        let mut group = Self {
+        let mut cluster = Self {
             members: Vec::new(),
-            cuts: Arc::default(),
+            partitions: Arc::default(),
             authority,
         };
-        group.found().await;
+        cluster.form().await;
         for number in 2..=count {
-            group.join(number).await;
+            cluster.join(number).await;
         }
-        group
+        cluster
     }
 
     /// Starts the first member and forms the cluster.
-    async fn found(&mut self) {
+    async fn form(&mut self) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
@@ -214,14 +216,16 @@ impl Group {
             credentials,
             authorities: vec![self.authority.clone()],
         };
-        let one = self.start(Host::new(1, 1, &peer, &keys), listener).await;
-        let replica = one.member_service.replica().clone();
-        let seat = Seat {
+        let test_member = self
+            .start_member(Host::new(1, 1, &peer, &keys), listener)
+            .await;
+        let replica = test_member.member_service.replica().clone();
+        let raft_node = RaftNode {
             name: "node-1".to_owned(),
             peer_addr: peer.clone(),
             key: None,
         };
-        replica.member().init(seat).await.unwrap();
+        replica.member().init(raft_node).await.unwrap();
         let founder = FormCluster {
             cluster: CLUSTER.to_owned(),
             node: "node-1".parse().unwrap(),
@@ -232,7 +236,7 @@ impl Group {
             zone: None,
             key: None,
             // `watched` means observe-only.
-            watched: false,
+            observe_only: false,
             settings: Settings {
                 url_allow: vec!["https://".to_owned()],
                 ..Settings::default()
@@ -246,7 +250,7 @@ impl Group {
             replica.state().head.cluster.is_some()
         })
         .await;
-        self.members.push(one);
+        self.members.push(test_member);
     }
 
     /// Adds the member `node-NUMBER`, as `serve --join` does.
@@ -256,10 +260,10 @@ impl Group {
 
     /// Like `join`, but derives the join token from `token_seed`. Reusing a node name requires a
     /// new token.
-    pub async fn join_as(&mut self, number: usize, ticket: &str) -> MemberId {
-        let secret = Digest::of(ticket.as_bytes());
+    pub async fn join_as(&mut self, number: usize, token_seed: &str) -> MemberId {
+        let secret = Digest::of(token_seed.as_bytes());
         let token = Command::CreateToken(CreateToken {
-            id: format!("join-{}", ticket.replace(' ', "-")),
+            id: format!("join-{}", token_seed.replace(' ', "-")),
             hash: Digest::of(secret.as_bytes()),
             grants: Permission::Join,
             ttl_ms: 60_000,
@@ -269,25 +273,25 @@ impl Group {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
-        let ask = JoinRequest {
+        let message = JoinRequest {
             owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
-                nonce: Digest::of(format!("nonce of {ticket}").as_bytes()),
+                nonce: Digest::of(format!("nonce of {token_seed}").as_bytes()),
                 node: format!("node-{number}").parse().unwrap(),
                 address: format!("http://{peer}"),
                 api: String::new(),
                 peer: peer.clone(),
                 zone: None,
                 key: None,
-                watched: false,
+                observe_only: false,
             },
             csr_pem: request.csr_pem.clone(),
             supports: None,
         };
         // Join through the last member, which forwards the request to the holder of the CA's key.
-        let door = self.members.last().unwrap();
-        let admitted = ask_in(&door.member_service.identity(), &ask).await;
+        let contact = self.members.last().unwrap();
+        let admitted = join_until_admitted(&contact.member_service.identity(), &message).await;
         let credentials = Credentials {
             authority_pem: admitted.authority_pem,
             certificate_pem: admitted.certificate_pem,
@@ -299,24 +303,24 @@ impl Group {
             authorities: Vec::new(),
         };
         let host = Host::new(number, id.0, &peer, &keys);
-        let one = self.start(host, listener).await;
+        let test_member = self.start_member(host, listener).await;
         eventually("the joiner is a member", async || {
-            one.member_service.consensus().leader.is_some()
+            test_member.member_service.consensus().leader.is_some()
         })
         .await;
-        self.members.push(one);
+        self.members.push(test_member);
         id
     }
 
     /// Restarts the member of a stopped host.
-    pub async fn again(&mut self, host: Host) {
+    pub async fn restart(&mut self, host: Host) {
         let listener = TcpListener::bind(&host.peer).await.unwrap();
-        let one = self.start(host, listener).await;
-        self.members.push(one);
+        let test_member = self.start_member(host, listener).await;
+        self.members.push(test_member);
     }
 
     /// Starts a member on `host` without adding it to `members`.
-    pub async fn start(&self, host: Host, listener: TcpListener) -> One {
+    pub async fn start_member(&self, host: Host, listener: TcpListener) -> TestMember {
         let (number, id, keys) = (host.number, host.id, host.keys());
         let owner = store::Identity {
             cluster: CLUSTER.to_owned(),
@@ -332,17 +336,17 @@ impl Group {
         )
         .unwrap();
         let (machine, published) = StateMachine::new(fatal);
-        let slot: ServiceCell = Arc::new(OnceLock::new());
+        let service_cell: ServiceCell = Arc::new(OnceLock::new());
         let peer = listener.local_addr().unwrap().to_string();
         let peers = PeerSettings {
             listener,
             credentials: keys.credentials.clone(),
-            handler: handler(slot.clone()),
-            joining: Arc::new(|_| true),
+            handler: handler(service_cell.clone()),
+            join_filter: Arc::new(|_| true),
             anonymous_join: true,
             advertised: None,
             addresses: BTreeMap::new(),
-            faults: Some(self.cuts.clone()),
+            faults: Some(self.partitions.clone()),
         };
         let settings = member::Settings {
             timing: TIMING,
@@ -351,92 +355,95 @@ impl Group {
         let member = Member::start(settings, store, machine, peers)
             .await
             .unwrap();
-        let evidence = Arc::new(SampleStore::default());
+        let samples = Arc::new(SampleStore::default());
         let clock = Arc::new(OffsetClock::new());
         let timeouts = Timeouts::default();
-        let replica = Replica::new(member, published, evidence.clone(), clock.clone(), timeouts);
+        let replica = Replica::new(member, published, samples.clone(), clock.clone(), timeouts);
         let identity = Identity {
             cluster: CLUSTER.to_owned(),
             node: format!("node-{number}").parse().unwrap(),
             member: MemberId(id),
-            ca_fingerprint: Digest::from_bytes(SECRET),
+            ca_fingerprint: Digest::from_bytes(PLACEHOLDER_FINGERPRINT),
             peer,
             insecure_plaintext: false,
         };
-        let beside = Arc::new(Files(host.dir.path().to_owned()));
-        let member_service = MemberService::new(replica.clone(), identity, keys, beside);
+        let local_host = Arc::new(KeySavingHost(host.dir.path().to_owned()));
+        let member_service = MemberService::new(replica.clone(), identity, keys, local_host);
         let member_service = Arc::new(member_service);
-        assert!(slot.set(member_service.clone()).is_ok());
+        assert!(service_cell.set(member_service.clone()).is_ok());
         let (stop, stopped) = watch::channel(false);
         let mut work = JoinSet::new();
-        work.spawn(reconciler::run(replica.clone(), evidence, stopped.clone()));
+        work.spawn(reconciler::run(replica.clone(), samples, stopped.clone()));
         work.spawn(term::run_ticks(replica, stopped.clone()));
         work.spawn(member_service::maintain_membership(
             member_service.clone(),
             stopped,
         ));
-        One {
+        TestMember {
             member_service,
             clock,
             stop,
-            work,
+            tasks: work,
             host,
         }
     }
 
-    pub fn member_service(&self, at: usize) -> &MemberService {
-        &self.members[at].member_service
+    pub fn member_service(&self, index: usize) -> &MemberService {
+        &self.members[index].member_service
     }
 
     /// Submits a client's write to the member at `index`.
-    pub async fn write_at(&self, at: usize, command: Command) -> Result<Reply, WriteError> {
-        self.member_service(at).submit(admin_call(command)).await
+    pub async fn write_at(&self, index: usize, command: Command) -> Result<Reply, WriteError> {
+        self.member_service(index).submit(admin_call(command)).await
     }
 
     /// Waits until every member sees `count` voters and no membership change in progress.
-    pub async fn all_vote(&self, count: usize) {
-        for one in &self.members {
+    pub async fn wait_for_voters(&self, count: usize) {
+        for test_member in &self.members {
             eventually("all vote", async || {
-                let seen = one.member_service.consensus();
-                seen.voters.len() == count && !seen.changing
+                let view = test_member.member_service.consensus();
+                view.voters.len() == count && !view.changing
             })
             .await;
         }
     }
 
     /// Returns whether the member has applied the write that creates `token`.
-    pub fn has(&self, at: usize, token: &str) -> bool {
-        let replica = self.member_service(at).replica();
+    pub fn has_token(&self, index: usize, token: &str) -> bool {
+        let replica = self.member_service(index).replica();
         replica.state().tokens.contains_key(token)
     }
 
     /// Returns the index of the leader, as the first member sees it.
     pub fn leader(&self) -> usize {
         let leader = self.members[0].member_service.consensus().leader.unwrap();
-        let at = self.members.iter().position(|one| one.id() == leader);
-        at.unwrap()
+        let index = self
+            .members
+            .iter()
+            .position(|test_member| test_member.id() == leader);
+        index.unwrap()
     }
 
-    pub async fn end(self) {
-        for one in self.members {
-            one.end().await;
+    pub async fn shutdown(self) {
+        for test_member in self.members {
+            test_member.shutdown().await;
         }
     }
 }
 
 /// Sends a join request until it is accepted. A member that has just joined may not yet know who
 /// holds the CA's key.
-async fn ask_in(door: &Identity, ask: &JoinRequest) -> Admitted {
-    let fingerprint = *door.ca_fingerprint.as_bytes();
+async fn join_until_admitted(contact: &Identity, message: &JoinRequest) -> Admitted {
+    let fingerprint = *contact.ca_fingerprint.as_bytes();
     let end = Instant::now() + WAIT_TIMEOUT;
     loop {
         let request = http::Request::post(JOIN)
-            .body(Bytes::from(wire::encode(ask).unwrap()))
+            .body(Bytes::from(wire::encode(message).unwrap()))
             .unwrap();
-        let answer = request_join(&door.peer, fingerprint, request, WAIT_TIMEOUT)
+        let response = request_join(&contact.peer, fingerprint, request, WAIT_TIMEOUT)
             .await
             .unwrap();
-        match wire::decode(answer.body()).unwrap() {
+        match wire::decode(response.body()).unwrap() {
             JoinResponse::Admitted(admitted) => return admitted,
             other => assert!(Instant::now() < end, "not admitted: {other:?}"),
         }

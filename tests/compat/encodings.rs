@@ -49,7 +49,7 @@ fn entries() -> Vec<(&'static str, Submission)> {
         peer: "127.0.0.1:3".to_owned(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         settings: Settings {
             url_allow: vec!["https://a.example/".to_owned()],
             ..Settings::default()

@@ -32,7 +32,7 @@ fn flipped_bit_is_detected_before_use() {
         for position in 0..POSITIONS {
             let name = format!("{victim:?}");
             match run_case(victim, position) {
-                Ok(left) => tally.record(&name, Ok(left.to_owned())),
+                Ok(installed) => tally.record(&name, Ok(installed.to_owned())),
                 Err(why) => tally.record(&name, Err(format!("place {position}: {why}"))),
             }
         }
@@ -42,37 +42,37 @@ fn flipped_bit_is_detected_before_use() {
 
 fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = HostFiles::create(root.path());
-    let baseline = Baseline::of(&job);
+    let host_files = HostFiles::create(root.path());
+    let baseline = Baseline::capture(&host_files);
     let url = format!("file://{}/origin/release", root.path().display());
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(job.run(Operation::Update, &url))?;
+    runtime.block_on(host_files.run(Operation::Update, &url))?;
     match victim {
         Victim::Staged => {
-            runtime.block_on(job.run(Operation::RollBack, &url))?;
+            runtime.block_on(host_files.run(Operation::RollBack, &url))?;
             flip(
                 &file(root.path(), "artifacts", &new_digest().to_string()),
                 position,
             );
-            runtime.block_on(job.run(Operation::Update, &url))?;
-            expect(&job, &baseline, "new")
+            runtime.block_on(host_files.run(Operation::Update, &url))?;
+            expect_installed(&host_files, &baseline, "new")
         }
         Victim::Kept => {
             flip(
                 &file(root.path(), "backups", &old_digest().to_string()),
                 position,
             );
-            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
-            expect(&job, &baseline, "new")
+            expect_failure(runtime.block_on(host_files.run(Operation::RollBack, &url)))?;
+            expect_installed(&host_files, &baseline, "new")
         }
         Victim::Ledger => {
             flip(&file(root.path(), "ledger", "ledger.json"), position);
-            runtime.block_on(job.run(Operation::Update, &url))?;
+            runtime.block_on(host_files.run(Operation::Update, &url))?;
             for name in ["ledger.json", "ledger.json.mirror"] {
                 flip(&file(root.path(), "ledger", name), position);
             }
-            expect_failure(runtime.block_on(job.run(Operation::RollBack, &url)))?;
-            expect(&job, &baseline, "new")
+            expect_failure(runtime.block_on(host_files.run(Operation::RollBack, &url)))?;
+            expect_installed(&host_files, &baseline, "new")
         }
     }
 }
@@ -84,12 +84,12 @@ fn expect_failure(outcome: Result<(), String>) -> Result<(), String> {
     }
 }
 
-fn expect(
-    job: &HostFiles,
+fn expect_installed(
+    host_files: &HostFiles,
     baseline: &Baseline,
     wanted: &'static str,
 ) -> Result<&'static str, String> {
-    match job.check_installed(baseline)? {
+    match host_files.check_installed(baseline)? {
         found if found == wanted => Ok(found),
         found => Err(format!("{found} is installed, not {wanted}")),
     }
@@ -101,7 +101,7 @@ fn file(root: &Path, directory: &str, name: &str) -> PathBuf {
 
 fn flip(path: &Path, position: usize) {
     let mut bytes = fs::read(path).unwrap();
-    let at = (bytes.len() - 1) * position / (POSITIONS - 1);
-    bytes[at] ^= 1 << (position % 8);
+    let offset = (bytes.len() - 1) * position / (POSITIONS - 1);
+    bytes[offset] ^= 1 << (position % 8);
     fs::write(path, bytes).unwrap();
 }

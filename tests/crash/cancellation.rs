@@ -19,7 +19,7 @@ const POLLS_MAX: usize = 2_000;
 /// Polls the inner future a limited number of times and then drops it.
 struct PollLimit<F> {
     inner: Pin<Box<F>>,
-    left: usize,
+    polls_left: usize,
 }
 
 impl<F: Future> Future for PollLimit<F> {
@@ -27,15 +27,15 @@ impl<F: Future> Future for PollLimit<F> {
     type Output = Option<F::Output>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        if self.left == 0 {
+        if self.polls_left == 0 {
             return Poll::Ready(None);
         }
-        self.left -= 1;
+        self.polls_left -= 1;
         match self.inner.as_mut().poll(context) {
             Poll::Ready(done) => Poll::Ready(Some(done)),
             // Give up now instead of at the next wakeup, so that the drop happens while work is in
             // progress.
-            Poll::Pending if self.left == 0 => Poll::Ready(None),
+            Poll::Pending if self.polls_left == 0 => Poll::Ready(None),
             Poll::Pending => Poll::Pending,
         }
     }
@@ -51,14 +51,14 @@ fn rollback_is_atomic_when_dropped_at_any_await() {
     sweep("awaits-rollback", Operation::RollBack);
 }
 
-fn sweep(suite: &'static str, act: Operation) {
+fn sweep(suite: &'static str, operation: Operation) {
     let mut tally = Tally::new(suite);
     // The origin gets its own runtime, which outlives the runtimes that are dropped.
     let origin_runtime = Runtime::new().unwrap();
     let origin = origin_runtime.block_on(Origin::start());
     let url = origin.serve("release", release("new"), Mode::Normal);
     for polls in 1..POLLS_MAX {
-        match run_case(act, &url, polls) {
+        match run_case(operation, &url, polls) {
             Ok(None) => {
                 assert!(polls > 3, "it was dropped only {polls} times");
                 return tally.finish();
@@ -71,42 +71,42 @@ fn sweep(suite: &'static str, act: Operation) {
 }
 
 /// Returns which binary was installed after the drop, or `None` if the operation finished first.
-fn run_case(act: Operation, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
+fn run_case(operation: Operation, url: &str, polls: usize) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = HostFiles::create(root.path());
-    let baseline = Baseline::of(&job);
-    if act == Operation::RollBack {
+    let host_files = HostFiles::create(root.path());
+    let baseline = Baseline::capture(&host_files);
+    if operation == Operation::RollBack {
         Runtime::new()
             .unwrap()
-            .block_on(job.run(Operation::Update, url))?;
+            .block_on(host_files.run(Operation::Update, url))?;
     }
     let ended = {
         let runtime = Runtime::new().unwrap();
         // Dropping a runtime waits for its blocking tasks, as a daemon's shutdown does.
         runtime.block_on(PollLimit {
-            inner: Box::pin(job.run(act, url)),
-            left: polls,
+            inner: Box::pin(host_files.run(operation, url)),
+            polls_left: polls,
         })
     };
     if let Some(done) = ended {
         done?;
         return Ok(None);
     }
-    let left = job.check_installed(&baseline)?;
-    recover(root.path(), act, url)?;
-    let wanted = match act {
+    let left = host_files.check_installed(&baseline)?;
+    recover(root.path(), operation, url)?;
+    let wanted = match operation {
         Operation::Update => "new",
         Operation::RollBack => "old",
     };
-    let after = job.check_installed(&baseline)?;
+    let after = host_files.check_installed(&baseline)?;
     if after != wanted {
         return Err(format!("recovery left {after}"));
     }
-    job.check_no_leftovers()?;
+    host_files.check_no_leftovers()?;
     Ok(Some(left))
 }
 
-fn recover(root: &Path, act: Operation, url: &str) -> Result<(), String> {
+fn recover(root: &Path, operation: Operation, url: &str) -> Result<(), String> {
     let runtime = Runtime::new().unwrap();
-    runtime.block_on(HostFiles::open(root).run(act, url))
+    runtime.block_on(HostFiles::open(root).run(operation, url))
 }

@@ -46,9 +46,9 @@ async fn daemon_reports_or_repairs_corrupt_files() {
     let mut tally = Tally::new("damaged-host");
     let mut cluster = control::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let lead = leader(&cluster).await;
+    let leader_name = leader(&cluster).await;
     let names = cluster.names();
-    let name = names.into_iter().find(|name| *name != lead).unwrap();
+    let name = names.into_iter().find(|name| *name != leader_name).unwrap();
     for flip in 0..flips {
         for victim in VICTIMS {
             let outcome = run_case(
@@ -75,11 +75,11 @@ async fn run_case(
 ) -> Result<String, String> {
     cluster.host_mut(name).unwrap().kill().await.unwrap();
     let updater = host(cluster, name).directory.join("updater");
-    let aside = host(cluster, name).directory.join("updater.whole");
+    let intact_copy = host(cluster, name).directory.join("updater.whole");
     let copied = Command::new("cp")
         .arg("-a")
         .arg(&updater)
-        .arg(&aside)
+        .arg(&intact_copy)
         .status();
     assert!(copied.unwrap().success());
     let Some(path) = file(&updater, victim) else {
@@ -101,7 +101,7 @@ async fn run_case(
         // The daemon never ran on the corrupt files, so the intact copy is still up to date.
         Some(_) if log_text.contains(updater.to_str().unwrap()) => {
             fs::remove_dir_all(&updater).unwrap();
-            fs::rename(&aside, &updater).unwrap();
+            fs::rename(&intact_copy, &updater).unwrap();
             cluster.start_daemon(name).unwrap();
             control::wait_until_members_agree(cluster).await;
             "refused"
@@ -112,7 +112,7 @@ async fn run_case(
             ));
         }
     };
-    let _ = fs::remove_dir_all(&aside);
+    let _ = fs::remove_dir_all(&intact_copy);
     if observer.observations().processes.len() != before {
         return Err("a database was started or stopped".to_owned());
     }
@@ -159,10 +159,10 @@ fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
 /// without a checksum, so it is truncated there instead.
 fn damage(path: &Path, victim: Victim, position: (u64, u64)) {
     let mut bytes = fs::read(path).unwrap();
-    let at = usize::try_from(bytes.len() as u64 * position.0 / position.1).unwrap();
+    let offset = usize::try_from(bytes.len() as u64 * position.0 / position.1).unwrap();
     match victim {
-        Victim::Identity => bytes.truncate(at),
-        Victim::Ledger | Victim::Image | Victim::Wal | Victim::Table => bytes[at] ^= 1,
+        Victim::Identity => bytes.truncate(offset),
+        Victim::Ledger | Victim::Image | Victim::Wal | Victim::Table => bytes[offset] ^= 1,
     }
     fs::write(path, bytes).unwrap();
 }

@@ -10,21 +10,21 @@ use crate::host_files::{Baseline, HostFiles, Operation, release};
 use crate::tally::Tally;
 
 /// One page, which is the allocation unit of tmpfs.
-const STEP: usize = 4096;
+const PAGE_SIZE: usize = 4096;
 
 /// A tmpfs mount, which is unmounted on drop.
 struct Tmpfs(PathBuf);
 
 impl Tmpfs {
     /// Returns `None` and prints `skipped:` if this process may not mount.
-    fn mount(at: &Path, bytes: usize) -> Option<Self> {
+    fn mount(mount_point: &Path, bytes: usize) -> Option<Self> {
         let size = format!("size={bytes}");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &size, "tmpfs"])
-            .arg(at)
+            .arg(mount_point)
             .output();
         if mounted.is_ok_and(|output| output.status.success()) {
-            return Some(Self(at.to_owned()));
+            return Some(Self(mount_point.to_owned()));
         }
         println!("skipped: needs root, and leave to mount");
         None
@@ -50,13 +50,13 @@ impl Drop for Tmpfs {
 #[test]
 fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
-    let file = release("new").len().div_ceil(STEP) * STEP;
+    let file = release("new").len().div_ceil(PAGE_SIZE) * PAGE_SIZE;
     // An update needs space for five binaries (installed, origin, staged, backup, prepared) and the
     // host's progress record.
-    for bytes in (2 * file..7 * file).step_by(STEP) {
+    for bytes in (2 * file..7 * file).step_by(PAGE_SIZE) {
         match run_case(bytes) {
             Ok(None) => return,
-            Ok(Some(left)) => tally.record("enospc", Ok(left)),
+            Ok(Some(installed)) => tally.record("enospc", Ok(installed)),
             Err(why) => tally.record("enospc", Err(format!("with {bytes} bytes: {why}"))),
         }
     }
@@ -70,29 +70,33 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
     let Some(disk) = Tmpfs::mount(root.path(), 64 << 20) else {
         return Ok(None);
     };
-    let job = HostFiles::create(root.path());
-    let baseline = Baseline::of(&job);
-    disk.resize(bytes.max(used(root.path())));
+    let host_files = HostFiles::create(root.path());
+    let baseline = Baseline::capture(&host_files);
+    disk.resize(bytes.max(used_bytes(root.path())));
     let url = format!("file://{}/origin/release", root.path().display());
     let runtime = Runtime::new().unwrap();
-    let first = runtime.block_on(job.run(Operation::Update, &url));
-    let left = job.check_installed(&baseline)?;
+    let first = runtime.block_on(host_files.run(Operation::Update, &url));
+    let installed = host_files.check_installed(&baseline)?;
     let ended = match first {
-        Ok(()) if left == "new" => "fitted",
-        Ok(()) => return Err(format!("it says that it is done, and {left} is installed")),
+        Ok(()) if installed == "new" => "fitted",
+        Ok(()) => {
+            return Err(format!(
+                "it says that it is done, and {installed} is installed"
+            ));
+        }
         Err(_) => "refused",
     };
     disk.resize(64 << 20);
-    runtime.block_on(job.run(Operation::Update, &url))?;
-    match job.check_installed(&baseline)? {
-        "new" => job.check_no_leftovers()?,
+    runtime.block_on(host_files.run(Operation::Update, &url))?;
+    match host_files.check_installed(&baseline)? {
+        "new" => host_files.check_no_leftovers()?,
         other => return Err(format!("with room, {other} is installed")),
     }
-    Ok(Some(format!("{left}-{ended}")))
+    Ok(Some(format!("{installed}-{ended}")))
 }
 
 /// Returns the bytes in use. A mounted file system cannot be shrunk below this size.
-fn used(at: &Path) -> usize {
-    let stats = rustix::fs::statvfs(at).unwrap();
+fn used_bytes(mount_point: &Path) -> usize {
+    let stats = rustix::fs::statvfs(mount_point).unwrap();
     usize::try_from((stats.f_blocks - stats.f_bfree) * stats.f_frsize).unwrap()
 }

@@ -106,13 +106,13 @@ impl HostFiles {
 
     /// Checks that no temporary file remains beside the install path.
     pub fn check_no_leftovers(&self) -> Result<(), String> {
-        let beside: Vec<_> = fs::read_dir(self.dir("host"))
+        let entries: Vec<_> = fs::read_dir(self.dir("host"))
             .unwrap()
             .map(|entry| entry.unwrap().file_name())
             .collect();
-        match beside.as_slice() {
+        match entries.as_slice() {
             [only] if only == "database" => Ok(()),
-            _ => Err(format!("left beside the install path: {beside:?}")),
+            _ => Err(format!("left beside the install path: {entries:?}")),
         }
     }
 
@@ -198,7 +198,7 @@ impl HostFiles {
 pub struct Baseline(FileState);
 
 impl Baseline {
-    pub fn of(files: &HostFiles) -> Self {
+    pub fn capture(files: &HostFiles) -> Self {
         Self(file_state(&files.install_path()))
     }
 }

@@ -50,18 +50,18 @@ async fn full_disk_stops_member_without_losing_writes() {
             let is_leader = run % 2 == 0;
             let outcome = run_case(kind, is_leader, FREE_BYTES[run % FREE_BYTES.len()]).await;
             println!("{kind:?} {run}, leader {is_leader}: {outcome:?}");
-            let place = if is_leader { "leader" } else { "follower" };
-            tally.record(&format!("{kind:?}-{place}"), outcome);
+            let role = if is_leader { "leader" } else { "follower" };
+            tally.record(&format!("{kind:?}-{role}"), outcome);
         }
     }
     tally.finish();
 }
 
-async fn run_case(kind: Kind, is_leader: bool, left: u64) -> Result<String, String> {
+async fn run_case(kind: Kind, is_leader: bool, free_bytes: u64) -> Result<String, String> {
     let mut cluster = control::cluster().await;
-    let result = fill_disk_and_recover(&mut cluster, kind, is_leader, left).await;
+    let result = fill_disk_and_recover(&mut cluster, kind, is_leader, free_bytes).await;
     if result.is_err() {
-        println!("kept: {}", cluster.keep().display());
+        println!("kept: {}", cluster.keep_directory().display());
     }
     result
 }
@@ -70,11 +70,11 @@ async fn fill_disk_and_recover(
     cluster: &mut Cluster,
     kind: Kind,
     is_leader: bool,
-    left: u64,
+    free_bytes: u64,
 ) -> Result<String, String> {
-    let lead = leader(cluster).await;
+    let leader_name = leader(cluster).await;
     let names = cluster.names();
-    let wanted = |name: &String| (*name == lead) == is_leader;
+    let wanted = |name: &String| (*name == leader_name) == is_leader;
     let name = names.into_iter().find(wanted).unwrap();
     cluster.host_mut(&name).unwrap().kill().await.unwrap();
     let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
@@ -83,7 +83,7 @@ async fn fill_disk_and_recover(
     if is_leader {
         make_leader(cluster, &name).await;
     }
-    disk.fill(left);
+    disk.fill(free_bytes);
     let acknowledged = write_until_exit(cluster, &name).await?;
     // The other members must keep accepting writes, even if the leader exited.
     let after = write(cluster, "after").await;
@@ -110,9 +110,9 @@ async fn fill_disk_and_recover(
         }
     };
     for (key, id) in &acknowledged {
-        let again = write(cluster, key).await;
-        if again.as_ref() != Ok(id) {
-            return Err(format!("{key} was {id}, and is {again:?} now"));
+        let replayed = write(cluster, key).await;
+        if replayed.as_ref() != Ok(id) {
+            return Err(format!("{key} was {id}, and is {replayed:?} now"));
         }
     }
     kill_processes_under(cluster.directory());
@@ -193,7 +193,7 @@ async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<
 struct Disk {
     kind: Kind,
     /// The mount point of the tmpfs that limits the space.
-    room: PathBuf,
+    tmpfs: PathBuf,
     updater: PathBuf,
 }
 
@@ -201,21 +201,21 @@ impl Disk {
     fn mount_under(directory: &Path, kind: Kind) -> Self {
         let updater = directory.join("updater");
         let aside = directory.join("updater.before");
-        let room = match kind {
+        let tmpfs = match kind {
             Kind::Full => updater.clone(),
             Kind::Lies => directory.join("room"),
         };
         fs::rename(&updater, &aside).unwrap();
         fs::create_dir(&updater).unwrap();
-        fs::create_dir_all(&room).unwrap();
+        fs::create_dir_all(&tmpfs).unwrap();
         let size = format!("size={DISK_BYTES}");
         run(
             "mount",
-            &["-t", "tmpfs", "-o", &size, "tmpfs", path_str(&room)],
+            &["-t", "tmpfs", "-o", &size, "tmpfs", path_str(&tmpfs)],
         );
         let disk = Self {
             kind,
-            room,
+            tmpfs,
             updater,
         };
         if kind == Kind::Lies {
@@ -233,7 +233,7 @@ impl Disk {
     }
 
     fn image(&self) -> PathBuf {
-        self.room.join("image")
+        self.tmpfs.join("image")
     }
 
     fn mount(&self) {
@@ -245,15 +245,15 @@ impl Disk {
     }
 
     /// Allocates all free space except `free_bytes`.
-    fn fill(&self, left: u64) {
-        let ballast = fs::File::create(self.room.join("ballast")).unwrap();
-        let none = rustix::fs::FallocateFlags::empty();
+    fn fill(&self, free_bytes: u64) {
+        let ballast = fs::File::create(self.tmpfs.join("ballast")).unwrap();
+        let no_flags = rustix::fs::FallocateFlags::empty();
         loop {
-            let room = rustix::fs::statvfs(&self.room).unwrap();
-            let free = room.f_bavail * room.f_frsize;
-            let taken = free.saturating_sub(left).max(1);
+            let tmpfs = rustix::fs::statvfs(&self.tmpfs).unwrap();
+            let free = tmpfs.f_bavail * tmpfs.f_frsize;
+            let taken = free.saturating_sub(free_bytes).max(1);
             // Retry, because the daemon may use space between the check and the allocation.
-            match rustix::fs::fallocate(&ballast, none, 0, taken) {
+            match rustix::fs::fallocate(&ballast, no_flags, 0, taken) {
                 Err(rustix::io::Errno::NOSPC) if free > 0 => {}
                 _ => return,
             }
@@ -270,7 +270,7 @@ impl Disk {
             })
             .await;
         }
-        fs::remove_file(self.room.join("ballast")).unwrap();
+        fs::remove_file(self.tmpfs.join("ballast")).unwrap();
         if self.kind == Kind::Lies {
             // Ignore the exit status, which is nonzero after a repair.
             let _ = Command::new("e2fsck")
@@ -284,7 +284,7 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         // Unmount lazily, so that a panic leaves nothing mounted.
-        for directory in [&self.updater, &self.room] {
+        for directory in [&self.updater, &self.tmpfs] {
             let _ = Command::new("umount").arg("-l").arg(directory).output();
         }
     }

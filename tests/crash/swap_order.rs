@@ -96,8 +96,8 @@ impl SwapOrder {
         order.renamed = Some(renamed.begin);
         for call in &calls {
             let sync = call.text.contains("sync(");
-            let filled = call.text.contains("write(") || call.text.contains("copy_file_range(");
-            if filled && call.text.contains(&part) {
+            let is_write = call.text.contains("write(") || call.text.contains("copy_file_range(");
+            if is_write && call.text.contains(&part) {
                 order.written = Some(call.end);
             } else if sync && call.text.contains(&part) {
                 order.synced = Some(call.end);
@@ -161,8 +161,8 @@ fn calls(trace: &str) -> Vec<Call> {
             };
             unfinished.push((pid.to_owned(), call));
         } else if text.contains(" resumed>") {
-            if let Some(at) = unfinished.iter().position(|(of, _)| of == pid) {
-                let (_, mut call) = unfinished.swap_remove(at);
+            if let Some(index) = unfinished.iter().position(|(of, _)| of == pid) {
+                let (_, mut call) = unfinished.swap_remove(index);
                 call.text.push_str(text);
                 call.end = number;
                 done.push(call);

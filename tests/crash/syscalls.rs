@@ -63,7 +63,7 @@ async fn rollback_is_atomic_at_every_system_call() {
     sweep("syscalls-rollback", Operation::RollBack).await;
 }
 
-async fn sweep(suite: &'static str, act: Operation) {
+async fn sweep(suite: &'static str, operation: Operation) {
     if !is_available() {
         return;
     }
@@ -75,9 +75,9 @@ async fn sweep(suite: &'static str, act: Operation) {
             let mut nth = 1 + number % stride();
             while nth <= NTH_MAX {
                 let name = format!("{fault:?}:{}", calls.split(',').next().unwrap());
-                match run_case(act, calls, fault, nth).await {
+                match run_case(operation, calls, fault, nth).await {
                     Ok(None) => break,
-                    Ok(Some(left)) => tally.record(&name, Ok(left.to_owned())),
+                    Ok(Some(installed)) => tally.record(&name, Ok(installed.to_owned())),
                     Err(why) => tally.record(&name, Err(format!("at {calls} number {nth}: {why}"))),
                 }
                 nth += stride();
@@ -107,34 +107,37 @@ async fn existing_files_are_synced_before_reuse() {
     };
     release_child(&mut child).await;
     assert!(child.wait().await.unwrap().success());
-    let seen = strace.wait_for_exit().await;
+    let strace_log = strace.wait_for_exit().await;
     for name in ["artifacts", "backups", "host"] {
         let directory = format!("<{}>", root.path().join(name).display());
-        assert!(seen.contains(&directory), "{name} was not synced:\n{seen}");
+        assert!(
+            strace_log.contains(&directory),
+            "{name} was not synced:\n{strace_log}"
+        );
     }
 }
 
 /// Returns which binary was installed after the fault, or `None` if the process made fewer than
 /// `nth` such calls.
 async fn run_case(
-    act: Operation,
+    operation: Operation,
     calls: &str,
     fault: Fault,
     nth: usize,
 ) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
-    let job = HostFiles::create(root.path());
-    let baseline = Baseline::of(&job);
-    if act == Operation::RollBack {
+    let host_files = HostFiles::create(root.path());
+    let baseline = Baseline::capture(&host_files);
+    if operation == Operation::RollBack {
         run_to_completion(root.path(), Operation::Update).await?;
     }
-    let mut child = spawn_child(root.path(), act).await;
+    let mut child = spawn_child(root.path(), operation).await;
     let (signal, error) = ("signal=KILL", "error=EIO");
-    let with = match fault {
+    let action = match fault {
         Fault::Kill => signal,
         Fault::Eio => error,
     };
-    let inject = format!("inject={calls}:{with}:when={nth}");
+    let inject = format!("inject={calls}:{action}:when={nth}");
     let trace = format!("trace={calls}");
     let log = root.path().join("strace");
     let strace = Strace::attach(child.id().unwrap(), &["-e", &trace, "-e", &inject], &log).await;
@@ -147,25 +150,25 @@ async fn run_case(
     if timeout(CHILD_TIMEOUT, child.wait()).await.is_err() {
         child.kill().await.unwrap();
     }
-    let seen = strace.wait_for_exit().await;
-    let injected = seen.contains("(INJECTED)") || seen.contains("killed by SIGKILL");
-    let left = job.check_installed(&baseline)?;
-    run_to_completion(root.path(), act).await?;
-    let after = job.check_installed(&baseline)?;
-    let wanted = match act {
+    let strace_log = strace.wait_for_exit().await;
+    let injected = strace_log.contains("(INJECTED)") || strace_log.contains("killed by SIGKILL");
+    let installed = host_files.check_installed(&baseline)?;
+    run_to_completion(root.path(), operation).await?;
+    let after = host_files.check_installed(&baseline)?;
+    let wanted = match operation {
         Operation::Update => "new",
         Operation::RollBack => "old",
     };
     if after != wanted {
         return Err(format!("recovery left {after}"));
     }
-    job.check_no_leftovers()?;
-    Ok(injected.then_some(left))
+    host_files.check_no_leftovers()?;
+    Ok(injected.then_some(installed))
 }
 
 /// Spawns this test binary as a child that waits for a line on stdin before it starts the
 /// operation.
-async fn spawn_child(root: &Path, act: Operation) -> Child {
+async fn spawn_child(root: &Path, operation: Operation) -> Child {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
@@ -173,7 +176,7 @@ async fn spawn_child(root: &Path, act: Operation) -> Child {
             "--ignored",
             "--nocapture",
         ])
-        .env(CHILD, format!("{act:?}:{}", root.display()))
+        .env(CHILD, format!("{operation:?}:{}", root.display()))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -195,8 +198,8 @@ async fn release_child(child: &mut Child) {
 }
 
 /// Runs the whole operation in a new process, without faults.
-async fn run_to_completion(root: &Path, act: Operation) -> Result<(), String> {
-    let mut child = spawn_child(root, act).await;
+async fn run_to_completion(root: &Path, operation: Operation) -> Result<(), String> {
+    let mut child = spawn_child(root, operation).await;
     release_child(&mut child).await;
     let output = child.wait_with_output().await.unwrap();
     if output.status.success() {
@@ -215,20 +218,20 @@ fn child_body() {
     let Ok(instructions) = std::env::var(CHILD) else {
         return;
     };
-    let (act, root) = instructions.split_once(':').unwrap();
-    let act = match act {
+    let (operation, root) = instructions.split_once(':').unwrap();
+    let operation = match operation {
         "Update" => Operation::Update,
         _ => Operation::RollBack,
     };
     println!("waiting");
     std::io::stdin().read_line(&mut String::new()).unwrap();
-    let job = HostFiles::open(Path::new(root));
+    let host_files = HostFiles::open(Path::new(root));
     let url = format!("file://{root}/origin/release");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .unwrap();
-    let done = runtime.block_on(job.run(act, &url));
+    let done = runtime.block_on(host_files.run(operation, &url));
     if let Err(why) = done {
         eprintln!("{why}");
         std::process::exit(1);

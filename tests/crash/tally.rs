@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 pub struct Tally {
     suite: &'static str,
-    began: Instant,
+    started_at: Instant,
     runs: usize,
     faults: BTreeMap<String, usize>,
     /// The number of runs with each outcome.
@@ -21,7 +21,7 @@ impl Tally {
     pub fn new(suite: &'static str) -> Self {
         Self {
             suite,
-            began: Instant::now(),
+            started_at: Instant::now(),
             runs: 0,
             faults: BTreeMap::new(),
             covered: BTreeMap::new(),
@@ -67,7 +67,7 @@ impl fmt::Display for Tally {
             self.suite,
             self.runs,
             self.violations.len(),
-            self.began.elapsed().as_secs_f64(),
+            self.started_at.elapsed().as_secs_f64(),
             list(&self.faults),
             list(&self.covered)
         )

@@ -16,7 +16,7 @@ use crate::{files, markdown_files, read, root};
 
 const PROGRAM: &str = "aegis-updates ";
 /// Stands for a `{placeholder}` of a format string.
-const HOLE: &str = "HOLE";
+const PLACEHOLDER: &str = "HOLE";
 /// These pages list the hidden duplicates.
 const COMPATIBILITY_PAGES: [&str; 2] = ["cli.md", "interfaces.md"];
 /// Text that only looks like a command, or whose flag names are computed. Each entry is the end of
@@ -108,8 +108,8 @@ impl Checker {
             Ok(()) => return Ok(()),
             Err(error) => error,
         };
-        while let Some(last) = words.iter().rposition(|word| word.ends_with(HOLE)) {
-            let trimmed = words[last].strip_suffix(HOLE).unwrap().to_owned();
+        while let Some(last) = words.iter().rposition(|word| word.ends_with(PLACEHOLDER)) {
+            let trimmed = words[last].strip_suffix(PLACEHOLDER).unwrap().to_owned();
             words.splice(last..=last, Some(trimmed).filter(|word| !word.is_empty()));
             if self.parse(&words, complete).is_ok() {
                 return Ok(());
@@ -156,7 +156,7 @@ impl Checker {
 
 fn is_placeholder(word: &str) -> bool {
     let is_upper = word.chars().any(char::is_uppercase) && !word.chars().any(char::is_lowercase);
-    is_upper || word.contains(HOLE) || word.contains(['$', '…'])
+    is_upper || word.contains(PLACEHOLDER) || word.contains(['$', '…'])
 }
 
 /// Splits a command as a shell would, up to the first redirection, separator or comment.
@@ -171,7 +171,7 @@ fn words(command: &str) -> Vec<String> {
             (None, '(') => closer = Some(')'),
             (None, '{') => {
                 closer = Some('}');
-                word.push_str(HOLE);
+                word.push_str(PLACEHOLDER);
             }
             (None, '[' | ']') => {}
             (None, '>' | '<' | '|' | '&' | ';' | '#' | ')' | '\\') => {
@@ -200,9 +200,12 @@ fn all_help(command: &mut Command) -> String {
 }
 
 /// Returns what a source file can print, which excludes its comments and tests.
-fn printed(path: PathBuf) -> Option<(PathBuf, String)> {
+fn printable_text(path: PathBuf) -> Option<(PathBuf, String)> {
     let relative = path.strip_prefix(root()).unwrap();
-    if relative.iter().any(|part| part == "tests" || part == "tests.rs") {
+    if relative
+        .iter()
+        .any(|part| part == "tests" || part == "tests.rs")
+    {
         return None;
     }
     let text = read(&path);
@@ -229,7 +232,7 @@ fn every_printed_command_parses() {
         .flat_map(files);
     // The help's own source is covered by its rendered text.
     let product = product.filter(|path| !path.parent().unwrap().ends_with("help"));
-    sources.extend(product.filter_map(printed));
+    sources.extend(product.filter_map(printable_text));
     let (mut count, mut problems) = (0, Vec::new());
     for (path, text) in sources {
         let may_name_duplicates = COMPATIBILITY_PAGES.iter().any(|page| path.ends_with(page));

@@ -29,8 +29,9 @@ fn relative_links_resolve() {
                 page.with_file_name(file)
             };
             let has_anchor = || {
-                let is_it = |line: &str| line.starts_with('#') && anchor(line) == fragment;
-                fragment.is_empty() || read(&target).lines().any(is_it)
+                let is_target_heading =
+                    |line: &str| line.starts_with('#') && anchor(line) == fragment;
+                fragment.is_empty() || read(&target).lines().any(is_target_heading)
             };
             if !target.exists() || !has_anchor() {
                 broken.push(format!("{}: {link}", page.display()));

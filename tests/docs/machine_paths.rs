@@ -57,7 +57,7 @@ fn no_tracked_file_names_a_machine_path() {
 
 /// The prefixes of home directories and workspaces. Each is split in two, so that this file does
 /// not match.
-const PLACES: [(&str, &str); 4] = [
+const PATH_PREFIXES: [(&str, &str); 4] = [
     ("/ho", "me/"),
     ("/Use", "rs/"),
     ("/ro", "ot/"),
@@ -66,14 +66,14 @@ const PLACES: [(&str, &str); 4] = [
 
 /// Returns a message, with the file and line, for each machine-specific path.
 pub fn violations(files: &[File]) -> Vec<String> {
-    let places = PLACES.map(|(front, back)| format!("{front}{back}"));
+    let prefixes = PATH_PREFIXES.map(|(front, back)| format!("{front}{back}"));
     let mut found = Vec::new();
     for file in files {
         for (number, line) in file.text.lines().enumerate() {
-            let named = places.iter().filter(|place| names(line, place));
-            found.extend(named.map(|place| {
+            let matches = prefixes.iter().filter(|prefix| names(line, prefix));
+            found.extend(matches.map(|prefix| {
                 format!(
-                    "{}:{}: names {place}, which is a place on one machine",
+                    "{}:{}: names {prefix}, which is a place on one machine",
                     file.path,
                     number + 1
                 )
@@ -85,10 +85,10 @@ pub fn violations(files: &[File]) -> Vec<String> {
 
 /// Returns whether `line` contains an absolute path with the given prefix. The same characters
 /// inside a URL or a relative path do not count.
-fn names(line: &str, place: &str) -> bool {
-    line.match_indices(place).any(|(at, _)| {
+fn names(line: &str, prefix: &str) -> bool {
+    line.match_indices(prefix).any(|(at, _)| {
         let before = line[..at].chars().next_back();
-        let after = line[at + place.len()..].chars().next();
+        let after = line[at + prefix.len()..].chars().next();
         !before.is_some_and(|c| c.is_alphanumeric() || "-_.}/*~$".contains(c))
             && after.is_some_and(|c| c.is_alphanumeric() || c == '.')
     })
@@ -100,7 +100,7 @@ mod tests {
 
     #[test]
     fn a_machine_path_is_found() {
-        for (front, back) in PLACES {
+        for (front, back) in PATH_PREFIXES {
             let text = format!("ok\nlet x = \"{front}{back}me/project\";\n");
             let found = violations(&[File::new("README.md", &text)]);
             assert_eq!(found.len(), 1, "{text}");
@@ -110,7 +110,7 @@ mod tests {
 
     #[test]
     fn other_paths_that_hold_the_same_letters_are_not() {
-        for (front, back) in PLACES {
+        for (front, back) in PATH_PREFIXES {
             let text = format!(
                 "https://example.org{front}{back}x and src{front}{back}x and $HOME{front}{back}x"
             );

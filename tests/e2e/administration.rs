@@ -58,17 +58,17 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     journal.fetch_new().await.unwrap();
     // A node holds a slot of the cluster's disruption budget from its first grant (the leader's
     // permission to update it) until `SlotFreed`.
-    let (mut out, mut most, mut done) = (0, 0, 0);
+    let (mut slots_held, mut max_slots_held, mut done) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {
-            Fact::Granted { first: true, .. } => out += 1,
-            Fact::SlotFreed { .. } => out -= 1,
+            Fact::Granted { first: true, .. } => slots_held += 1,
+            Fact::SlotFreed { .. } => slots_held -= 1,
             Fact::PlanStatus { to, .. } if to == "Completed" => done += 1,
             _ => {}
         }
-        most = most.max(out);
+        max_slots_held = max_slots_held.max(slots_held);
     }
-    assert_eq!((done, most, out), (2, 1, 0));
+    assert_eq!((done, max_slots_held, slots_held), (2, 1, 0));
     drop(observer);
 }
 
@@ -87,36 +87,36 @@ async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
 }
 
 /// Returns the line of the backup guide that starts with this text.
-fn documented_command(beginning: &str) -> &'static str {
+fn documented_command(prefix: &str) -> &'static str {
     let mut lines = include_str!("../../docs/guides/backup-and-restore.md").lines();
-    lines.find(|line| line.starts_with(beginning)).unwrap()
+    lines.find(|line| line.starts_with(prefix)).unwrap()
 }
 
 /// Backs up `lost` and restores it into `new` with the guide's own commands, which encrypt with
 /// `age`.
 async fn restore_through_age(lost: &Cluster, new: &Cluster) {
-    let place = &lost.hosts[0].directory;
-    let works = async |cluster, line: &str| {
-        let done = shell(cluster, place, line).await;
+    let directory = &lost.hosts[0].directory;
+    let run_ok = async |cluster, line: &str| {
+        let done = shell(cluster, directory, line).await;
         assert!(done.status.success(), "{line}: {done:?}");
     };
-    works(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
+    run_ok(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
     let save = documented_command("aegis-updates cluster backup | age");
-    works(
+    run_ok(
         lost,
         &save.replace("age1YOURPUBLICKEY", "$(age-keygen -y key.txt)"),
     )
     .await;
-    let archive = fs::read(place.join("new.age")).unwrap();
+    let archive = fs::read(directory.join("new.age")).unwrap();
     let text = String::from_utf8_lossy(&archive);
     assert!(text.starts_with("age-encryption.org/") && !text.contains("search"));
-    fs::write(place.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
+    fs::write(directory.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
     let restore = documented_command("age -d").replace("2026-12-22", "new");
     for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
-        let refused = shell(new, place, &restore.replace(good, bad)).await;
+        let refused = shell(new, directory, &restore.replace(good, bad)).await;
         assert_eq!(refused.status.code(), Some(2), "{bad}: {refused:?}");
     }
-    works(new, &restore).await;
+    run_ok(new, &restore).await;
 }
 
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
@@ -125,16 +125,16 @@ async fn backup_restores_state_into_a_new_cluster() {
     let lost = stage::cluster().await;
     let published = lost.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
-    let at = |name: &str| lost.hosts[0].directory.join(name).display().to_string();
+    let path_to = |name: &str| lost.hosts[0].directory.join(name).display().to_string();
     let created = ["token", "create", "--role", "operator", "--id", "dora"];
-    fs::write(at("dora"), run_cli(&lost, "n1", &created).await.stdout).unwrap();
+    fs::write(path_to("dora"), run_cli(&lost, "n1", &created).await.stdout).unwrap();
     run_cli_ok(&lost, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     let backup = run_cli(&lost, "n2", &["cluster", "backup"]).await;
     assert!(backup.status.success(), "{backup:?}");
     let text = String::from_utf8(backup.stdout).unwrap();
-    fs::write(at("whole"), &text).unwrap();
+    fs::write(path_to("whole"), &text).unwrap();
     fs::write(
-        at("changed"),
+        path_to("changed"),
         text.replacen("\"value\":\"g", "\"value\":\"h", 1),
     )
     .unwrap();
@@ -142,7 +142,7 @@ async fn backup_restores_state_into_a_new_cluster() {
     let new = stage::cluster().await;
     let observer = stage::observe(&new).await;
     let restore = async |name: &str| {
-        let file = at(name);
+        let file = path_to(name);
         run_cli(&new, "n3", &["--yes", "cluster", "restore", &file]).await
     };
     let refused = restore("changed").await;
@@ -151,9 +151,14 @@ async fn backup_restores_state_into_a_new_cluster() {
         restore_through_age(&lost, &new).await;
     } else {
         println!("skipped: the encrypted archive needs age");
-        run_cli_ok(&new, "n3", &["--yes", "cluster", "restore", &at("whole")]).await;
+        run_cli_ok(
+            &new,
+            "n3",
+            &["--yes", "cluster", "restore", &path_to("whole")],
+        )
+        .await;
     }
-    let roll = ["--yes", "--token-file", &at("dora"), "roll", "1.1.0"].map(str::to_owned);
+    let roll = ["--yes", "--token-file", &path_to("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
     let from = [
         "--url",
@@ -178,8 +183,8 @@ async fn backup_restores_state_into_a_new_cluster() {
     .await;
     assert_all_run(&new, &observer, &release).await;
     // A second restore is rejected, because the new cluster now has its own history.
-    let again = restore("whole").await;
-    assert_eq!(again.status.code(), Some(3), "{again:?}");
+    let second_restore = restore("whole").await;
+    assert_eq!(second_restore.status.code(), Some(3), "{second_restore:?}");
 }
 
 /// Two approvers sign an administrator's replacement, which needs no consent from that
@@ -187,10 +192,10 @@ async fn backup_restores_state_into_a_new_cluster() {
 #[tokio::test(flavor = "multi_thread")]
 async fn approvers_replace_an_administrator() {
     let cluster = stage::cluster().await;
-    let at = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
+    let path_to = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
     for person in ["anna", "ben"] {
-        run_cli_ok(&cluster, "n1", &["release", "keygen", &at(person)]).await;
-        let key = format!("{}.pub", at(person));
+        run_cli_ok(&cluster, "n1", &["release", "keygen", &path_to(person)]).await;
+        let key = format!("{}.pub", path_to(person));
         let create = [
             "token", "create", "--role", "approver", "--id", person, "--key", &key,
         ];
@@ -199,9 +204,9 @@ async fn approvers_replace_an_administrator() {
     for person in ["mallory", "dora"] {
         let create = ["token", "create", "--role", "admin", "--id", person];
         let created = run_cli(&cluster, "n1", &create).await;
-        fs::write(at(person), created.stdout).unwrap();
+        fs::write(path_to(person), created.stdout).unwrap();
     }
-    let as_mallory = ["--yes", "--token-file", &at("mallory")].map(str::to_owned);
+    let as_mallory = ["--yes", "--token-file", &path_to("mallory")].map(str::to_owned);
     let as_mallory: Vec<&str> = as_mallory.iter().map(String::as_str).collect();
     run_cli_ok(
         &cluster,
@@ -219,7 +224,7 @@ async fn approvers_replace_an_administrator() {
             "--with",
             "dora",
             "--key",
-            &at(person),
+            &path_to(person),
         ];
         let signed = run_cli(&cluster, "n2", &sign).await;
         signatures.push(String::from_utf8(signed.stdout).unwrap().trim().to_owned());
@@ -235,8 +240,8 @@ async fn approvers_replace_an_administrator() {
     let [one, other] = &signatures[..] else {
         panic!("two signed");
     };
-    let few = run_cli(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
-    assert_eq!(few.status.code(), Some(4), "{few:?}");
+    let one_signature = run_cli(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
+    assert_eq!(one_signature.status.code(), Some(4), "{one_signature:?}");
     let both = [&replace[..], &[one, "--signature", other]].concat();
     run_cli_ok(&cluster, "n3", &both).await;
     let refused = run_cli(

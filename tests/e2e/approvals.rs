@@ -39,8 +39,8 @@ pub struct Approver {
 
 impl Approver {
     pub async fn new(cluster: &Cluster, name: &str) -> Self {
-        let at = cluster.hosts[0].directory.join(name);
-        let key = at.display().to_string();
+        let key_path = cluster.hosts[0].directory.join(name);
+        let key = key_path.display().to_string();
         run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
         let public = format!("{key}.pub");
         let create = [
@@ -73,7 +73,7 @@ impl Approver {
         cluster: &Cluster,
         plan: &str,
         revision: u64,
-        of: &Release,
+        release: &Release,
     ) -> Value {
         let shown = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
         let (
@@ -81,7 +81,7 @@ impl Approver {
             Release {
                 version, sha256, ..
             },
-        ) = (shown["cluster"].as_str().unwrap(), of);
+        ) = (shown["cluster"].as_str().unwrap(), release);
         let statement = format!(
             "aegis-updates: I approve\ncluster {id}\nplan {plan}\nrevision {revision}\n\
              version {version}\nsha256 {sha256}\n"
@@ -98,8 +98,8 @@ impl Approver {
         key: &str,
     ) -> Option<String> {
         let api = self.api(cluster);
-        let answer = api.post("/plans/p-1/approvals", approval, key, WAIT_TIMEOUT);
-        answer.await.err().map(|refused| refused.to_string())
+        let response = api.post("/plans/p-1/approvals", approval, key, WAIT_TIMEOUT);
+        response.await.err().map(|refused| refused.to_string())
     }
 }
 
@@ -121,8 +121,8 @@ async fn propose_plan(cluster: &Cluster) -> Release {
     let recipe = Recipe::healthy("1.1.0");
     let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
-    let what = ["--sha256", &release.sha256, "--scope", "payments"];
-    let roll = [&roll[..], &what, &FAST_ROLL_FLAGS[..]].concat();
+    let case = ["--sha256", &release.sha256, "--scope", "payments"];
+    let roll = [&roll[..], &case, &FAST_ROLL_FLAGS[..]].concat();
     // The control socket does not identify the caller, who could be one of the approvers, so a
     // token is required.
     let unknown = run_cli(cluster, "n3", &roll).await;
@@ -198,7 +198,7 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
         "can approve plans for these nodes (not_an_approver)",
         "or this plan (not_an_approver)",
     );
-    for (what, who, approval, refusal) in [
+    for (case, approver, approval, refusal) in [
         ("a-non-member", &frank, signed(&frank, 2).await, outsider),
         ("of-another-scope", &erik, signed(&erik, 2).await, outsider),
         (
@@ -211,12 +211,12 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
         ("an-older-revision", &ben, older, "(revision_mismatch)"),
         ("called-the-newest", &ben, relabelled, foreign),
     ] {
-        let message = who
-            .submit_approval(cluster, &approval, what)
+        let message = approver
+            .submit_approval(cluster, &approval, case)
             .await
-            .expect(what);
-        println!("{what}: {message}");
-        assert!(message.ends_with(refusal), "{what}: {message}");
+            .expect(case);
+        println!("{case}: {message}");
+        assert!(message.ends_with(refusal), "{case}: {message}");
     }
     let approved = anna.approve_with_cli(cluster).await;
     assert!(approved.status.success(), "{approved:?}");
@@ -280,11 +280,11 @@ async fn isolated_member_serves_no_cached_value() {
     for host in &mut cluster.hosts[1..] {
         host.kill().await.unwrap();
     }
-    for question in [
+    for query_args in [
         &["cache", "get", "row"][..],
         &["cache", "valid", "row", "--epoch", "7"],
     ] {
-        let output = run_cli(&cluster, "n1", question).await;
+        let output = run_cli(&cluster, "n1", query_args).await;
         assert!(
             !output.status.success() && output.stdout.is_empty(),
             "{output:?}"

@@ -53,7 +53,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
         format!("{directory}/heard"),
         format!("{directory}/complaint"),
     );
-    let times = |what: &str| {
+    let hook_count = |what: &str| {
         let hook_log = fs::read_to_string(&hook_log).unwrap();
         hook_log.lines().filter(|line| line.ends_with(what)).count()
     };
@@ -70,7 +70,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     );
     stage::wait_all_healthy(&cluster, &observer).await;
     // One node was drained twice: for its update and for its rollback.
-    assert_eq!(["left", "prepares", "is back"].map(times), [2, 0, 2]);
+    assert_eq!(["left", "prepares", "is back"].map(hook_count), [2, 0, 2]);
 
     write_query_response(&response_file, &[]);
     fs::remove_file(&complaint).unwrap();
@@ -82,7 +82,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
     assert!(done.status.success(), "{done:?}");
     assert_eq!(
-        ["left", "prepares", "finishes", "is back"].map(times),
+        ["left", "prepares", "finishes", "is back"].map(hook_count),
         [3; 4]
     );
 }
@@ -132,7 +132,7 @@ async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
 /// Asserts that only the first node runs the release, and that the summary reports why the roll is
 /// blocked.
 async fn assert_roll_blocked(cluster: &Cluster) {
-    let held = wait_for(WAIT_TIMEOUT, "a node waits for an answer", async || {
+    let blocked_summary = wait_for(WAIT_TIMEOUT, "a node waits for an answer", async || {
         let summary = summary(cluster).await;
         let waits = summary["nodes"].as_array()?.iter().any(|node| {
             let doing = node["doing"].as_str().unwrap_or_default();
@@ -141,14 +141,18 @@ async fn assert_roll_blocked(cluster: &Cluster) {
         });
         waits.then_some(summary)
     });
-    let held = held.await;
-    let mut runs = versions(&held);
-    runs.sort_unstable();
-    assert_eq!(runs, ["1.0.0", "1.0.0", "1.2.0"], "{held}");
+    let blocked_summary = blocked_summary.await;
+    let mut running_versions = versions(&blocked_summary);
+    running_versions.sort_unstable();
+    assert_eq!(
+        running_versions,
+        ["1.0.0", "1.0.0", "1.2.0"],
+        "{blocked_summary}"
+    );
     assert!(
-        held["waits"]
+        blocked_summary["waits"]
             .to_string()
             .contains("the query returned no data"),
-        "{held}"
+        "{blocked_summary}"
     );
 }

@@ -39,7 +39,7 @@ async fn every_cell() {
 /// Runs the cells in order on one cluster, which is replaced after a cell fails.
 async fn run(cells: Vec<Cell>) {
     let mut table = Vec::new();
-    let mut bad = 0;
+    let mut failures = 0;
     let mut reusable: Option<Cluster> = None;
     for (number, cell) in cells.into_iter().enumerate() {
         let mut cluster = match reusable.take() {
@@ -55,12 +55,12 @@ async fn run(cells: Vec<Cell>) {
         table.push(line);
         match outcome {
             Ok(_) => reusable = Some(cluster),
-            Err(_) => bad += 1,
+            Err(_) => failures += 1,
         }
     }
     println!("\nhost       step        killed\n{}", table.join("\n"));
     assert_eq!(
-        bad,
+        failures,
         0,
         "cells that did not end as expected:\n{}",
         table.join("\n")
@@ -71,27 +71,29 @@ async fn run(cells: Vec<Cell>) {
 async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<String, String> {
     let expected = cell.expectation();
     let observer = stage::observe(cluster).await;
-    let node = target(cluster, cell.role).await;
+    let node = choose_node(cluster, cell.role).await;
     let recipe = Recipe::healthy(version);
     let (release, url) = stringify_error(cluster.publish(&recipe, version).await)?;
     let mut journal = Journal::new(cluster.api.clone());
     stringify_error(journal.fetch_new().await)?;
-    let begin = journal.records.len();
+    let first_record = journal.records.len();
     let from_ms = cluster.tools.clock.now_ms();
-    let plan = start(cluster, &release, &url, &node).await;
-    let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: at, step, .. } if at.as_str() == node && *step == cell.step);
-    stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, enters)
+    let plan = start_plan(cluster, &release, &url, &node).await;
+    let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: entered_node, step, .. } if entered_node.as_str() == node && *step == cell.step);
+    stage::wait_for_fact(&mut journal, first_record, WAIT_TIMEOUT, enters)
         .await
         .map_err(|last| format!("the step was never entered; last: {last}"))?;
     kill_victim(cluster, &observer, &node, cell.victim).await;
     let killed_at = Instant::now();
     let ends = |fact: &Fact| match fact {
-        Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
+        Fact::PlanStatus {
+            plan: plan_id, to, ..
+        } if *plan_id == plan => {
             ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
         }
         _ => false,
     };
-    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
     let took = killed_at.elapsed();
     let (status, why) = match ended {
         Ok(Record {
@@ -144,7 +146,7 @@ fn check_databases(
     Ok(starts)
 }
 
-async fn target(cluster: &Cluster, role: Role) -> String {
+async fn choose_node(cluster: &Cluster, role: Role) -> String {
     let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
@@ -160,7 +162,7 @@ async fn target(cluster: &Cluster, role: Role) -> String {
 }
 
 /// Starts a plan for this node only, as soon as no safety check blocks it.
-async fn start(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
+async fn start_plan(cluster: &Cluster, release: &Release, url: &str, node: &str) -> PlanId {
     let mut body = scenarios::plan_body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     let key = format!("create-{}", release.version);

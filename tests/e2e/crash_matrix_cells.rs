@@ -42,8 +42,8 @@ const VICTIMS: [Victim; 3] = [Victim::Daemon, Victim::Database, Victim::Both];
 
 /// Returns every cell of the matrix.
 pub fn cells() -> impl Iterator<Item = Cell> {
-    let of_role = |role| Step::UPDATE_STEPS.into_iter().map(move |step| (role, step));
-    let pairs = ROLES.into_iter().flat_map(of_role);
+    let steps_for_role = |role| Step::UPDATE_STEPS.into_iter().map(move |step| (role, step));
+    let pairs = ROLES.into_iter().flat_map(steps_for_role);
     pairs.flat_map(|(role, step)| VICTIMS.map(|victim| Cell { role, step, victim }))
 }
 
@@ -118,9 +118,9 @@ fn default_cells_cover_every_step_role_and_victim() {
     assert_eq!(default_cells.len(), 12);
     let all: Vec<Cell> = cells().collect();
     assert_eq!(all.len(), 2 * Step::UPDATE_STEPS.len() * 3);
-    for (at, cell) in default_cells.iter().enumerate() {
+    for (index, cell) in default_cells.iter().enumerate() {
         assert!(
-            all.contains(cell) && !default_cells[..at].contains(cell),
+            all.contains(cell) && !default_cells[..index].contains(cell),
             "{cell}"
         );
     }

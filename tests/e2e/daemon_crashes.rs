@@ -42,7 +42,7 @@ async fn database_survives_repeated_daemon_kills() {
     }
     let log = load.finish().await;
     assert_nothing_failed(&cluster, &log).await;
-    let written = |span: &Range<u64>| {
+    let count_writes = |span: &Range<u64>| {
         let within = |sent: &&RequestRecord| {
             sent.kind == RequestKind::Write
                 && sent.backend.as_deref() == Some("n2")
@@ -50,7 +50,7 @@ async fn database_survives_repeated_daemon_kills() {
         };
         log.sent.iter().filter(within).count()
     };
-    let writes: Vec<usize> = spans.iter().map(written).collect();
+    let writes: Vec<usize> = spans.iter().map(count_writes).collect();
     println!("writes to n2 with its daemon down and up by turns: {writes:?}");
     assert!(
         writes.iter().all(|writes| *writes > 0),
@@ -111,15 +111,15 @@ async fn traffic_continues_while_all_daemons_are_down() {
     for name in cluster.names() {
         cluster.host_mut(&name).unwrap().kill().await.unwrap();
     }
-    let hold = std::env::var(DOWNTIME_VARIABLE).ok();
-    let hold = hold.map_or(DEFAULT_DOWNTIME, |text| {
+    let downtime = std::env::var(DOWNTIME_VARIABLE).ok();
+    let downtime = downtime.map_or(DEFAULT_DOWNTIME, |text| {
         Duration::from_secs(text.parse().unwrap())
     });
     let clock = cluster.tools.clock;
     let from_us = clock.now_us();
-    let to_us = from_us + u64::try_from(hold.as_micros()).unwrap();
-    let over = async || clock.now_us() >= to_us;
-    wait_until(hold * 2, "the time without daemons is over", over).await;
+    let to_us = from_us + u64::try_from(downtime.as_micros()).unwrap();
+    let is_over = async || clock.now_us() >= to_us;
+    wait_until(downtime * 2, "the time without daemons is over", is_over).await;
     assert_eq!(balancer.in_rotation().len(), 3);
     for name in cluster.names() {
         cluster.start_daemon(&name).unwrap();
@@ -130,11 +130,11 @@ async fn traffic_continues_while_all_daemons_are_down() {
     wait_for_more_requests(&load).await;
     let log = load.finish().await;
     assert_nothing_failed(&cluster, &log).await;
-    let meanwhile = |sent: &&RequestRecord| sent.start_us >= from_us && sent.end_us < to_us;
-    let answered = log.sent.iter().filter(meanwhile).count();
-    let rate = answered as f64 / hold.as_secs_f64();
+    let during_downtime = |sent: &&RequestRecord| sent.start_us >= from_us && sent.end_us < to_us;
+    let answered = log.sent.iter().filter(during_downtime).count();
+    let rate = answered as f64 / downtime.as_secs_f64();
     println!(
-        "all daemons down for {hold:?} ({DOWNTIME_VARIABLE} sets it): {answered} requests on {CONNECTIONS} connections, {rate:.0}/s, 0 failed"
+        "all daemons down for {downtime:?} ({DOWNTIME_VARIABLE} sets it): {answered} requests on {CONNECTIONS} connections, {rate:.0}/s, 0 failed"
     );
     assert!(rate >= RATE_MIN_PER_S, "only {rate:.0} requests a second");
     let record = observer.finish().await;
@@ -159,14 +159,14 @@ async fn start_traffic(cluster: &Cluster) -> (Balancer, Load) {
         .unwrap();
     let all = async || balancer.in_rotation().len() == 3;
     wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
-    let plan = load::LoadConfig {
+    let load_config = load::LoadConfig {
         balancer: balancer.address(),
         connections: CONNECTIONS,
         rate_per_s: RATE_PER_S,
         write_every: load::WRITE_EVERY,
         prefix: "bystander".to_owned(),
     };
-    (balancer, Load::start(&plan, cluster.tools.clock))
+    (balancer, Load::start(&load_config, cluster.tools.clock))
 }
 
 /// Asserts that no request failed and no acknowledged write was lost.

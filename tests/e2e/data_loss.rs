@@ -24,22 +24,22 @@ const DOCUMENTS: &str = "a\nb\nc\n";
 async fn cluster() -> Cluster {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    for path in files(&cluster) {
+    for path in document_paths(&cluster) {
         fs::create_dir(path.parent().unwrap()).unwrap();
         fs::write(path, DOCUMENTS).unwrap();
     }
     cluster
 }
 
-fn files(cluster: &Cluster) -> Vec<PathBuf> {
+fn document_paths(cluster: &Cluster) -> Vec<PathBuf> {
     let hosts = cluster.hosts.iter();
     hosts
         .map(|host| host.database_dir().join("documents/items"))
         .collect()
 }
 
-fn contents(cluster: &Cluster) -> Vec<String> {
-    files(cluster)
+fn read_documents(cluster: &Cluster) -> Vec<String> {
+    document_paths(cluster)
         .iter()
         .map(|path| fs::read_to_string(path).unwrap())
         .collect()
@@ -56,11 +56,11 @@ async fn release(
 ) -> Output {
     let recipe = Recipe::faulty(version, fault);
     let (release, url) = cluster.publish(&recipe, version).await.unwrap();
-    let named = ["--yes", version, "--url", &url, "--sha256", &release.sha256];
+    let release_args = ["--yes", version, "--url", &url, "--sha256", &release.sha256];
     run_cli(
         cluster,
         "n1",
-        &[verb, &named, &FAST_ROLL_FLAGS, flags].concat(),
+        &[verb, &release_args, &FAST_ROLL_FLAGS, flags].concat(),
     )
     .await
 }
@@ -123,7 +123,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
         &["no node was restarted", "a rollback would lose"],
     );
 
-    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+    assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     for host in &cluster.hosts {
         let log = fs::read_to_string(host.daemon_log()).unwrap();
         assert!(log.contains(r#""act":"rehearse""#) && !log.contains(r#""act":"drain""#));
@@ -147,7 +147,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
     let pausing = ["--skip-rehearsal", "--on-node-failure", "pause"];
     let paused = release(&cluster, &["roll"], "1.2.0", "loses-documents", &pausing).await;
     assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
-    let damaged = contents(&cluster)
+    let damaged = read_documents(&cluster)
         .iter()
         .position(|text| text != DOCUMENTS)
         .unwrap();
@@ -164,7 +164,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
 
     let restored = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(&restored, 0, &["restored documents from before the roll"]);
-    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+    assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,8 +215,8 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         0,
         &[],
     );
-    let edited = contents(&cluster)[1].replace("b\n", "edited\n");
-    fs::write(&files(&cluster)[1], &edited).unwrap();
+    let edited = read_documents(&cluster)[1].replace("b\n", "edited\n");
+    fs::write(&document_paths(&cluster)[1], &edited).unwrap();
 
     let refused = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
     assert_output(
@@ -239,7 +239,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         0,
         &["Data on n2: accepted loss of changes to documents"],
     );
-    assert_eq!(contents(&cluster), [DOCUMENTS; 3]);
+    assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     let newer = cluster.hosts[1]
         .database_dir()
         .join(".aegis-updates-copies/newer/documents/items");

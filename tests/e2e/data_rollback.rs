@@ -88,14 +88,14 @@ async fn rollback_restores_data_directory_copy() {
 
     let status = run_cli(&cluster, "n1", &["status", "-o", "json"]).await;
     let summary: Summary = serde_json::from_slice(&status.stdout).unwrap();
-    let written = summary.newest_update.unwrap().gives_up_writes_on;
+    let nodes_losing_writes = summary.newest_update.unwrap().gives_up_writes_on;
     assert_eq!(
-        written.len(),
+        nodes_losing_writes.len(),
         3,
-        "the summary must list the nodes that would lose writes: {written:?}"
+        "the summary must list the nodes that would lose writes: {nodes_losing_writes:?}"
     );
-    let back = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
-    assert!(back.status.success(), "{back:?}");
+    let rolled_back = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
+    assert!(rolled_back.status.success(), "{rolled_back:?}");
     for host in 0..3 {
         assert!(has_key(&cluster, host, "before").await);
         assert!(!has_key(&cluster, host, "after").await);

@@ -35,23 +35,26 @@ async fn long_outage_of_two_databases_rolls_back() {
     let mut killed = BTreeSet::new();
     // The condition is never true, so this keeps killing until the other branch completes.
     let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the loss is found", || {
-        kill_new(&observer, &dying, &mut killed);
+        kill_restarted(&observer, &dying, &mut killed);
         ready(false)
     });
     tokio::select! {
         () = keep_killing => {}
-        _ = roll.until("the loss is found", |fact| matches!(fact, Fact::QuorumLost { .. })) => {}
+        _ = roll.wait_for_fact("the loss is found", |fact| matches!(fact, Fact::QuorumLost { .. })) => {}
     }
-    let found = first_kill.elapsed();
+    let detected_after = first_kill.elapsed();
     let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
-    assert!(found >= grace, "found after {found:?} already");
+    assert!(
+        detected_after >= grace,
+        "found after {detected_after:?} already"
+    );
     assert_eq!(
         process_identity(&observer, &order.updating),
         Some(updating_process),
         "a third database was stopped while two were down"
     );
     let losses = roll.quorum_losses();
-    println!("found {found:?} after the first death: {losses:?}");
+    println!("found {detected_after:?} after the first death: {losses:?}");
     assert!(
         dying.iter().all(|name| losses[0].contains(name.as_str())),
         "{losses:?}"
@@ -81,7 +84,7 @@ async fn short_outage_of_two_databases_is_tolerated() {
         "both have died as often as they shall",
         || {
             if killed.len() < SHORT_OUTAGE_KILLS * dying.len() {
-                kill_new(&observer, &dying, &mut killed);
+                kill_restarted(&observer, &dying, &mut killed);
             }
             ready(killed.len() >= SHORT_OUTAGE_KILLS * dying.len())
         },
@@ -109,7 +112,7 @@ fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> 
 }
 
 /// Kills each named database's current process, unless it is already in `killed`.
-fn kill_new(observer: &Observer, names: &[String], killed: &mut BTreeSet<ProcessInstance>) {
+fn kill_restarted(observer: &Observer, names: &[String], killed: &mut BTreeSet<ProcessInstance>) {
     for process_identity in names
         .iter()
         .filter_map(|name| process_identity(observer, name))
@@ -122,12 +125,15 @@ fn kill_new(observer: &Observer, names: &[String], killed: &mut BTreeSet<Process
 
 /// Asserts that the plan rolled back the two nodes that it had updated, and not the third.
 fn assert_updated_nodes_rolled_back(roll: &Roll, order: &NodeOrder) {
-    let back: BTreeSet<&str> = roll
+    let rolled_back: BTreeSet<&str> = roll
         .facts()
         .filter_map(|fact| match fact {
             Fact::NodeStatus { node, to, .. } if to == "RolledBack" => Some(node.as_str()),
             _ => None,
         })
         .collect();
-    assert_eq!(back, BTreeSet::from([&*order.updated, &*order.updating]));
+    assert_eq!(
+        rolled_back,
+        BTreeSet::from([&*order.updated, &*order.updating])
+    );
 }

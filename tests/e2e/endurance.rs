@@ -53,8 +53,8 @@ fn peak_usage(cluster: &Cluster) -> (u64, u64) {
     let hosts = || cluster.hosts.iter();
     let records = ["raft", "ledger", "supervisor", "trust"];
     let disk = hosts().map(|host| {
-        let of = |name: &&str| disk_usage(&host.directory.join("updater").join(name));
-        records.iter().map(of).sum::<u64>()
+        let usage_of = |name: &&str| disk_usage(&host.directory.join("updater").join(name));
+        records.iter().map(usage_of).sum::<u64>()
     });
     let memory = hosts().map(|host| anonymous_memory(host.daemon_pid().unwrap()));
     (disk.max().unwrap(), memory.max().unwrap())
@@ -91,7 +91,7 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
     }
     let requested = std::env::var("ROLLS").ok();
     let rolls = requested.map_or(ROLLS, |rolls| rolls.parse().unwrap());
-    let mut seen = Vec::new();
+    let mut samples = Vec::new();
     for roll in 1..=rolls {
         let new = match roll % NEW_EVERY {
             0 => {
@@ -125,16 +125,16 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
                 max_binary_count(&cluster),
                 memory / MIB
             );
-            seen.push((disk, memory));
+            samples.push((disk, memory));
         }
     }
-    let (early, late) = seen.split_at(seen.len() / 2);
-    let disk = |seen: &[(u64, u64)]| seen.iter().map(|(disk, _)| *disk).max().unwrap();
-    let memory = |seen: &[(u64, u64)]| seen.iter().map(|(_, memory)| *memory).max().unwrap();
+    let (early, late) = samples.split_at(samples.len() / 2);
+    let disk = |samples: &[(u64, u64)]| samples.iter().map(|(disk, _)| *disk).max().unwrap();
+    let memory = |samples: &[(u64, u64)]| samples.iter().map(|(_, memory)| *memory).max().unwrap();
     // Both grow at first, until fifty plans are retained and RocksDB starts compacting.
     if rolls >= ROLLS {
-        assert!(disk(late) <= disk(early) * 5 / 4, "disk: {seen:?}");
-        assert!(memory(late) <= memory(early) * 5 / 4, "memory: {seen:?}");
+        assert!(disk(late) <= disk(early) * 5 / 4, "disk: {samples:?}");
+        assert!(memory(late) <= memory(early) * 5 / 4, "memory: {samples:?}");
     }
     // Old binaries are deleted once a minute.
     wait_for(3 * WAIT_TIMEOUT, "old binaries go", async || {

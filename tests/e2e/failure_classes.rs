@@ -44,9 +44,9 @@ enum Cause {
     /// This endpoint of the database returns 404.
     Route(&'static str),
     /// The plan's digest does not match the download.
-    OtherBytes,
+    WrongDigest,
     /// One host has no space to stage the release.
-    NoRoom,
+    DiskFull,
     /// The new binary next to the installed one is deleted while the node drains.
     FileRemoved,
     /// The configured working directory is missing when the database starts.
@@ -56,8 +56,8 @@ enum Cause {
 }
 
 const CASES: [(Class, Cause, OnNodeFailure); 10] = [
-    (Class::StagingFailed, Cause::OtherBytes, RollbackAll),
-    (Class::DiskFull, Cause::NoRoom, RollbackAll),
+    (Class::StagingFailed, Cause::WrongDigest, RollbackAll),
+    (Class::DiskFull, Cause::DiskFull, RollbackAll),
     (Class::DrainFailed, Cause::Route("drain"), RollbackAll),
     (Class::FlushFailed, Cause::Route("flush"), RollbackAll),
     (Class::ApplyFailed, Cause::FileRemoved, Pause),
@@ -119,7 +119,7 @@ async fn setup() -> Cluster {
 enum InjectedFault {
     None,
     MovedAside(PathBuf),
-    Made(PathBuf),
+    Created(PathBuf),
     Mounted(PathBuf),
 }
 
@@ -128,7 +128,7 @@ impl Drop for InjectedFault {
         match self {
             Self::None => {}
             Self::MovedAside(path) => fs::rename(path.with_extension("aside"), path).unwrap(),
-            Self::Made(path) => fs::remove_file(path).unwrap(),
+            Self::Created(path) => fs::remove_file(path).unwrap(),
             Self::Mounted(path) => drop(Command::new("umount").arg("-l").arg(path).status()),
         }
     }
@@ -162,7 +162,7 @@ async fn prepare_failing_plan(
         Cause::Release(_) => InjectedFault::None,
         Cause::Route(route) => aside(cluster.origin.as_ref().unwrap().path(route)),
         Cause::NoWorkingDirectory => aside(cluster.directory().join("place")),
-        Cause::OtherBytes => {
+        Cause::WrongDigest => {
             body["sha256"] = json!("0".repeat(64));
             InjectedFault::None
         }
@@ -172,16 +172,16 @@ async fn prepare_failing_plan(
         }
         Cause::FileRemoved => {
             fs::write(cluster.directory().join("remove"), "").unwrap();
-            InjectedFault::Made(cluster.directory().join("remove"))
+            InjectedFault::Created(cluster.directory().join("remove"))
         }
-        Cause::NoRoom => {
-            let place = cluster.hosts[1].directory.join("updater/artifacts");
+        Cause::DiskFull => {
+            let mount_point = cluster.hosts[1].directory.join("updater/artifacts");
             let mut mount = Command::new("mount");
             mount
                 .args(["-t", "tmpfs", "-o", "size=64k,mode=700", "tmpfs"])
-                .arg(&place);
+                .arg(&mount_point);
             (geteuid().is_root() && mount.status().ok()?.success())
-                .then(|| InjectedFault::Mounted(place))?
+                .then(|| InjectedFault::Mounted(mount_point))?
         }
     };
     Some((body, injected))
@@ -208,8 +208,8 @@ async fn each_failure_class_is_reported_and_rolled_back() {
             shown.unwrap()["plan"].take()
         };
         if on_failure == Pause {
-            let waits = async || shown().await["status"] == "Paused";
-            wait_until(WAIT_TIMEOUT, "the plan is paused", waits).await;
+            let is_paused = async || shown().await["status"] == "Paused";
+            wait_until(WAIT_TIMEOUT, "the plan is paused", is_paused).await;
             // The runbook checks the failure class before it acts.
             let failure = scope_status(&cluster, "all").await.failure;
             assert_eq!(
@@ -226,11 +226,11 @@ async fn each_failure_class_is_reported_and_rolled_back() {
     }
     let mut secrets = Secrets::collect(&cluster);
     secrets.add("the database's password", PASSWORD);
-    let tape = Trace {
+    let trace = Trace {
         events: secrets.search(&cluster).await.unwrap(),
         ..Trace::default()
     };
-    assert_eq!(access_control::check(&tape), Vec::<String>::new());
+    assert_eq!(access_control::check(&trace), Vec::<String>::new());
 }
 
 /// One daemon is killed before its node is drained. In a hard fork, no host gets a restart permit

@@ -43,7 +43,7 @@ async fn concurrent_versions(
     concurrent_versions
 }
 
-async fn roll(cluster: &Cluster, recipe: Recipe, more: &[&str]) -> std::process::Output {
+async fn roll(cluster: &Cluster, recipe: Recipe, extra_flags: &[&str]) -> std::process::Output {
     let (origin, version) = (cluster.origin.as_ref().unwrap(), recipe.version.clone());
     let release = recipe
         .build(&reference_node(), &origin.path(&version))
@@ -61,7 +61,12 @@ async fn roll(cluster: &Cluster, recipe: Recipe, more: &[&str]) -> std::process:
         &sha256,
         "--hard-fork",
     ];
-    run_cli(cluster, "n3", &[&roll, &FAST_ROLL_FLAGS[..], more].concat()).await
+    run_cli(
+        cluster,
+        "n3",
+        &[&roll, &FAST_ROLL_FLAGS[..], extra_flags].concat(),
+    )
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -93,13 +98,13 @@ async fn old_and_new_versions_never_overlap() {
 
     stop.cancel();
     let concurrent_versions = watching.await.unwrap();
-    let together: Vec<_> = concurrent_versions
+    let overlaps: Vec<_> = concurrent_versions
         .iter()
         .filter(|versions| versions.len() > 1)
         .collect();
     assert!(
-        together.is_empty(),
-        "{together:?} of {concurrent_versions:?}"
+        overlaps.is_empty(),
+        "{overlaps:?} of {concurrent_versions:?}"
     );
     // At least the old version, the new version, and no version while all were stopped.
     assert!(concurrent_versions.len() >= 3, "{concurrent_versions:?}");

@@ -18,8 +18,8 @@ use tokio::process::Child;
 use tokio::time::timeout;
 
 /// Returns the PID of a host's database, and its command line and environment as one string.
-pub fn database_process(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
-    let host = cluster.host(on).unwrap();
+pub fn database_process(cluster: &Cluster, node: &str) -> Option<(u32, String)> {
+    let host = cluster.host(node).unwrap();
     let started_with = |pid: u32| {
         let read = |file| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let words = [read("cmdline"), read("environ")].concat();
@@ -30,8 +30,8 @@ pub fn database_process(cluster: &Cluster, on: &str) -> Option<(u32, String)> {
     running.find_map(started_with)
 }
 
-async fn is_ready(cluster: &Cluster, on: &str) -> bool {
-    let probes = cluster.host(on).unwrap().ports.probes.address();
+async fn is_ready(cluster: &Cluster, node: &str) -> bool {
+    let probes = cluster.host(node).unwrap().ports.probes.address();
     let response = request("GET", &probes.to_string(), "/ready", None).await;
     response.is_ok_and(|response| response.status == 200)
 }
@@ -132,17 +132,23 @@ pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> st
 async fn restart_applies_new_settings_and_reverts_bad_ones() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let begin = "[database.environment]\n";
-    let named = |text: &str| text.replace(begin, &format!("{begin}SETTING = \"new\"\n"));
-    let done = restart(&cluster, named).await;
+    let section_header = "[database.environment]\n";
+    let add_setting = |text: &str| {
+        text.replace(
+            section_header,
+            &format!("{section_header}SETTING = \"new\"\n"),
+        )
+    };
+    let done = restart(&cluster, add_setting).await;
     assert!(done.status.success(), "{done:?}");
     for host in ["n1", "n2", "n3"] {
         let (_, started_with) = database_process(&cluster, host).unwrap();
         assert!(started_with.contains("SETTING=new"), "{started_with}");
     }
 
-    let unknown = |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
-    let refused = restart(&cluster, unknown).await;
+    let add_unknown_flag =
+        |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
+    let refused = restart(&cluster, add_unknown_flag).await;
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
     for host in ["n1", "n2", "n3"] {

@@ -35,10 +35,10 @@ async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
 /// Waits until the cluster state records this peer address for the member.
 async fn wait_for_peer_address(cluster: &Cluster, name: &str, address: &str) {
     wait_until(WAIT_TIMEOUT, "the log knows the new address", async || {
-        let Ok(seen) = cluster.api.get("/cluster/members", WAIT_TIMEOUT).await else {
+        let Ok(response) = cluster.api.get("/cluster/members", WAIT_TIMEOUT).await else {
             return false;
         };
-        let mut members = seen["members"].as_array().unwrap().iter();
+        let mut members = response["members"].as_array().unwrap().iter();
         members.any(|member| member["node"] == name && member["peer"] == address)
     })
     .await;
@@ -151,20 +151,24 @@ async fn removed_host_rejoins_without_database_restart() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     wait_for_voters(&cluster, 3).await;
-    let life = || {
+    let database_instance = || {
         observer
             .observations()
             .running("n2")
             .map(|process| process.instance)
     };
-    let before = life();
+    let before = database_instance();
     run_cli_ok(&cluster, "n3", &["cluster", "remove", "n2", "--yes"]).await;
     cluster.host_mut("n2").unwrap().stop().await.unwrap();
     join_cluster(&mut cluster, "n2").await;
     wait_for_voters(&cluster, 3).await;
     cluster.wait_for_api("n2").await.unwrap();
     assert!(before.is_some());
-    assert_eq!(life(), before, "the database must not have been restarted");
+    assert_eq!(
+        database_instance(),
+        before,
+        "the database must not have been restarted"
+    );
 }
 
 async fn wait_for_voters(cluster: &Cluster, count: usize) {
@@ -172,8 +176,8 @@ async fn wait_for_voters(cluster: &Cluster, count: usize) {
         WAIT_TIMEOUT,
         "the cluster has the expected number of voters",
         async || {
-            let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
-            seen.is_ok_and(|seen| seen["voters"].as_array().unwrap().len() == count)
+            let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+            response.is_ok_and(|response| response["voters"].as_array().unwrap().len() == count)
         },
     )
     .await;
@@ -215,9 +219,9 @@ async fn cluster_recovers_from_single_survivor() {
         add_host(&mut cluster, new).await;
     }
     wait_for_voters(&cluster, 3).await;
-    let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
     // The incarnation starts at 1, and each recovery increments it.
-    assert_eq!(seen["incarnation"], 2);
+    assert_eq!(response["incarnation"], 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,12 +237,12 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
     })
     .await;
     wait_for_voters(&cluster, 3).await;
-    let seen = cluster
+    let response = cluster
         .api
         .get("/cluster/members", WAIT_TIMEOUT)
         .await
         .unwrap();
-    let members = seen["members"].as_array().unwrap();
+    let members = response["members"].as_array().unwrap();
     let role = |name: &str| {
         members
             .iter()
@@ -274,8 +278,8 @@ async fn cluster_restarts_after_400_days() {
     let late = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
     assert!(late.is_err(), "the token must have expired");
     wait_until(WAIT_TIMEOUT, "a host admits others", async || {
-        let admits = run_cli(&cluster, "n2", &["cluster", "join-token"]).await;
-        admits.status.success()
+        let token_created = run_cli(&cluster, "n2", &["cluster", "join-token"]).await;
+        token_created.status.success()
     })
     .await;
 }

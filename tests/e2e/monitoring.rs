@@ -51,9 +51,10 @@ impl Prometheus {
 
     /// Returns the number of series that the query matched at any time in the last ten minutes.
     async fn series_count(&self, query: &str) -> usize {
-        let whenever = format!("last_over_time(({query})[10m:250ms])");
-        let whenever: String = url::form_urlencoded::byte_serialize(whenever.as_bytes()).collect();
-        let path = format!("/api/v1/query?query={whenever}");
+        let range_query = format!("last_over_time(({query})[10m:250ms])");
+        let range_query: String =
+            url::form_urlencoded::byte_serialize(range_query.as_bytes()).collect();
+        let path = format!("/api/v1/query?query={range_query}");
         let response = request("GET", &self.address, &path, None).await;
         let response = response.map(|response| response.json()).unwrap_or_default();
         response["data"]["result"].as_array().map_or(0, Vec::len)
@@ -75,9 +76,9 @@ async fn every_dashboard_panel_has_data_after_rollback() {
         println!("skipped: needs prometheus");
         return;
     };
-    let all = "sum(aegis_updates_node_healthy) == 3";
+    let all_healthy_query = "sum(aegis_updates_node_healthy) == 3";
     wait_for(WAIT_TIMEOUT, "it reads all daemons", async || {
-        (prometheus.series_count(all).await == 1).then_some(())
+        (prometheus.series_count(all_healthy_query).await == 1).then_some(())
     })
     .await;
     let origin = cluster.origin.as_ref().unwrap();
@@ -85,11 +86,11 @@ async fn every_dashboard_panel_has_data_after_rollback() {
     let release = bad.build(&reference_node(), &origin.path("1.1.0")).await;
     let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
-    let soon = ["--verify-deadline", "3s"];
+    let short_deadline = ["--verify-deadline", "3s"];
     let refused = run_cli(
         &cluster,
         "n2",
-        &[&roll[..], &soon, &FAST_ROLL_FLAGS].concat(),
+        &[&roll[..], &short_deadline, &FAST_ROLL_FLAGS].concat(),
     )
     .await;
     // Exit code 11: the update was rolled back.

@@ -21,13 +21,13 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     let leader = cluster.leader().await.unwrap();
     let name = cluster.names().into_iter().find(|name| *name != leader);
     let name = name.unwrap();
-    let life = || {
+    let database_instance = || {
         observer
             .observations()
             .running(&name)
             .map(|process| process.instance)
     };
-    let before = life();
+    let before = database_instance();
     stage::remove_member(&cluster, &name).await;
     let host = cluster.host(&name).unwrap();
     let config = host.config_path();
@@ -52,5 +52,5 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     assert!(left.status.success(), "{left:?}");
     assert!(!host.directory.join("updater").exists());
     assert_eq!(updater_files(&host.directory), Vec::<String>::new());
-    assert_eq!(life(), before, "its database runs on");
+    assert_eq!(database_instance(), before, "its database runs on");
 }

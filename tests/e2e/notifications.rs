@@ -33,7 +33,7 @@ struct Delivery {
 struct Hook {
     deliveries: Vec<Delivery>,
     /// The leader that was killed.
-    dead: Option<String>,
+    killed_leader: Option<String>,
 }
 
 type Shared = Arc<Mutex<Hook>>;
@@ -50,7 +50,10 @@ async fn hook(
     let time = signed.trim_start_matches("t=").split(',').next().unwrap();
     let message: Value = serde_json::from_str(&body).unwrap();
     let mut hook = hook.lock().unwrap();
-    let is_successor = hook.dead.as_ref().is_some_and(|dead| *dead != path);
+    let is_successor = hook
+        .killed_leader
+        .as_ref()
+        .is_some_and(|dead| *dead != path);
     let status = match message["event"].as_str() {
         _ if hook.deliveries.is_empty() => StatusCode::TEMPORARY_REDIRECT,
         Some("plan_completed") if !is_successor => StatusCode::SERVICE_UNAVAILABLE,
@@ -98,22 +101,28 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     run_cli_ok(&cluster, "n2", &[&roll[..], &FAST_ROLL_FLAGS].concat()).await;
 
     let deliveries = || shared.lock().unwrap().deliveries.clone();
-    let end = |is_accepted: bool| {
-        let is_it = |one: &Delivery| {
-            one.message["event"] == "plan_completed" && one.is_accepted == is_accepted
+    let find_completion = |is_accepted: bool| {
+        let is_match = |delivery: &Delivery| {
+            delivery.message["event"] == "plan_completed" && delivery.is_accepted == is_accepted
         };
-        deliveries().into_iter().rfind(is_it)
+        deliveries().into_iter().rfind(is_match)
     };
     // `false` finds a rejected delivery of `plan_completed`, and `true` an accepted one.
-    let refused = wait_for(WAIT_TIMEOUT, "its end is sent", async || end(false)).await;
+    let refused = wait_for(WAIT_TIMEOUT, "its end is sent", async || {
+        find_completion(false)
+    })
+    .await;
     cluster
         .host_mut(&refused.path)
         .unwrap()
         .kill()
         .await
         .unwrap();
-    shared.lock().unwrap().dead = Some(refused.path);
-    let accepted = wait_for(WAIT_TIMEOUT, "another leader sends it", async || end(true)).await;
+    shared.lock().unwrap().killed_leader = Some(refused.path);
+    let accepted = wait_for(WAIT_TIMEOUT, "another leader sends it", async || {
+        find_completion(true)
+    })
+    .await;
     assert_eq!(accepted.message["id"], refused.message["id"]);
     assert_eq!(
         accepted.message["text"],
@@ -123,10 +132,16 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
 
     let deliveries = deliveries();
-    let is_valid = |one: &Delivery| one.is_signed && one.path != "elsewhere";
+    let is_valid = |delivery: &Delivery| delivery.is_signed && delivery.path != "elsewhere";
     assert!(deliveries.iter().all(is_valid), "{deliveries:#?}");
-    let accepted: Vec<&Delivery> = deliveries.iter().filter(|one| one.is_accepted).collect();
-    let events: Vec<&Value> = accepted.iter().map(|one| &one.message["event"]).collect();
+    let accepted: Vec<&Delivery> = deliveries
+        .iter()
+        .filter(|delivery| delivery.is_accepted)
+        .collect();
+    let events: Vec<&Value> = accepted
+        .iter()
+        .map(|delivery| &delivery.message["event"])
+        .collect();
     assert_eq!(events, ["plan_began", "plan_completed"], "{deliveries:#?}");
     assert_eq!(accepted[0].message["id"], deliveries[0].message["id"]);
     assert_ne!(accepted[0].message["id"], accepted[1].message["id"]);

@@ -92,14 +92,14 @@ pub async fn principals(api: &Api) -> Vec<Api> {
 }
 
 impl Callers {
-    pub fn start(principals: &[Api], subject: &CallTarget) -> Self {
+    pub fn start(principals: &[Api], target: &CallTarget) -> Self {
         let stop = CancellationToken::new();
         let answered = Arc::new(AtomicUsize::new(0));
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             clients.spawn(run_client(
                 principals[number % principals.len()].clone(),
-                subject.clone(),
+                target.clone(),
                 number,
                 stop.clone(),
                 Arc::clone(&answered),
@@ -132,7 +132,7 @@ impl Callers {
 
 async fn run_client(
     api: Api,
-    subject: CallTarget,
+    target: CallTarget,
     client: usize,
     stop: CancellationToken,
     answered: Arc<AtomicUsize>,
@@ -140,12 +140,12 @@ async fn run_client(
     let mut calls = Vec::new();
     // Clients start at different offsets, so that every kind of request is in flight at any time.
     for number in client.. {
-        let request = request(&subject, client, number);
+        let request = request(&target, client, number);
         let key =
             matches!(request.kind, Kind::Write | Kind::Long).then(|| format!("{client}-{number}"));
         let start = Instant::now();
         let sent = api.request(
-            &subject.member,
+            &target.member,
             request.method,
             &request.path,
             request.body.as_ref(),
@@ -169,10 +169,10 @@ async fn run_client(
 }
 
 /// Builds a client's request with this sequence number. Reads and writes alternate.
-fn request(subject: &CallTarget, client: usize, number: usize) -> ApiRequest {
+fn request(target: &CallTarget, client: usize, number: usize) -> ApiRequest {
     let CallTarget {
         plan, node, body, ..
-    } = subject;
+    } = target;
     let name = format!("made-{client}-{number}");
     let get = |kind, path: String| (kind, "GET", path, None);
     let (kind, method, path, body) = match number % 20 {
@@ -246,7 +246,7 @@ impl CallLog {
     pub fn check(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
         let during_outage = |completed: &&Call| completed.end > lost && completed.start < restored;
         let during_outage: Vec<&Call> = self.0.iter().filter(during_outage).collect();
-        let mut bad = Vec::new();
+        let mut violations = Vec::new();
         let mut table: BTreeMap<String, usize> = BTreeMap::new();
         for completed in &during_outage {
             // A request in flight at either end of the outage may have reached a quorum.
@@ -255,11 +255,11 @@ impl CallLog {
                 may_have_had_quorum,
                 completed.bounded_latency(lost, restored),
             ) {
-                bad.push(format!("{why}: {completed:?}"));
+                violations.push(format!("{why}: {completed:?}"));
             }
             *table.entry(completed.row()).or_default() += 1;
         }
-        bad.extend(
+        violations.extend(
             self.0
                 .iter()
                 .filter_map(|completed| completed.contradiction(tokens)),
@@ -282,10 +282,10 @@ impl CallLog {
             println!("{count:>5}  {row}");
         }
         assert!(
-            bad.is_empty(),
+            violations.is_empty(),
             "{} bad answers:\n{}",
-            bad.len(),
-            bad.join("\n")
+            violations.len(),
+            violations.join("\n")
         );
         assert!(
             during_outage.len() >= 100,

@@ -80,7 +80,7 @@ async fn scope_cutover_and_rollback_by_name() {
     stage::wait_all_healthy(&cluster, &observer).await;
     let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
-    let from = [
+    let release_args = [
         &["1.1.0", "--url", &url, "--sha256", &release.sha256],
         &FAST_ROLL_FLAGS[..],
     ]
@@ -92,23 +92,23 @@ async fn scope_cutover_and_rollback_by_name() {
     };
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     let cutover = ["--yes", "scope", "cutover", "search"];
-    run_cli_ok(&cluster, "n1", &[&cutover[..], &from].concat()).await;
+    run_cli_ok(&cluster, "n1", &[&cutover[..], &release_args].concat()).await;
     assert_scope_version("1.1.0").await;
     let (_, text) = run_and_capture(&cluster, &["scope", "partitions", "search"]).await;
     assert!(
         text.contains("no host was unreachable during p-1"),
         "{text}"
     );
-    let back = ["--yes", "scope", "rollback", "search"];
-    run_cli_ok(&cluster, "n3", &back).await;
+    let rollback = ["--yes", "scope", "rollback", "search"];
+    run_cli_ok(&cluster, "n3", &rollback).await;
     assert_scope_version("1.0.0").await;
 
     for node in ["n1", "n2"] {
         run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
     }
     let labelled = ["--yes", "roll", "--labels", "rack=a"];
-    run_cli_ok(&cluster, "n1", &[&labelled[..], &from].concat()).await;
-    let (code, text) = run_and_capture(&cluster, &back).await;
+    run_cli_ok(&cluster, "n1", &[&labelled[..], &release_args].concat()).await;
+    let (code, text) = run_and_capture(&cluster, &rollback).await;
     assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
     assert_eq!(text.lines().count(), 2, "{text}");

@@ -85,12 +85,12 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     wait_until(
         WAIT_TIMEOUT,
         "the database being updated is down",
-        async || !healthy(&observer, &updating),
+        async || !is_healthy(&observer, &updating),
     )
     .await;
-    let warm = callers.answered() + 20;
+    let min_responses = callers.answered() + 20;
     wait_until(WAIT_TIMEOUT, "clients are answered", async || {
-        callers.answered() >= warm
+        callers.answered() >= min_responses
     })
     .await;
 
@@ -100,7 +100,10 @@ async fn run_outage(mode: StopMode, outage: Outage) {
         .map(|name| process_identity(&observer, name));
     let lost = Instant::now();
     stop_daemons(&mut cluster, &others, mode).await;
-    assert!(!healthy(&observer, &updating), "it was up before the loss");
+    assert!(
+        !is_healthy(&observer, &updating),
+        "it was up before the loss"
+    );
     let served = wait_until_serving(&cluster, &observer, &updating, &roll.new.version, lost).await;
     let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
     let long_enough = match outage {
@@ -242,7 +245,7 @@ pub async fn wait_for_ready_status(
     .await;
 }
 
-fn healthy(observer: &Observer, name: &str) -> bool {
+fn is_healthy(observer: &Observer, name: &str) -> bool {
     let record = observer.observations();
     matches!(
         record.health_at(name, u64::MAX),

@@ -37,8 +37,8 @@ async fn drained_node_returns_to_rotation_without_quorum() {
     .await;
     let processes = || {
         let record = observer.observations();
-        let life = |name| record.running(name).map(|process| process.instance);
-        NAMES.map(life)
+        let instance_of = |name| record.running(name).map(|process| process.instance);
+        NAMES.map(instance_of)
     };
     let before = processes();
     let others = [order.updated.clone(), order.last.clone()];

@@ -43,15 +43,22 @@ async fn rolls_from_an_archived_repository() {
     )
     .await;
     let (root, copy) = (root.display().to_string(), archive.display().to_string());
-    let at = origin.url("nowhere");
+    let repository_url = origin.url("nowhere");
     let trust = [
-        "--yes", "release", "trust", &root, "--at", &at, "--copy", &copy,
+        "--yes",
+        "release",
+        "trust",
+        &root,
+        "--at",
+        &repository_url,
+        "--copy",
+        &copy,
     ];
     run_cli_ok(&cluster, "n1", &trust).await;
     let newest = signer.sign("1.2.0").await;
     signer.sign("1.3.0").await;
     pack();
-    let (repository, one) = (origin.path("carried"), format!("{copy}.one"));
+    let (repository, single_archive) = (origin.path("carried"), format!("{copy}.one"));
     let repository = repository.display().to_string();
     let export = [
         "release",
@@ -60,11 +67,16 @@ async fn rolls_from_an_archived_repository() {
         &repository,
         "1.2.0",
         "--out",
-        &one,
+        &single_archive,
     ];
     run_cli_ok(&cluster, "n2", &export).await;
     assert!(!run_cli(&cluster, "n2", &export).await.status.success());
-    run_cli_ok(&cluster, "n2", &["release", "archive", "import", &one]).await;
+    run_cli_ok(
+        &cluster,
+        "n2",
+        &["release", "archive", "import", &single_archive],
+    )
+    .await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     let roll = [
         &["--yes", "roll", "1.1.0", "--file", &copy],
@@ -119,7 +131,7 @@ async fn rolls_an_archive_given_only_its_url() {
 /// back as a unit.
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_release_installs_and_rolls_back_as_a_unit() {
-    let wire = |host: &mut Host| {
+    let use_release_link = |host: &mut Host| {
         let release = host.directory.join("aegis-1.0.0");
         fs::create_dir_all(release.join("bin")).unwrap();
         fs::write(release.join("words"), "1.0.0").unwrap();
@@ -129,7 +141,7 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
         Ok(())
     };
     let (tools, installed) = (stage::tools(Timings::DEMO), Recipe::healthy("1.0.0"));
-    let cluster = Cluster::form_customized(tools, &installed, wire)
+    let cluster = Cluster::form_customized(tools, &installed, use_release_link)
         .await
         .unwrap();
     stage::observe(&cluster).await;
@@ -153,8 +165,8 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
         });
         marker_contents.collect::<Vec<_>>()
     };
-    let alone = origin.path("program");
-    fs::copy(&program, &alone).unwrap();
+    let bare_binary = origin.path("program");
+    fs::copy(&program, &bare_binary).unwrap();
     let (url, digest) = (
         origin.url("program"),
         Digest::of(&fs::read(&program).unwrap()),
@@ -194,11 +206,11 @@ async fn peer_fetch_skips_corrupt_copy_while_origin_is_down() {
     let program = origin.path("program");
     let recipe = Recipe::healthy("1.1.0");
     recipe.build(&reference_node(), &program).await.unwrap();
-    let sound = fs::read(&program).unwrap();
-    let (url, digest) = (origin.url("program"), Digest::of(&sound).to_string());
-    let mut wrong = sound.clone();
-    *wrong.last_mut().unwrap() ^= 1;
-    for (host, bytes) in [(2, &sound), (1, &wrong)] {
+    let intact = fs::read(&program).unwrap();
+    let (url, digest) = (origin.url("program"), Digest::of(&intact).to_string());
+    let mut corrupt = intact.clone();
+    *corrupt.last_mut().unwrap() ^= 1;
+    for (host, bytes) in [(2, &intact), (1, &corrupt)] {
         let artifacts = cluster.hosts[host].directory.join("updater/artifacts");
         fs::write(artifacts.join(&digest), bytes).unwrap();
     }
@@ -207,5 +219,5 @@ async fn peer_fetch_skips_corrupt_copy_while_origin_is_down() {
     let rolled = run_cli(&cluster, "n1", &[&roll[..], &FAST_ROLL_FLAGS[..]].concat()).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
-    assert!((0..3).all(|host| installed(host) == sound));
+    assert!((0..3).all(|host| installed(host) == intact));
 }

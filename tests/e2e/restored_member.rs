@@ -37,9 +37,9 @@ async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
     create_join_token.unwrap()
 }
 
-async fn voters(cluster: &Cluster) -> usize {
-    let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
-    seen["voters"].as_array().unwrap().len()
+async fn voter_count(cluster: &Cluster) -> usize {
+    let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    response["voters"].as_array().unwrap().len()
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -49,13 +49,13 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let leader = cluster.leader().await.unwrap();
     let others = cluster.names().into_iter().filter(|name| *name != leader);
     let [second, restored] = <[String; 2]>::try_from(others.collect::<Vec<_>>()).unwrap();
-    let life = || {
+    let database_instance = || {
         observer
             .observations()
             .running(&restored)
             .map(|process| process.instance)
     };
-    let before = life();
+    let before = database_instance();
     let data = cluster.host(&restored).unwrap().directory.join("updater");
     let backup = data.with_file_name("backup");
 
@@ -102,8 +102,8 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     assert!(joined.status.success(), "{joined:?}");
     cluster.start_daemon(&restored).unwrap();
     wait_until(WAIT_TIMEOUT, "it votes again", async || {
-        voters(&cluster).await == 3
+        voter_count(&cluster).await == 3
     })
     .await;
-    assert_eq!(life(), before, "its database runs on");
+    assert_eq!(database_instance(), before, "its database runs on");
 }

@@ -53,7 +53,7 @@ async fn external_program_approves_plans_for_its_scope() {
     }
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let at = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
+    let path_to = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
     let ci = Approver::new(&cluster, "ci").await;
     let created = run_cli(
         &cluster,
@@ -61,19 +61,19 @@ async fn external_program_approves_plans_for_its_scope() {
         &["token", "create", "--role", "operator", "--id", "dora"],
     )
     .await;
-    fs::write(at("dora"), created.stdout).unwrap();
+    fs::write(path_to("dora"), created.stdout).unwrap();
     run_expecting(&cluster, 0, "scope set payments --nodes n2 --approvers ci").await;
     let untested = published(&cluster, "1.0.1", "none").await;
     let tested = published(&cluster, "1.1.0", "none").await;
-    fs::write(at("tested"), &tested).unwrap();
+    fs::write(path_to("tested"), &tested).unwrap();
     let _approver = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/approver.py"))
         .arg(format!("http://{}", cluster.hosts[2].ports.api.address()))
-        .args([ci.token, ci.key, at("tested")])
+        .args([ci.token, ci.key, path_to("tested")])
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    let by_dora = format!("--scope payments --token-file {}", at("dora"));
+    let by_dora = format!("--scope payments --token-file {}", path_to("dora"));
     run_expecting(&cluster, 13, &format!("roll {untested} {by_dora} --detach")).await;
     let dry_run = run_expecting(
         &cluster,
@@ -112,8 +112,8 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     fs::write(backups(2), "in the way").unwrap();
     let bad = published(&cluster, "1.1.0", "never-healthy").await;
     // The preview must warn about a world-writable configuration file.
-    let open = fs::Permissions::from_mode(0o666);
-    fs::set_permissions(cluster.hosts[1].config_path(), open).unwrap();
+    let world_writable = fs::Permissions::from_mode(0o666);
+    fs::set_permissions(cluster.hosts[1].config_path(), world_writable).unwrap();
     let output = run_expecting(&cluster, 0, &format!("plan preview {bad}")).await;
     assert!(
         output.contains("on n2:") && output.contains("chmod go-w"),
@@ -147,10 +147,13 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
             && output.contains("rollback p-1 --restore"),
         "{output}"
     );
-    let taken = cluster.api.get("/snapshots", WAIT_TIMEOUT).await.unwrap();
+    let snapshots = cluster.api.get("/snapshots", WAIT_TIMEOUT).await.unwrap();
     for (number, host) in cluster.hosts.iter().enumerate() {
-        let backup = taken["snapshots"][0]["backups"][&host.name].as_str();
-        assert!(backups(number).join(backup.unwrap()).is_dir(), "{taken}");
+        let backup = snapshots["snapshots"][0]["backups"][&host.name].as_str();
+        assert!(
+            backups(number).join(backup.unwrap()).is_dir(),
+            "{snapshots}"
+        );
     }
     let output = run_expecting(&cluster, 3, "rollback").await;
     assert!(output.contains("past its point of no return"), "{output}");

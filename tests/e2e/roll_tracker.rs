@@ -72,17 +72,18 @@ impl Roll {
     }
 
     /// Waits for a matching fact since the plan's start, and panics on a timeout.
-    pub async fn until(&mut self, what: &str, is: impl Fn(&Fact) -> bool) -> Record {
-        self.within(WAIT_TIMEOUT, what, is).await
+    pub async fn wait_for_fact(&mut self, what: &str, predicate: impl Fn(&Fact) -> bool) -> Record {
+        self.wait_for_fact_within(WAIT_TIMEOUT, what, predicate)
+            .await
     }
 
-    async fn within(
+    async fn wait_for_fact_within(
         &mut self,
         timeout: Duration,
         what: &str,
-        is: impl Fn(&Fact) -> bool,
+        predicate: impl Fn(&Fact) -> bool,
     ) -> Record {
-        let found = stage::wait_for_fact(&mut self.journal, self.begin, timeout, is).await;
+        let found = stage::wait_for_fact(&mut self.journal, self.begin, timeout, predicate).await;
         match found {
             Ok(record) => record,
             Err(last) => {
@@ -94,15 +95,20 @@ impl Roll {
 
     /// Waits until the second node enters `step`.
     pub async fn until_second_enters(&mut self, step: Step) -> NodeOrder {
-        let is = |fact: &Fact| matches!(fact, Fact::NodeStatus { to, .. } if to == "Updated");
-        let updated = match self.until("the first node is Updated", is).await.fact {
+        let predicate =
+            |fact: &Fact| matches!(fact, Fact::NodeStatus { to, .. } if to == "Updated");
+        let updated = match self
+            .wait_for_fact("the first node is Updated", predicate)
+            .await
+            .fact
+        {
             Fact::NodeStatus { node, .. } => node.to_string(),
             other => panic!("another fact: {other:?}"),
         };
         let first = updated.clone();
-        let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: at, .. } if node.as_str() != first && *at == step);
+        let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: entered_step, .. } if node.as_str() != first && *entered_step == step);
         let what = format!("the second node enters {step}");
-        let updating = match self.until(&what, enters).await.fact {
+        let updating = match self.wait_for_fact(&what, enters).await.fact {
             Fact::StepEntered { node, .. } => node.to_string(),
             other => panic!("another fact: {other:?}"),
         };
@@ -121,13 +127,15 @@ impl Roll {
     pub async fn wait_for_end(&mut self) -> String {
         let plan = self.plan;
         let ends = move |fact: &Fact| match fact {
-            Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
+            Fact::PlanStatus {
+                plan: plan_id, to, ..
+            } if *plan_id == plan => {
                 ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
             }
             _ => false,
         };
         let record = self
-            .within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", ends)
+            .wait_for_fact_within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", ends)
             .await;
         match record.fact {
             Fact::PlanStatus { to, .. } => to,

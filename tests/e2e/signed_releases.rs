@@ -17,23 +17,23 @@ use crate::signed_repository::SignedRepository;
 /// Runs `release trust` with this root file, for the repository `name` at the origin.
 pub async fn trust_repository(
     cluster: &Cluster,
-    on: &str,
+    host_name: &str,
     root: &str,
     name: &str,
 ) -> std::process::Output {
     let url = cluster.origin.as_ref().unwrap().url(name);
     run_cli(
         cluster,
-        on,
+        host_name,
         &["--yes", "release", "trust", root, "--at", &url],
     )
     .await
 }
 
 /// Runs `roll` on a host, and returns whether it succeeded and its output.
-async fn roll(cluster: &Cluster, on: &str, what: &[&str]) -> (bool, String) {
-    let words = [&["--yes", "roll"], what, &FAST_ROLL_FLAGS[..]].concat();
-    let done = run_cli(cluster, on, &words).await;
+async fn roll(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> (bool, String) {
+    let words = [&["--yes", "roll"], arguments, &FAST_ROLL_FLAGS[..]].concat();
+    let done = run_cli(cluster, host_name, &words).await;
     let output = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
     (done.status.success(), output.into_owned())
 }
@@ -94,15 +94,15 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
 
     // Revoked during the roll: all nodes roll back automatically.
     signer.sign("1.2.0").await;
-    let begun = async {
-        let leaves = async || {
+    let revoke_mid_roll = async {
+        let has_updated_node = async || {
             let nodes = summary(&cluster).await;
             versions(&nodes).contains(&"1.2.0")
         };
-        wait_until(WAIT_TIMEOUT, "a node has it", leaves).await;
+        wait_until(WAIT_TIMEOUT, "a node has it", has_updated_node).await;
         signer.revoke("1.2.0").await;
     };
-    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), begun);
+    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), revoke_mid_roll);
     assert!(!rolled && output.contains("it loses writes"), "{output}");
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
 
@@ -151,17 +151,17 @@ async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedReposit
                 .unwrap_or_default();
             let all = read["scopes"].as_array().into_iter().flatten();
             let scope_states =
-                |one: &Value| json!([one["residency"], one["transition"], one["failure"]]);
+                |scope: &Value| json!([scope["residency"], scope["transition"], scope["failure"]]);
             all.map(scope_states).collect::<Value>() == wanted
         })
         .await;
     };
     // `target_only` means that a scope runs the new release, and `legacy_only` the previous one.
-    let [stays, left] =
+    let [on_revoked, on_previous] =
         ["target_only", "legacy_only"].map(|runs| json!([runs, "idle", "release_revoked"]));
-    scope_states(json!([stays, left])).await;
+    scope_states(json!([on_revoked, on_previous])).await;
     run_cli_ok(cluster, "n3", &["--yes", "rollback"]).await;
-    scope_states(json!([left, left])).await;
+    scope_states(json!([on_previous, on_previous])).await;
 }
 
 /// Hosts fetch a release in advance, because the update window may be short and the origin slow.
@@ -245,8 +245,8 @@ async fn cluster_follows_repository_within_window_hours() {
     let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     run_cli_ok(&cluster, "n2", &hours).await;
     let runs = async |version: &str| {
-        let what = format!("every node runs {version}");
-        wait_until(5 * WAIT_TIMEOUT, &what, async || {
+        let arguments = format!("every node runs {version}");
+        wait_until(5 * WAIT_TIMEOUT, &arguments, async || {
             let summary = summary(&cluster).await;
             summary["progress"].is_null() && versions(&summary) == [version; 3]
         })
@@ -301,16 +301,16 @@ async fn compromised_host_cannot_distribute_a_binary() {
     );
 
     // A complete, correctly signed repository under the attacker's own root.
-    let own = SignedRepository::new(&cluster, "own").await;
-    own.sign("6.6.6").await;
-    let replaced = trust_repository(&cluster, "n1", &own.root(), "own").await;
+    let attacker_repository = SignedRepository::new(&cluster, "own").await;
+    attacker_repository.sign("6.6.6").await;
+    let replaced = trust_repository(&cluster, "n1", &attacker_repository.root(), "own").await;
     assert!(!replaced.status.success());
-    let root = std::fs::read_to_string(own.root()).unwrap();
+    let root = std::fs::read_to_string(attacker_repository.root()).unwrap();
     let url = cluster.origin.as_ref().unwrap().url("own");
     // Overwrite the root file. If it were deleted, the daemon would immediately restore the
     // cluster's root.
-    let broken_into = &cluster.host("n3").unwrap().directory;
-    std::fs::write(broken_into.join("updater/trust/root.json"), &root).unwrap();
+    let compromised_directory = &cluster.host("n3").unwrap().directory;
+    std::fs::write(compromised_directory.join("updater/trust/root.json"), &root).unwrap();
     let api = cluster.host("n3").unwrap().ports.api.address();
     let body = json!({ "url": url, "root": root });
     let put = cluster

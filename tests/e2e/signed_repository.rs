@@ -24,9 +24,9 @@ impl<'a> SignedRepository<'a> {
                 .await;
         }
         let (root, key) = (repository.key("root"), repository.key("key"));
-        let at = repository.path();
+        let repository_path = repository.path();
         repository
-            .run_release_command(&["init", &at, "--root-key", &root, "--key", &key])
+            .run_release_command(&["init", &repository_path, "--root-key", &root, "--key", &key])
             .await;
         repository
     }
@@ -39,8 +39,10 @@ impl<'a> SignedRepository<'a> {
     /// not serve them.
     fn key(&self, name: &str) -> String {
         let host = &self.cluster.hosts[0].directory;
-        let of = self.directory.file_name().unwrap().to_str().unwrap();
-        host.join(format!("{of}.{name}")).display().to_string()
+        let repository_name = self.directory.file_name().unwrap().to_str().unwrap();
+        host.join(format!("{repository_name}.{name}"))
+            .display()
+            .to_string()
     }
 
     async fn run_release_command(&self, arguments: &[&str]) {
@@ -56,18 +58,32 @@ impl<'a> SignedRepository<'a> {
         let binary = self.cluster.hosts[0].directory.join(version);
         let recipe = Recipe::healthy(version);
         recipe.build(&reference_node(), &binary).await.unwrap();
-        let (at, key) = (self.path(), self.key("key"));
+        let (repository_path, key) = (self.path(), self.key("key"));
         let file = binary.display().to_string();
-        let add = ["add", &at, &file, "--version", version, "--key", &key];
+        let add = [
+            "add",
+            &repository_path,
+            &file,
+            "--version",
+            version,
+            "--key",
+            &key,
+        ];
         self.run_release_command(&[&add, flags].concat()).await;
         binary
     }
 
     pub async fn revoke(&self, version: &str) {
-        let (at, key) = (self.path(), self.key("key"));
+        let (repository_path, key) = (self.path(), self.key("key"));
         let why = ["--reason", "it loses writes"];
-        self.run_release_command(&[&["revoke", &at, version, "--key", &key], &why[..]].concat())
-            .await;
+        self.run_release_command(
+            &[
+                &["revoke", &repository_path, version, "--key", &key],
+                &why[..],
+            ]
+            .concat(),
+        )
+        .await;
     }
 
     /// Returns the path of the repository's first root metadata file.

@@ -8,11 +8,11 @@ use aegis_updates_testbed::stage::{run_cli, run_cli_ok};
 use aegis_updates_testbed::support::browser::Browser;
 
 /// Creates a token and returns its secret.
-pub async fn create_token(cluster: &Cluster, id: &str, more: &[&str]) -> String {
+pub async fn create_token(cluster: &Cluster, id: &str, extra_flags: &[&str]) -> String {
     let created = run_cli(
         cluster,
         "n1",
-        &[&["token", "create", "--id", id], more].concat(),
+        &[&["token", "create", "--id", id], extra_flags].concat(),
     )
     .await;
     let text = String::from_utf8_lossy(&created.stdout).into_owned();
@@ -55,10 +55,10 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) 
         &["--yes", "cluster", "set", "--approvals", "1"],
     )
     .await;
-    let slowly = ["--soak", "60s", "--detach", "--token-file", &alices];
+    let long_soak = ["--soak", "60s", "--detach", "--token-file", &alices];
     // Exit code 13: the plan has not started.
     assert_eq!(
-        roll(cluster, &Recipe::healthy("1.1.0"), &slowly).await,
+        roll(cluster, &Recipe::healthy("1.1.0"), &long_soak).await,
         Some(13)
     );
     browser.wait_for_text("alice wants to roll 1.1.0").await;

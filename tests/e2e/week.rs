@@ -73,17 +73,17 @@ async fn week_of_operations_fails_no_request() {
     );
     stage::configure(&mut cluster, "[notify]\ncommand = []", |_| host.clone()).await;
     let observer = stage::observe(&cluster).await;
-    let front = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
-    let all = async || front.in_rotation().len() == NAMES.len();
+    let haproxy = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
+    let all = async || haproxy.in_rotation().len() == NAMES.len();
     wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
-    let plan = load::LoadConfig {
-        balancer: front.address(),
+    let load_config = load::LoadConfig {
+        balancer: haproxy.address(),
         connections: CONNECTIONS,
         rate_per_s: RATE_PER_S,
         write_every: load::WRITE_EVERY,
         prefix: "week".to_owned(),
     };
-    let load = Load::start(&plan, cluster.tools.clock);
+    let load = Load::start(&load_config, cluster.tools.clock);
 
     hold_during_incident(&cluster).await;
     drain_and_reboot(&mut cluster, &observer).await;
@@ -220,9 +220,14 @@ async fn roll_crashing_release(cluster: &Cluster) {
 }
 
 async fn restart_with_new_settings(cluster: &Cluster) {
-    let begin = "[database.environment]\n";
-    let named = |text: &str| text.replace(begin, &format!("{begin}SETTING = \"new\"\n"));
-    let done = restart(cluster, named).await;
+    let section_header = "[database.environment]\n";
+    let add_setting = |text: &str| {
+        text.replace(
+            section_header,
+            &format!("{section_header}SETTING = \"new\"\n"),
+        )
+    };
+    let done = restart(cluster, add_setting).await;
     assert!(done.status.success(), "{done:?}");
     for name in NAMES {
         let (_, started_with) = database_process(cluster, name).unwrap();
@@ -249,11 +254,15 @@ async fn roll_in_update_window(cluster: &Cluster) {
     signer.sign("1.4.0").await;
     let now_ms = cluster.tools.clock.now_ms();
     let opens_ms = (now_ms / MINUTE_MS + 1) * MINUTE_MS;
-    let at = |ms: u64| {
+    let time_of_day = |ms: u64| {
         let minute = ms / MINUTE_MS % (24 * 60);
         format!("{:02}:{:02}", minute / 60, minute % 60)
     };
-    let window = format!("daily {}-{}", at(opens_ms), at(opens_ms + 180 * MINUTE_MS));
+    let window = format!(
+        "daily {}-{}",
+        time_of_day(opens_ms),
+        time_of_day(opens_ms + 180 * MINUTE_MS)
+    );
     let trusted = trust_repository(cluster, "n1", &signer.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
     run_expecting(

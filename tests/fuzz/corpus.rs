@@ -33,8 +33,8 @@ pub fn entry_samples() -> Vec<EntrySample> {
         world.run();
         let mut seen = std::collections::BTreeMap::<_, usize>::new();
         let mut state = State::default();
-        for at in 0..world.log.len() {
-            let (position, entry) = world.log.entry(at);
+        for index in 0..world.log.len() {
+            let (position, entry) = world.log.entry(index);
             match &entry.payload {
                 Payload::Blank => apply_first_of_term(&mut state, position),
                 Payload::Membership {
@@ -86,9 +86,9 @@ pub fn ledgers() -> Vec<Ledger> {
 /// Creates the simulated cluster for a seed.
 fn world(seed: u64) -> World {
     let mut random = Random::new(seed);
-    let setting = WorldConfig::generate(&mut random.split());
+    let config = WorldConfig::generate(&mut random.split());
     // `false` disables the event trace.
-    let mut world = World::new(random.next(), setting, false);
+    let mut world = World::new(random.next(), config, false);
     world.form();
     world
 }

@@ -28,10 +28,10 @@ const EDGE_CASES: [&[u8]; 14] = [
 ];
 
 /// A nesting depth that would overflow the stack of a recursive decoder without a depth limit.
-const NESTING: usize = 50_000;
+const NESTING_DEPTH: usize = 50_000;
 /// Prefixes that open one nesting level: a MessagePack array and map, a JSON array and object, and
 /// a dotted TOML key.
-const NESTS: [&[u8]; 5] = [&[0x91], &[0x81, 0xa1, b'a'], b"[", b"{\"a\":", b"a."];
+const NESTING_PREFIXES: [&[u8]; 5] = [&[0x91], &[0x81, 0xa1, b'a'], b"[", b"{\"a\":", b"a."];
 
 /// Returns a copy of `original` with one to four mutations. `others` supplies the bytes for
 /// splices.
@@ -52,46 +52,46 @@ pub fn bytes(
 /// Applies one random mutation and returns its name for the statistics.
 fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'static str {
     let length = bytes.len() as u64;
-    let at = random.between(0, length) as usize;
-    let end = at + random.between(0, (length - at as u64).min(16)) as usize;
+    let start = random.between(0, length) as usize;
+    let end = start + random.between(0, (length - start as u64).min(16)) as usize;
     match random.between(0, 9) {
-        0..=2 if at < bytes.len() => {
-            bytes[at] ^= 1 << random.between(0, 7);
+        0..=2 if start < bytes.len() => {
+            bytes[start] ^= 1 << random.between(0, 7);
             "bit"
         }
-        3 if at < bytes.len() => {
-            bytes[at] = random.next() as u8;
+        3 if start < bytes.len() => {
+            bytes[start] = random.next() as u8;
             "byte"
         }
         4 => {
-            bytes.truncate(at);
+            bytes.truncate(start);
             "cut"
         }
         5 => {
-            bytes.drain(at..end);
+            bytes.drain(start..end);
             "hole"
         }
         6 => {
-            let again = bytes[at..end].to_vec();
-            bytes.splice(at..at, again);
+            let repeated = bytes[start..end].to_vec();
+            bytes.splice(start..start, repeated);
             "twice"
         }
         7 => {
             if let Some(other) = random.pick(others) {
                 let from = random.between(0, other.len() as u64) as usize;
-                bytes.truncate(at);
+                bytes.truncate(start);
                 bytes.extend_from_slice(&other[from..]);
             }
             "splice"
         }
         8 if random.percent(4) => {
-            let nest = random.pick(&NESTS).copied().unwrap_or(b"[");
-            bytes.splice(at..at, nest.repeat(NESTING));
+            let nest = random.pick(&NESTING_PREFIXES).copied().unwrap_or(b"[");
+            bytes.splice(start..start, nest.repeat(NESTING_DEPTH));
             "nest"
         }
         _ => {
             let edge_case = random.pick(&EDGE_CASES).copied().unwrap_or_default();
-            bytes.splice(at..end, edge_case.iter().copied());
+            bytes.splice(start..end, edge_case.iter().copied());
             "bomb"
         }
     }

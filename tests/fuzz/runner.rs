@@ -22,7 +22,7 @@ const TIME_MAX: Duration = Duration::from_secs(10);
 /// The limit on a target's peak memory, including its corpus.
 const MEMORY_MAX_KB: u64 = 1 << 20;
 /// A run stops after this many violations.
-const SHOWN_MAX: usize = 3;
+const VIOLATIONS_MAX: usize = 3;
 
 /// How a target handled an input that caused no violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -40,8 +40,8 @@ pub type CheckFn<'a> = dyn Fn(usize, &[u8]) -> Result<Verdict, String> + 'a;
 
 /// Converts inputs to and from JSON values, so that single fields can be mutated.
 pub struct JsonCodec<'a> {
-    pub read: &'a dyn Fn(&[u8]) -> Option<Value>,
-    pub write: &'a dyn Fn(Value) -> Option<Vec<u8>>,
+    pub decode: &'a dyn Fn(&[u8]) -> Option<Value>,
+    pub encode: &'a dyn Fn(Value) -> Option<Vec<u8>>,
 }
 
 /// A fuzz target: its valid inputs and the check to run on their mutations.
@@ -59,7 +59,7 @@ pub struct Target<'a> {
 #[derive(Default)]
 struct RunStats {
     runs: u64,
-    kinds: MutationCounts,
+    mutations: MutationCounts,
     verdicts: BTreeMap<Verdict, u64>,
     longest: Duration,
     violations: Vec<String>,
@@ -83,12 +83,12 @@ impl Target<'_> {
         let pool = self.pool();
         let (from, inputs) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
         let hours = env_number("HOURS", 0);
-        let end = Duration::from_secs(hours * 3_600);
+        let min_duration = Duration::from_secs(hours * 3_600);
         let mut input = from;
-        while (input - from < inputs || started.elapsed() < end)
-            && stats.violations.len() < SHOWN_MAX
+        while (input - from < inputs || started.elapsed() < min_duration)
+            && stats.violations.len() < VIOLATIONS_MAX
         {
-            let (base, bytes) = self.input(input, &pool, &mut stats.kinds);
+            let (base, bytes) = self.input(input, &pool, &mut stats.mutations);
             let label = format!(
                 "again: FROM={input} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
                 self.name
@@ -131,10 +131,10 @@ impl Target<'_> {
         }
         if let Some(codec) = &self.codec
             && random.percent(70)
-            && let Some(mut value) = (codec.read)(of)
+            && let Some(mut value) = (codec.decode)(of)
         {
             pool.mutate(&mut random, &mut value);
-            if let Some(bytes) = (codec.write)(value) {
+            if let Some(bytes) = (codec.encode)(value) {
                 *kinds.entry("part").or_default() += 1;
                 return (base, bytes);
             }
@@ -146,7 +146,7 @@ impl Target<'_> {
         let Some(codec) = &self.codec else {
             return ValuePool::default();
         };
-        ValuePool::of(self.seeds.iter().filter_map(|seed| (codec.read)(seed)))
+        ValuePool::from_values(self.seeds.iter().filter_map(|seed| (codec.decode)(seed)))
     }
 
     /// Checks one input and records the result. A panic or a timeout counts as a violation.
@@ -159,12 +159,12 @@ impl Target<'_> {
     ) -> Option<Verdict> {
         let started = now();
         let result = catch_unwind(AssertUnwindSafe(|| (self.check)(base, bytes)));
-        let took = started.elapsed();
+        let elapsed = started.elapsed();
         stats.runs += 1;
-        stats.longest = stats.longest.max(took);
+        stats.longest = stats.longest.max(elapsed);
         let result = result.unwrap_or_else(|_| Err("panicked, see above".to_owned()));
         let result = match result {
-            Ok(_) if took > TIME_MAX => Err(format!("took {took:?}")),
+            Ok(_) if elapsed > TIME_MAX => Err(format!("took {elapsed:?}")),
             result => result,
         };
         match result {
@@ -185,9 +185,9 @@ impl Target<'_> {
         }
     }
 
-    fn print(&self, stats: &RunStats, took: Duration, memory_kb: u64) {
+    fn print(&self, stats: &RunStats, elapsed: Duration, memory_kb: u64) {
         let faults: Vec<String> = stats
-            .kinds
+            .mutations
             .iter()
             .map(|(kind, count)| format!("{kind}={count}"))
             .collect();
@@ -197,7 +197,7 @@ impl Target<'_> {
              longest={}ms memory={}MB",
             stats.runs,
             stats.violations.len(),
-            took.as_secs(),
+            elapsed.as_secs(),
             faults.join(" "),
             self.name,
             of(Verdict::Undecodable),

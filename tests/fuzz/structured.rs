@@ -17,7 +17,7 @@ pub struct ValuePool(BTreeMap<String, Vec<Value>>);
 const VALUES_PER_KEY_MAX: usize = 300;
 
 impl ValuePool {
-    pub fn of(values: impl Iterator<Item = Value>) -> Self {
+    pub fn from_values(values: impl Iterator<Item = Value>) -> Self {
         let mut pool = Self::default();
         values.for_each(|value| pool.collect(&value));
         pool
@@ -59,20 +59,20 @@ impl ValuePool {
         random: &mut Random,
         value: &mut Value,
         key: &str,
-        left: &mut u64,
+        remaining: &mut u64,
     ) -> bool {
-        if *left == 0 {
+        if *remaining == 0 {
             self.mutate_part(random, value, key);
             return true;
         }
-        *left -= 1;
+        *remaining -= 1;
         match value {
             Value::Object(fields) => fields
                 .iter_mut()
-                .any(|(key, field)| self.mutate_nth(random, field, key, left)),
+                .any(|(key, field)| self.mutate_nth(random, field, key, remaining)),
             Value::Array(elements) => elements
                 .iter_mut()
-                .any(|element| self.mutate_nth(random, element, key, left)),
+                .any(|element| self.mutate_nth(random, element, key, remaining)),
             _ => false,
         }
     }
@@ -141,8 +141,8 @@ fn mutate_array(random: &mut Random, elements: &mut Vec<Value>) {
             elements.remove(random.between(0, length - 1) as usize);
         }
         1 if length > 0 => {
-            let again = elements[random.between(0, length - 1) as usize].clone();
-            elements.push(again);
+            let duplicate = elements[random.between(0, length - 1) as usize].clone();
+            elements.push(duplicate);
         }
         _ => elements.reverse(),
     }

@@ -24,7 +24,7 @@ fn adapter(fixture: &NodeSetup, credentials: Option<(&str, &str)>) -> Adapter {
         address: fixture.port.address(),
         node_id: fixture.id.clone(),
         timeout: Duration::from_secs(2),
-        authority: None,
+        ca_file: None,
         tls_name: None,
         rejoin_evidence: RejoinEvidence::Peers,
         advertised: Default::default(),
@@ -49,12 +49,12 @@ fn build_release(directory: &std::path::Path) -> Release {
 
 async fn wait_for_peer_view(
     adapter: &Adapter,
-    at: &Peer,
+    target_peer: &Peer,
     predicate: impl Fn(PeerView) -> bool,
 ) -> PeerView {
     wait_for(NODE_TIMEOUT, "the peer's view is as expected", async || {
         adapter
-            .peer_view(at)
+            .peer_view(target_peer)
             .await
             .unwrap()
             .filter(|seen| predicate(*seen))
@@ -106,14 +106,14 @@ async fn drain_marks_node_offline_until_next_heartbeat() {
     let other = peer(&fixtures[1]);
     wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     // Repeat the drain, as the executor does, because a heartbeat can clear the mark immediately.
-    let marked = wait_for(NODE_TIMEOUT, "the mark is seen", async || {
+    let drained_view = wait_for(NODE_TIMEOUT, "the mark is seen", async || {
         adapter.drain(std::slice::from_ref(&other)).await.unwrap();
         let seen = adapter.peer_view(&other).await.unwrap();
         seen.filter(|seen| !seen.online)
     })
     .await;
-    let back = wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
-    assert!(back.last_seen_ms > marked.last_seen_ms);
+    let online_view = wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
+    assert!(online_view.last_seen_ms > drained_view.last_seen_ms);
 
     // The node rejects a drain mark for itself. The call is best effort, so that is no error.
     adapter.drain(&[peer(&fixtures[0])]).await.unwrap();
@@ -161,19 +161,22 @@ async fn adapter_logs_in_again_after_restart() {
         .environment
         .push(("REFERENCE_PASSWORD", PASSWORD.to_owned()));
     let node = fixture.start_healthy(&release.path).await;
-    let at = peer(&fixture);
-    let open = adapter(&fixture, None).peer_view(&at).await.unwrap_err();
+    let target_peer = peer(&fixture);
+    let anonymous_error = adapter(&fixture, None)
+        .peer_view(&target_peer)
+        .await
+        .unwrap_err();
     assert!(
-        matches!(open, Error::UnexpectedStatus { status: 401, .. }),
-        "{open}"
+        matches!(anonymous_error, Error::UnexpectedStatus { status: 401, .. }),
+        "{anonymous_error}"
     );
     // The drain call is best effort, so a refused login does not fail it.
     for credentials in [None, Some((USER, "wrong"))] {
-        let peers = std::slice::from_ref(&at);
+        let peers = std::slice::from_ref(&target_peer);
         adapter(&fixture, credentials).drain(peers).await.unwrap();
     }
     let wrong = adapter(&fixture, Some((USER, "wrong")))
-        .peer_view(&at)
+        .peer_view(&target_peer)
         .await
         .unwrap_err();
     assert!(
@@ -184,11 +187,11 @@ async fn adapter_logs_in_again_after_restart() {
 
     let adapter = adapter(&fixture, Some((USER, PASSWORD)));
     // A peer list without this node: rejoin must fall back to the node's own health.
-    assert_eq!(adapter.peer_view(&at).await.unwrap(), None);
+    assert_eq!(adapter.peer_view(&target_peer).await.unwrap(), None);
     node.stop().await;
     let _node = fixture.start_healthy(&release.path).await;
     assert_eq!(
-        adapter.peer_view(&at).await.unwrap(),
+        adapter.peer_view(&target_peer).await.unwrap(),
         None,
         "with a new token"
     );
@@ -256,7 +259,7 @@ async fn http_adapter_calls_configured_endpoints() {
         matches!(error, Error::UnexpectedStatus { status: 404, .. }),
         "{error}"
     );
-    assert_eq!(adapter.rejoin_evidence(), RejoinEvidence::Itself);
+    assert_eq!(adapter.rejoin_evidence(), RejoinEvidence::LocalHealth);
     fixture.set_fault("garbage-health").await;
     wait_until(NODE_TIMEOUT, "garbage is not healthy", async || {
         !adapter.health().await.healthy

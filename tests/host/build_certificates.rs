@@ -44,13 +44,13 @@ fn require_builders(builders: Vec<PathBuf>, needed: Option<usize>) -> FetchConfi
 /// with the named key.
 pub async fn certificate(
     fixture: &RepositoryFixture,
-    by: &str,
+    signer: &str,
     builder: &str,
     content: &str,
 ) -> Certificate {
     let built = fixture.path("built");
     fs::write(&built, content).unwrap();
-    let certified = certify(&built, builder, SOURCE, &fixture.path(by)).await;
+    let certified = certify(&built, builder, SOURCE, &fixture.path(signer)).await;
     certified.unwrap()
 }
 
@@ -230,12 +230,12 @@ async fn certificates_interoperate_with_securesystemslib() {
     if run_python_tuf(&[fixture.path("host"), file], "certify").is_none() {
         return;
     }
-    let at = |name: &str| fixture.path("host").join(name);
+    let host_path = |name: &str| fixture.path("host").join(name);
     let theirs = ["ed25519.json", "ecdsa.json"].map(|name| {
-        let text = fs::read_to_string(at(name)).unwrap();
+        let text = fs::read_to_string(host_path(name)).unwrap();
         serde_json::from_str(&text).unwrap()
     });
-    let keys = ["ed25519.pub", "ecdsa.pub"].map(at);
+    let keys = ["ed25519.pub", "ecdsa.pub"].map(host_path);
     let fixture = fixture.with_config(&require_builders(keys.to_vec(), None));
     assert_eq!(verdict(&fixture, "1.1.0", theirs.to_vec()).await, Ok(()));
 
@@ -262,12 +262,17 @@ async fn enclave_attestation_requires_configured_verifier() {
     let message = async |key: usize, content: &str| {
         let built = fixture.path("built");
         fs::write(&built, content).unwrap();
-        let by = "https://verifier.example";
-        attest(&built, by, &evidence, &keys[key]).await.unwrap()
+        let signer = "https://verifier.example";
+        attest(&built, signer, &evidence, &keys[key]).await.unwrap()
     };
-    let builds = certificate(&fixture, "verifier", "https://verifier.example", "1.1.0").await;
-    let of_another = message(0, "1.2.0").await;
-    for certificates in [vec![], vec![message(1, "1.1.0").await], vec![builds]] {
+    let build_certificate =
+        certificate(&fixture, "verifier", "https://verifier.example", "1.1.0").await;
+    let other_attestation = message(0, "1.2.0").await;
+    for certificates in [
+        vec![],
+        vec![message(1, "1.1.0").await],
+        vec![build_certificate],
+    ] {
         let refused = verdict(&fixture, "1.1.0", certificates).await.unwrap_err();
         assert!(
             refused.contains("trusted execution environment"),
@@ -277,7 +282,7 @@ async fn enclave_attestation_requires_configured_verifier() {
     let file = binary("1.1.0").digest;
     let verifier = SubjectPublicKeyInfoDer::from_pem_file(fixture.path("verifier.pub"));
     let verifiers = [verifier.unwrap().to_vec()].into();
-    assert!(enclave::verify(&verifiers, &[of_another], &file).is_err());
+    assert!(enclave::verify(&verifiers, &[other_attestation], &file).is_err());
     let certificate = message(0, "1.1.0").await;
     assert_eq!(verdict(&fixture, "1.1.0", vec![certificate]).await, Ok(()));
 }

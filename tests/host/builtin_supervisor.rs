@@ -21,7 +21,7 @@ use aegis_updates_host::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
 use aegis_updates_host::process::{Error, ProcessManager, count_active_connections, proc};
-use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
@@ -33,7 +33,7 @@ use crate::test_host::{TestHost, TmpfsMount, kill, manager_with_binary};
 async fn database_outlives_daemon_and_accepts_writes() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let mut daemon = host.start_as_daemon().await;
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     let before = host.running().await;
     let supervisor = host.status().await.supervisor_pid;
     assert_eq!(
@@ -49,7 +49,7 @@ async fn database_outlives_daemon_and_accepts_writes() {
     for _ in 0..3 {
         daemon.kill().await.unwrap();
         for _ in 0..20 {
-            assert!(host.place.put(&format!("key-{writes}"), "value").await);
+            assert!(host.node.put(&format!("key-{writes}"), "value").await);
             writes += 1;
         }
         daemon = host.start_as_daemon().await;
@@ -61,7 +61,7 @@ async fn database_outlives_daemon_and_accepts_writes() {
         );
     }
     for number in 0..writes {
-        let read = host.place.read(&format!("key-{number}")).await;
+        let read = host.node.read(&format!("key-{number}")).await;
         assert_eq!(read.as_deref(), Some("value"));
     }
     assert_eq!(host.status().await.restarts, 0);
@@ -109,14 +109,14 @@ async fn crash_triggers_restart_and_records_exit_status() {
     );
     let exit = status.last_exit.unwrap();
     assert_eq!(
-        (exit.life, exit.signal, exit.code),
+        (exit.identity, exit.signal, exit.code),
         (first.identity, Some(9), None)
     );
     assert_eq!(
-        (status.restarts, status.crash_loop, exit.asked),
+        (status.restarts, status.crash_loop, exit.stop_requested),
         (1, false, false)
     );
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
 }
 
 /// A package upgrade replaces the `aegis-updates` binary, and the new daemon asks the supervisor to
@@ -136,17 +136,17 @@ async fn supervisor_re_execs_upgraded_binary() {
         fs::metadata(&program).unwrap().ino()
     };
     install();
-    let manager = || manager_with_binary(&program, &host.settings, host.place.port.number);
+    let manager = || manager_with_binary(&program, &host.settings, host.node.port.number);
     manager().ensure_supervisor().await.unwrap();
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     let (before, pid) = (host.running().await, host.status().await.supervisor_pid);
     let newest = install();
     manager().ensure_manager_running().await.unwrap();
-    let runs = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
+    let running_inode = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
     wait_until(
         NODE_TIMEOUT,
         "the supervisor runs the new binary",
-        async || runs().ok() == Some(newest),
+        async || running_inode().ok() == Some(newest),
     )
     .await;
     let status = host.wait_status("it answers again", |_| true).await;
@@ -161,7 +161,7 @@ async fn supervisor_re_execs_upgraded_binary() {
     let status = host.wait_status("the database runs again", started).await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
-        (exit.life, exit.signal),
+        (exit.identity, exit.signal),
         (before.identity, Some(9)),
         "still its child"
     );
@@ -171,13 +171,13 @@ async fn supervisor_re_execs_upgraded_binary() {
 async fn stop_is_idempotent_and_keeps_database_down() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let first = host.start().await;
-    assert!(host.place.put("key", "value").await);
+    assert!(host.node.put("key", "value").await);
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     assert_eq!(host.manager.find_process().await.unwrap(), None);
     let status = host.status().await;
     let exit = status.last_exit.clone().unwrap();
-    assert_eq!((exit.code, exit.asked), (Some(0), true));
+    assert_eq!((exit.code, exit.stop_requested), (Some(0), true));
     assert_eq!((status.desired, status.restarts), (DesiredState::Down, 0));
 
     // The database stays down even if the supervisor is killed and restarted.
@@ -202,7 +202,7 @@ async fn stop_is_idempotent_and_keeps_database_down() {
         .unwrap();
     assert_eq!(host.running().await.digest, host.installed_digest());
     assert_ne!(second, first.identity);
-    let again = host
+    let repeated = host
         .manager
         .start(
             host.installed_digest(),
@@ -210,9 +210,9 @@ async fn stop_is_idempotent_and_keeps_database_down() {
         )
         .await
         .unwrap();
-    assert_eq!(again, second, "started once");
-    host.place.wait_healthy().await;
-    assert_eq!(host.place.read("key").await.as_deref(), Some("value"));
+    assert_eq!(repeated, second, "started once");
+    host.node.wait_healthy().await;
+    assert_eq!(host.node.read("key").await.as_deref(), Some("value"));
 }
 
 #[tokio::test]
@@ -231,7 +231,7 @@ async fn stop_timeout_kills_only_if_configured() {
         (status.database, status.stopping),
         (Some(running.identity), true)
     );
-    assert!(host.place.is_healthy().await);
+    assert!(host.node.is_healthy().await);
 
     kill(status.supervisor_pid);
     host.settings.kill_after_stop_timeout = true;
@@ -261,7 +261,7 @@ async fn database_survives_killed_supervisor() {
     })
     .await;
     assert!(
-        host.place.put("key", "value").await,
+        host.node.put("key", "value").await,
         "writes succeed without the supervisor"
     );
     assert_eq!(
@@ -335,7 +335,7 @@ async fn supervisor_starts_database_on_full_disk() {
     host.save_settings();
     let manager = host.manager.clone();
     let starting = tokio::spawn(async move { manager.ensure_supervisor().await });
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     assert!(
         host.manager.status().await.is_err(),
         "there is no socket yet"
@@ -372,7 +372,7 @@ async fn adopted_database_is_restarted_after_crash() {
         .await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
-        (exit.life, exit.code, exit.signal),
+        (exit.identity, exit.code, exit.signal),
         (running.identity, None, None)
     );
 }
@@ -396,7 +396,7 @@ async fn swap_takes_effect_only_after_restart() {
         old,
         "the old process runs the old file"
     );
-    assert!(host.place.is_healthy().await);
+    assert!(host.node.is_healthy().await);
 
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let wrong = host
@@ -410,19 +410,16 @@ async fn swap_takes_effect_only_after_restart() {
         .await
         .unwrap();
     assert_eq!(host.running().await.digest, digest);
-    host.place.wait_healthy().await;
-    assert_eq!(
-        host.place.health().await.unwrap().json()["version"],
-        "1.1.0"
-    );
+    host.node.wait_healthy().await;
+    assert_eq!(host.node.health().await.unwrap().json()["version"], "1.1.0");
 
-    let back = prepare(&backup.path, install_path, &backup.digest)
+    let prepared_backup = prepare(&backup.path, install_path, &backup.digest)
         .await
         .unwrap();
-    apply_binary(&back).await.unwrap();
+    apply_binary(&prepared_backup).await.unwrap();
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager
-        .start(backup.digest, LaunchConfig::Before { plan: None })
+        .start(backup.digest, LaunchConfig::Previous { plan: None })
         .await
         .unwrap();
     assert_eq!(host.running().await.digest, old.digest);
@@ -431,7 +428,7 @@ async fn swap_takes_effect_only_after_restart() {
 #[tokio::test]
 async fn supervisor_starts_only_allowed_binaries() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
-    write_allowed(&host.settings.data_dir, &[Digest::of(b"another release")]).unwrap();
+    write_allowlist(&host.settings.data_dir, &[Digest::of(b"another release")]).unwrap();
     let status = host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(status.database, None);
     let status = host
@@ -446,7 +443,7 @@ async fn supervisor_starts_only_allowed_binaries() {
             .contains(&host.installed_digest().to_string())
     );
     assert_eq!(host.manager.find_process().await.unwrap(), None);
-    write_allowed(&host.settings.data_dir, &[host.installed_digest()]).unwrap();
+    write_allowlist(&host.settings.data_dir, &[host.installed_digest()]).unwrap();
     host.wait_status("the supervisor retries automatically", |status| {
         status.database.is_some()
     })
@@ -462,7 +459,7 @@ async fn crash_loop_is_reported_and_restarts_continue() {
         .await;
     assert_eq!(status.desired, DesiredState::Up);
     assert!(status.restarts >= 4, "{status:?}");
-    assert!(!status.last_exit.unwrap().asked);
+    assert!(!status.last_exit.unwrap().stop_requested);
 }
 
 #[tokio::test]
@@ -472,7 +469,7 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
     let elsewhere = NodeSetup::new(host.root.path(), "foreign-node");
     let mut arguments = elsewhere.arguments();
     // Replace the port argument, so that the foreign process takes the database's port.
-    arguments[1] = host.place.port.number.to_string();
+    arguments[1] = host.node.port.number.to_string();
     let mut foreign_process = tokio::process::Command::new(&foreign.path)
         .args(arguments)
         .stdout(std::process::Stdio::null())
@@ -480,7 +477,7 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
         .kill_on_drop(true)
         .spawn()
         .unwrap();
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     match host.manager.ensure_manager_running().await.unwrap_err() {
         Error::ForeignDatabase {
             pid, executable, ..
@@ -504,10 +501,10 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
 async fn connection_count_excludes_the_daemon() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     host.start().await;
-    let mut client = std::net::TcpStream::connect(host.place.port.address()).unwrap();
+    let mut client = std::net::TcpStream::connect(host.node.port.address()).unwrap();
     // Start a request, because idle connections are not counted.
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
-    let port = host.place.port.number;
+    let port = host.node.port.number;
     assert_eq!(count_active_connections(port).await.unwrap(), 0);
     // Hand the connection to another process.
     let mut other = std::process::Command::new("sleep")

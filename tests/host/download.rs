@@ -63,8 +63,8 @@ async fn download_is_cached_by_digest() {
         directory.path().join(Digest::of(&bytes()).to_string())
     );
     assert_eq!(fs::read(&first.path).unwrap(), bytes());
-    let again = fetch(&url, directory.path(), &limits()).await.unwrap();
-    assert_eq!((again.path, again.fetched), (first.path.clone(), false));
+    let cached = fetch(&url, directory.path(), &limits()).await.unwrap();
+    assert_eq!((cached.path, cached.fetched), (first.path.clone(), false));
     assert_eq!(origin.request_count("server"), 1);
 
     let mut damaged = bytes();

@@ -44,9 +44,9 @@ struct ModelHost {
 
 struct Inner {
     /// The ledger as it was last persisted.
-    disk: Ledger,
+    persisted_ledger: Ledger,
     /// Writing the ledger fails with a full disk when it would record this action.
-    full_at: Option<&'static str>,
+    disk_full_at: Option<&'static str>,
     running: Option<Digest>,
     /// The database passes its own health check.
     responds: bool,
@@ -73,8 +73,8 @@ impl ModelHost {
             cluster: Arc::new(FakeCluster::new()),
             switch: ReadinessSwitch::new(State::Ready, "as before"),
             inner: Mutex::new(Inner {
-                disk: Ledger::new("n1".parse().unwrap()),
-                full_at: None,
+                persisted_ledger: Ledger::new("n1".parse().unwrap()),
+                disk_full_at: None,
                 running: Some(old),
                 responds: true,
                 wrong_port: false,
@@ -93,7 +93,7 @@ impl ModelHost {
 
     async fn drive(self: &Arc<Self>, stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let driver = Driver {
-            host: Host::new(self.inner().disk.clone()),
+            host: Host::new(self.inner().persisted_ledger.clone()),
             effects: self.clone(),
             link: self.cluster.clone(),
             switch: self.switch.clone(),
@@ -103,12 +103,12 @@ impl ModelHost {
     }
 
     /// Instructs the host to update from 1.0.0 to 1.1.0.
-    fn update(&self) {
+    fn request_update(&self) {
         self.cluster.set_intent(Goal::Update {
             target: binary("1.1.0"),
             rollback_target: binary("1.0.0"),
             back_up_data: false,
-            returns: false,
+            is_rollback_plan: false,
             irreversible: false,
         });
     }
@@ -116,7 +116,11 @@ impl ModelHost {
 
 impl Inner {
     fn check_in_ledger(&mut self, effect: &Effect, when: &str) {
-        let recorded = self.disk.in_flight.as_ref().map(|flight| &flight.act);
+        let recorded = self
+            .persisted_ledger
+            .in_flight
+            .as_ref()
+            .map(|flight| &flight.effect);
         if recorded != Some(effect) {
             let name = effect.name();
             self.violations.push(format!(
@@ -146,7 +150,7 @@ impl Inner {
     fn process(&self) -> Process {
         Process {
             pid: self.pid,
-            started: u64::from(self.pid),
+            start_time: u64::from(self.pid),
             supervised: true,
         }
     }
@@ -158,12 +162,12 @@ impl HostEffects for ModelHost {
         Box::pin(async move {
             sleep(WRITE_DELAY).await;
             let mut inner = self.inner();
-            let next = ledger.in_flight.as_ref().map(|flight| flight.act.name());
-            if next.is_some() && next == inner.full_at {
+            let next = ledger.in_flight.as_ref().map(|flight| flight.effect.name());
+            if next.is_some() && next == inner.disk_full_at {
                 let full = std::io::ErrorKind::StorageFull.into();
-                return Err(files::at("write", "ledger.json".as_ref())(full));
+                return Err(files::io_context("write", "ledger.json".as_ref())(full));
             }
-            inner.disk = ledger;
+            inner.persisted_ledger = ledger;
             Ok(())
         })
     }
@@ -189,7 +193,7 @@ impl HostEffects for ModelHost {
         let mut inner = self.inner();
         inner.probe_count += 1;
         let known = [binary("1.0.0"), binary("1.1.0")];
-        let runs = known
+        let running_binary = known
             .into_iter()
             .find(|known| Some(known.digest) == inner.running);
         let probe = HealthProbe {
@@ -197,8 +201,8 @@ impl HostEffects for ModelHost {
             database: Database {
                 digest: inner.running,
                 installed: Some(inner.installed),
-                healthy: runs.is_some(),
-                version: runs.map(|runs| runs.version),
+                healthy: running_binary.is_some(),
+                version: running_binary.map(|running_binary| running_binary.version),
                 drained,
             },
             reports_healthy: inner.responds,
@@ -208,7 +212,7 @@ impl HostEffects for ModelHost {
             process: inner.running.map(|_| inner.process()),
             detail: None,
             serves_alone: false,
-            managed: Default::default(),
+            manager: Default::default(),
         };
         Box::pin(async { probe })
     }
@@ -229,7 +233,7 @@ impl HostEffects for ModelHost {
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 disk_free_bytes: 1 << 40,
-                generation: ledger.newest,
+                generation: ledger.newest_generation,
                 step: ledger.step(),
                 remarks: Default::default(),
             }
@@ -249,14 +253,14 @@ async fn ledger_records_each_action_for_its_whole_duration() {
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
-    model.update();
+    model.request_update();
     let answer = timeout(NODE_TIMEOUT, model.cluster.wait_for_result())
         .await
         .unwrap();
     assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
     wait_until(NODE_TIMEOUT, "the new binary is kept", async || {
-        let disk = model.inner().disk.clone();
-        disk.in_flight.is_none() && disk.backed_up == disk.good.map(|good| good.digest)
+        let disk = model.inner().persisted_ledger.clone();
+        disk.in_flight.is_none() && disk.backed_up == disk.last_good.map(|good| good.digest)
     })
     .await;
     stop.send(true).unwrap();
@@ -266,7 +270,7 @@ async fn ledger_records_each_action_for_its_whole_duration() {
     for name in ["drain", "back_up", "prepare", "swap", "stop", "start"] {
         assert!(inner.effects.contains(&name), "{name}: {:?}", inner.effects);
     }
-    assert_eq!(inner.disk.in_flight, None);
+    assert_eq!(inner.persisted_ledger.in_flight, None);
 }
 
 /// Otherwise a wrong port in every host's configuration would drain all databases at once.
@@ -326,8 +330,8 @@ async fn responding_database_stays_ready_without_visible_process() {
 async fn ledger_write_failure_skips_action_and_stops_driver() {
     for name in ["drain", "prepare", "swap", "stop", "start"] {
         let model = ModelHost::new();
-        model.inner().full_at = Some(name);
-        model.update();
+        model.inner().disk_full_at = Some(name);
+        model.request_update();
         let (_stop, stopped) = watch::channel(false);
         let outcome = timeout(NODE_TIMEOUT, model.drive(stopped)).await.unwrap();
         assert!(outcome.unwrap_err().is_disk_full(), "{name}");

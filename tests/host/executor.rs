@@ -77,9 +77,9 @@ impl ExecutorFixture {
             address: address.to_owned(),
             node_id: "n1".to_owned(),
             timeout: Duration::from_secs(1),
-            authority: None,
+            ca_file: None,
             tls_name: None,
-            rejoin_evidence: RejoinEvidence::Itself,
+            rejoin_evidence: RejoinEvidence::LocalHealth,
             advertised: Default::default(),
         };
         let supervisor = Settings::new(
@@ -109,11 +109,11 @@ impl ExecutorFixture {
     /// Stores these bytes as a downloaded binary and returns their digest.
     fn stage(&self, bytes: &[u8]) -> Digest {
         let digest = Digest::of(bytes);
-        fs::write(self.staged(&digest), bytes).unwrap();
+        fs::write(self.staged_path(&digest), bytes).unwrap();
         digest
     }
 
-    fn staged(&self, digest: &Digest) -> PathBuf {
+    fn staged_path(&self, digest: &Digest) -> PathBuf {
         self.paths.artifacts.join(digest.to_string())
     }
 
@@ -144,8 +144,8 @@ impl ExecutorFixture {
     }
 
     async fn run(&self, effect: Effect) -> Result<EffectOutput, Failure> {
-        let wanted = Default::default();
-        let outcome = timeout(NODE_TIMEOUT, self.executor.run(&effect, &wanted)).await;
+        let cancel = Default::default();
+        let outcome = timeout(NODE_TIMEOUT, self.executor.run(&effect, &cancel)).await;
         outcome.unwrap_or_else(|_| panic!("{} ignored its timeout", effect.name()))
     }
 }
@@ -170,8 +170,8 @@ async fn swap_does_not_read_the_binary() {
     let host = ExecutorFixture::new();
     let file = host.paths.artifacts.join("large");
     File::create(&file).unwrap().set_len(bytes).unwrap();
-    let digest = DigestCache::default().of_path(&file).unwrap();
-    fs::rename(file, host.staged(&digest)).unwrap();
+    let digest = DigestCache::default().hash_path(&file).unwrap();
+    fs::rename(file, host.staged_path(&digest)).unwrap();
     let prepare = Effect::Prepare {
         digest,
         from: BinarySource::Staged,
@@ -216,7 +216,7 @@ async fn swap_requires_unexpired_lease() {
 async fn prepare_times_out_on_slow_disk_and_reads_once() {
     let host = ExecutorFixture::new();
     let digest = Digest::of(NEW);
-    let slow = host.staged(&digest);
+    let slow = host.staged_path(&digest);
     create_fifo(&slow);
     for _ in 0..3 {
         let failure = host.prepare(digest, SHORT).await.unwrap_err();
@@ -296,5 +296,5 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
         sample.healthy,
         "clients are served, and the leader counts it"
     );
-    assert_eq!(sample.remarks.trouble, Some(why));
+    assert_eq!(sample.remarks.problem, Some(why));
 }

@@ -39,13 +39,13 @@ impl FakeCluster {
         let initial = AppliedState {
             generation: Generation::default(),
             intent: None,
-            live: true,
-            open: Vec::new(),
-            answered: None,
+            is_plan_active: true,
+            open_permits: Vec::new(),
+            result: None,
             sequence: 0,
             accepted: None,
-            watched: false,
-            others_behind: false,
+            observe_only: false,
+            others_unverified: false,
             drain_over: false,
         };
         Self {
@@ -73,12 +73,12 @@ impl FakeCluster {
                     health_interval: Millis(20),
                     ..Deadlines::default()
                 },
-                granted: None,
+                grant: None,
                 hard_fork: false,
                 hooks: Vec::new(),
                 restart: false,
-                restore: None,
-                data: Default::default(),
+                backup_to_restore: None,
+                data_policy: Default::default(),
             });
         });
     }
@@ -86,8 +86,8 @@ impl FakeCluster {
     /// Waits for the host to report the result of its intent.
     pub async fn wait_for_result(&self) -> IntentResult {
         let mut applied = self.applied.subscribe();
-        let answered = applied.wait_for(|applied| applied.answered.is_some()).await;
-        answered.unwrap().answered.clone().unwrap().answer
+        let answered = applied.wait_for(|applied| applied.result.is_some()).await;
+        answered.unwrap().result.clone().unwrap().outcome
     }
 
     fn apply(&self, change: impl FnOnce(&mut AppliedState)) {
@@ -128,17 +128,17 @@ impl ClusterLink for FakeCluster {
 
     fn fetch_piece(
         &self,
-        of: &NodeName,
+        member: &NodeName,
         _: Digest,
         offset: u64,
     ) -> BoxFuture<'_, Result<Piece, String>> {
-        let mut shares = self.senders.iter().chain(&self.stored_binaries);
-        let found = shares.find(|(name, _)| name == of);
+        let mut binaries = self.senders.iter().chain(&self.stored_binaries);
+        let found = binaries.find(|(name, _)| name == member);
         let piece = found.map(|(_, bytes)| {
             let rest = bytes.get(offset as usize..).unwrap_or_default();
-            let some = rest.chunks(100_000).next().unwrap_or_default();
+            let chunk = rest.chunks(100_000).next().unwrap_or_default();
             Piece {
-                bytes: some.to_vec().into(),
+                bytes: chunk.to_vec().into(),
                 size: Some(bytes.len() as u64),
             }
         });
@@ -152,11 +152,15 @@ impl ClusterLink for FakeCluster {
     fn send_report(&self, observation: Observation) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.apply(|applied| {
             applied.sequence = observation.sequence;
-            if let Report::Answered { answer, acted } = &observation.report {
-                applied.open.clear();
-                applied.answered = Some(ReportedResult {
-                    answer: answer.clone(),
-                    acted: *acted,
+            if let Report::Finished {
+                outcome: answer,
+                used_restart_permit: acted,
+            } = &observation.report
+            {
+                applied.open_permits.clear();
+                applied.result = Some(ReportedResult {
+                    outcome: answer.clone(),
+                    used_restart_permit: *acted,
                 });
             }
         });
@@ -166,7 +170,7 @@ impl ClusterLink for FakeCluster {
 
     fn request_permit(&self, permit: Permit) -> BoxFuture<'_, Result<(), ProposalError>> {
         self.permits.lock().unwrap().push(permit.clone());
-        self.apply(|applied| applied.open.push(permit));
+        self.apply(|applied| applied.open_permits.push(permit));
         Box::pin(async { Ok(()) })
     }
 

@@ -22,7 +22,7 @@ use aegis_updates_host::binary::{
 use aegis_updates_host::marker;
 use aegis_updates_host::process::{ProcessManager, proc};
 use aegis_updates_host::session::Owner;
-use aegis_updates_host::supervisor::{DesiredState, Status, write_allowed};
+use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_testbed::support::node::NODE_TIMEOUT;
 use aegis_updates_testbed::support::release::Recipe;
 use aegis_updates_testbed::support::wait::wait_until;
@@ -46,7 +46,7 @@ async fn signals_to_supervisor_leave_database_running() {
             })
             .await;
         }
-        assert!(host.place.put("key", "value").await, "{signal:?}");
+        assert!(host.node.put("key", "value").await, "{signal:?}");
         assert_eq!(host.start().await, running, "{signal:?}");
     }
     assert_eq!(host.status().await.restarts, 0);
@@ -59,7 +59,7 @@ async fn foreground_supervisor_stops_database_gracefully() {
     host.settings.foreground = true;
     host.save_settings();
     let running = host.start().await;
-    assert!(host.place.put("key", "value").await);
+    assert!(host.node.put("key", "value").await);
     let supervisor = host.status().await.supervisor_pid;
     let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
     rustix::process::kill_process(pid, Signal::TERM).unwrap();
@@ -73,7 +73,7 @@ async fn foreground_supervisor_stops_database_gracefully() {
         "stopped before"
     );
     host.start().await;
-    assert_eq!(host.place.read("key").await.as_deref(), Some("value"));
+    assert_eq!(host.node.read("key").await.as_deref(), Some("value"));
 }
 
 #[tokio::test]
@@ -107,7 +107,7 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
     let backup = backup.await.unwrap();
     // `Configured` starts a binary with the current settings. `Before` uses the settings that this
     // binary last ran with, as a rollback does.
-    for (path, digest, with, expected) in [
+    for (path, digest, launch_config, expected) in [
         (
             &release.path,
             digest,
@@ -117,13 +117,13 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
         (
             &backup.path,
             backup.digest,
-            LaunchConfig::Before { plan: None },
+            LaunchConfig::Previous { plan: None },
             None,
         ),
         (
             &release.path,
             digest,
-            LaunchConfig::Before { plan: None },
+            LaunchConfig::Previous { plan: None },
             Some("yes"),
         ),
         (
@@ -136,8 +136,8 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
         let ready = prepare(path, install_path, &digest).await.unwrap();
         apply_binary(&ready).await.unwrap();
         host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
-        let process = host.manager.start(digest, with).await.unwrap();
-        assert_eq!(value(process.pid).as_deref(), expected, "{with:?}");
+        let process = host.manager.start(digest, launch_config).await.unwrap();
+        assert_eq!(value(process.pid).as_deref(), expected, "{launch_config:?}");
     }
 }
 
@@ -149,20 +149,20 @@ async fn last_good_binary_runs_after_external_install() {
     fs::create_dir(&backups).unwrap();
     let running = Source::Process(before.identity.pid);
     backup_current_binary(running, &backups).await.unwrap();
-    write_allowed(&host.settings.data_dir, &[before.digest]).unwrap();
+    write_allowlist(&host.settings.data_dir, &[before.digest]).unwrap();
     fs::remove_file(&host.settings.install_path).unwrap();
     let packaged = host.build_release(&Recipe::healthy("1.2.0"), "database");
     kill(host.status().await.supervisor_pid);
     kill(before.identity.pid);
     host.manager.ensure_supervisor().await.unwrap();
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     assert_eq!(host.running().await.digest, before.digest);
     let problem = host.status().await.problem.unwrap();
     assert!(problem.contains("aegis-updates node accept"), "{problem}");
     assert_eq!(host.installed_digest().to_string(), packaged.sha256);
 
     let accepted = [before.digest, host.installed_digest()];
-    write_allowed(&host.settings.data_dir, &accepted).unwrap();
+    write_allowlist(&host.settings.data_dir, &accepted).unwrap();
     kill(host.running().await.identity.pid);
     let is_accepted = |status: &Status| status.problem.is_none() && status.database.is_some();
     host.wait_status("the accepted file runs", is_accepted)
@@ -174,7 +174,7 @@ async fn last_good_binary_runs_after_external_install() {
 async fn stopped_database_restarts_if_daemon_does_not_return() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     // After this long, the supervisor presumes that the daemon is dead and starts the database.
-    host.settings.back_after = Duration::from_millis(500);
+    host.settings.auto_start_after = Duration::from_millis(500);
     host.save_settings();
     host.start().await;
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
@@ -203,8 +203,8 @@ async fn database_gets_file_limit_and_supplementary_groups() {
     host.settings.owner = Some(owner.clone());
     host.save_settings();
     let running = host.start().await;
-    let (rights, open_files) = proc::owner_and_file_limit(running.identity.pid).unwrap();
-    assert_eq!(rights, owner);
+    let (actual_owner, open_files) = proc::owner_and_file_limit(running.identity.pid).unwrap();
+    assert_eq!(actual_owner, owner);
     let hard_limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).maximum;
     assert_eq!(open_files, hard_limit);
 }
@@ -230,7 +230,7 @@ fn read_only_directory_is_not_an_ownership_conflict() {
 #[tokio::test]
 async fn start_waits_for_ownerless_port() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.place.port.number)).unwrap();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, host.node.port.number)).unwrap();
     let (sender, other_end) = UnixStream::pair().unwrap();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
@@ -245,5 +245,5 @@ async fn start_waits_for_ownerless_port() {
     assert!(early.is_err(), "the port is taken: {early:?}");
     drop((sender, other_end));
     supervised.await.unwrap();
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
 }

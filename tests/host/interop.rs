@@ -54,8 +54,8 @@ async fn reads_repository_created_by_python_tuf() {
         panic!("{:?}", read.releases);
     };
     // The listed URL points to the release's file.
-    let at = listed.url.strip_prefix("file://").unwrap();
-    assert_eq!(fs::read_to_string(at).unwrap(), "1.0.0");
+    let release_path = listed.url.strip_prefix("file://").unwrap();
+    assert_eq!(fs::read_to_string(release_path).unwrap(), "1.0.0");
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
 }
 
@@ -67,8 +67,8 @@ async fn python_tuf_reads_our_repository() {
         format!("aegis-server-1.0.0-{}", platform()),
     );
     let root = LocalRepository::new(directory.clone()).root_path().unwrap();
-    let got = run_python_tuf(&[directory, root, name.into()], "read");
-    if let Some(got) = got {
-        assert_eq!(got, "1.0.0");
+    let output = run_python_tuf(&[directory, root, name.into()], "read");
+    if let Some(output) = output {
+        assert_eq!(output, "1.0.0");
     }
 }

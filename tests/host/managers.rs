@@ -40,9 +40,13 @@ fn run_checked(command: &mut Command) -> Output {
 async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManager) {
     let running = async || manager.find_process().await.unwrap();
     let first = wait_for(NODE_TIMEOUT, "it is found", running).await;
-    host.place.wait_healthy().await;
+    host.node.wait_healthy().await;
     let managed = manager.manager_status().await;
-    let trouble = (&managed.drift, &managed.trouble, managed.is_held);
+    let trouble = (
+        &managed.drift,
+        &managed.problem,
+        managed.stopped_by_operator,
+    );
     assert_eq!(trouble, (&None, &None, false));
 
     let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
@@ -59,14 +63,14 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
         .await
         .unwrap();
     assert_ne!(first, second);
-    host.place.wait_healthy().await;
-    let health = host.place.health().await.unwrap().json();
+    host.node.wait_healthy().await;
+    let health = host.node.health().await.unwrap().json();
     assert_eq!(health["version"], "1.1.0");
-    let again = manager
+    let repeated = manager
         .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap();
-    assert_eq!(again, second, "it was restarted once");
+    assert_eq!(repeated, second, "it was restarted once");
 
     kill(second.pid);
     wait_until(NODE_TIMEOUT, "its manager starts it again", async || {
@@ -100,7 +104,7 @@ async fn pm2_database_is_swapped_and_restarted() {
         .args(&host.settings.arguments)
         .envs(&host.settings.environment);
     run_checked(&mut start);
-    let (path, port) = (&host.settings.install_path, host.place.port.number);
+    let (path, port) = (&host.settings.install_path, host.node.port.number);
     let pid = proc::find_database(&path.into(), port).unwrap();
     let found = DetectedManager::Pm2 {
         name: "db".to_owned(),
@@ -118,7 +122,7 @@ async fn pm2_database_is_swapped_and_restarted() {
     wait_until(
         NODE_TIMEOUT,
         "the dead PM2 daemon is reported",
-        async || manager.manager_status().await.trouble.is_some(),
+        async || manager.manager_status().await.problem.is_some(),
     )
     .await;
     assert!(process.is_running());
@@ -225,7 +229,7 @@ async fn below_systemd() {
     for restart in ["always", "on-failure", "no"] {
         let host = TestHost::new(&Recipe::healthy("1.0.0"));
         let unit = format!("db-{restart}.service");
-        let (path, port) = (&host.settings.install_path, host.place.port.number);
+        let (path, port) = (&host.settings.install_path, host.node.port.number);
         let variables = host.settings.environment.iter();
         let variables = variables.map(|(name, value)| format!("Environment={name}={value}\n"));
         let text = format!(
@@ -237,7 +241,7 @@ async fn below_systemd() {
         fs::write(Path::new(&directory).join("units").join(&unit), text).unwrap();
         run_checked(Command::new("systemctl").arg("daemon-reload"));
         run_checked(Command::new("systemctl").args(["start", &unit]));
-        host.place.wait_healthy().await;
+        host.node.wait_healthy().await;
         let pid = proc::find_database(&path.into(), port).unwrap();
         assert_eq!(
             detect_manager(pid),

@@ -153,9 +153,9 @@ async fn missing_content_length_is_accepted() {
 #[tokio::test]
 async fn interrupted_download_resumes() {
     let origin = Origin::start().await;
-    let begin = |mode| origin.serve("server", FILE.to_vec(), mode);
+    let serve_with = |mode| origin.serve("server", FILE.to_vec(), mode);
     let allowed = ["http://"];
-    let url = begin(Mode::DisconnectsAfter(3));
+    let url = serve_with(Mode::DisconnectsAfter(3));
     let whole = fetch(&allowed, &FetchConfig::default(), &url).await;
     assert_eq!(whole.unwrap(), FILE);
     assert_eq!(origin.request_count("server"), FILE.len().div_ceil(3));
@@ -163,7 +163,7 @@ async fn interrupted_download_resumes() {
     // The download fails if an attempt makes no progress or the server starts from the beginning
     // again.
     for mode in [Mode::DisconnectsAfter(0), Mode::Truncated] {
-        let url = begin(mode);
+        let url = serve_with(mode);
         let (why, retryable) = fetch_error(&allowed, &FetchConfig::default(), &url).await;
         assert!(why.contains("read the response from") && retryable, "{why}");
     }
@@ -268,10 +268,10 @@ async fn download_uses_proxy_and_private_ca() {
         ["-addext", "basicConstraints=critical,CA:FALSE"],
     ];
     let private = tls::create_certificate(directory.path(), "private", signed.as_flattened());
-    let own = tls::create_certificate(directory.path(), "own", &[]);
-    for (named, served) in [(ca, private), (own.0.clone(), own)] {
+    let self_signed = tls::create_certificate(directory.path(), "own", &[]);
+    for (trusted_file, served) in [(ca, private), (self_signed.0.clone(), self_signed)] {
         let url = serve_tls(served, response.clone()).await;
-        let fetched = fetch(&allowed, &trusting(&named), &url).await;
+        let fetched = fetch(&allowed, &trusting(&trusted_file), &url).await;
         assert_eq!(fetched.unwrap(), FILE);
         let (text, retryable) = fetch_error(&allowed, &FetchConfig::default(), &url).await;
         assert!(text.contains("origins.ca_file") && !retryable, "{text}");

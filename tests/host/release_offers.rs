@@ -68,9 +68,15 @@ async fn required_intermediate_release_is_offered() {
         .await
         .unwrap();
     assert_eq!(read.metadata.offers.len(), 2);
-    let step = read.find(&old).unwrap();
-    assert!(read.check_can_start(step, ["1.0.0"].into_iter()).is_ok());
-    assert!(read.check_can_start(step, ["1.1.0"].into_iter()).is_err());
+    let intermediate = read.find(&old).unwrap();
+    assert!(
+        read.check_can_start(intermediate, ["1.0.0"].into_iter())
+            .is_ok()
+    );
+    assert!(
+        read.check_can_start(intermediate, ["1.1.0"].into_iter())
+            .is_err()
+    );
 }
 
 /// Clusters in the cohort get the release first. The others are still offered the previous one.
@@ -86,13 +92,13 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
     fixture.sign("repository", &early).await;
     let offered = |cohorts: &[&str], repository: &Repository| {
         let cohorts = cohorts.iter().map(|name| (*name).to_owned()).collect();
-        let of_these = Repository {
+        let with_cohorts = Repository {
             cohorts,
             ..repository.clone()
         };
-        let mut offers = of_these.offers();
+        let mut offers = with_cohorts.offers();
         let newest = offers.next().unwrap();
-        let advice = of_these.advice(newest);
+        let advice = with_cohorts.advice(newest);
         let from = advice.and_then(|advice| advice.not_before_wall_ms);
         (newest.version.to_string(), from)
     };

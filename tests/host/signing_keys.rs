@@ -76,8 +76,12 @@ async fn rotated_key_is_rejected_after_new_root() {
     keygen(&fresh).unwrap();
     let editor = LocalRepository::new(fixture.path("repository"));
     let stolen = [fixture.key("stolen")];
-    let by_the_old = editor.rotate(&stolen, from_ref(&fresh), YEAR).await;
-    assert!(by_the_old.unwrap_err().contains("required, 0 given"));
+    let rotation_with_stolen_key = editor.rotate(&stolen, from_ref(&fresh), YEAR).await;
+    assert!(
+        rotation_with_stolen_key
+            .unwrap_err()
+            .contains("required, 0 given")
+    );
     editor
         .rotate(&[root], from_ref(&fresh), YEAR)
         .await
@@ -107,10 +111,10 @@ async fn rotated_key_is_rejected_after_new_root() {
             metadata,
             ..pinned.clone()
         };
-        let admitted = keyring
+        let verified = keyring
             .verify_release(&binary(version), None, Some(&stored), NOW)
             .await;
-        assert_eq!(admitted.is_ok(), should_pass, "{name}: {admitted:?}");
+        assert_eq!(verified.is_ok(), should_pass, "{name}: {verified:?}");
     }
 }
 
@@ -129,11 +133,11 @@ async fn root_rotation_recovers_from_fast_forward_attack() {
     fixture.copy("stolen", "repository");
     let inflated = fixture.stored_repository().await;
     let old = binary("1.0.0");
-    let admitted = fixture
+    let verified = fixture
         .keyring
         .verify_release(&old, None, Some(&inflated), NOW)
         .await;
-    assert!(admitted.is_ok(), "{admitted:?}");
+    assert!(verified.is_ok(), "{verified:?}");
 
     // Both the hosts and the cluster now reject metadata that the owner signs with the same key.
     fixture.copy("owned", "repository");
@@ -156,11 +160,11 @@ async fn root_rotation_recovers_from_fast_forward_attack() {
         ..inflated
     };
     let new = binary("1.1.0");
-    let admitted = fixture
+    let verified = fixture
         .keyring
         .verify_release(&new, None, Some(&pinned), NOW)
         .await;
-    assert!(admitted.is_ok(), "{admitted:?}");
+    assert!(verified.is_ok(), "{verified:?}");
 }
 
 /// The cluster state holds a different file under the name of the host's first root. No trusted
@@ -169,17 +173,20 @@ async fn root_rotation_recovers_from_fast_forward_attack() {
 async fn unverified_root_is_not_stored() {
     let fixture = RepositoryFixture::new().await;
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
-    let own = fs::read(fixture.path("host/root.json")).unwrap();
+    let stored_root = fs::read(fixture.path("host/root.json")).unwrap();
     fixture.create_repository("other").await;
     let mut stored = fixture.stored_repository().await;
     let hostile = fixture.pinned("other").root;
     let files = &mut stored.metadata.files;
     files.insert("1.root.json".to_owned(), hostile);
     let old = binary("1.0.0");
-    let admitted = fixture
+    let verified = fixture
         .keyring
         .verify_release(&old, None, Some(&stored), NOW)
         .await;
-    assert!(admitted.is_ok(), "{admitted:?}");
-    assert_eq!(fs::read(fixture.path("host/root.json")).unwrap(), own);
+    assert!(verified.is_ok(), "{verified:?}");
+    assert_eq!(
+        fs::read(fixture.path("host/root.json")).unwrap(),
+        stored_root
+    );
 }

@@ -28,12 +28,12 @@ use crate::test_host::{TestHost, kill};
 fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
     let root = host.root.path();
     let settings = aegis::Settings {
-        address: host.place.port.address(),
-        node_id: host.place.id.clone(),
+        address: host.node.port.address(),
+        node_id: host.node.id.clone(),
         timeout: Duration::from_secs(1),
-        authority: None,
+        ca_file: None,
         tls_name: None,
-        rejoin_evidence: RejoinEvidence::Itself,
+        rejoin_evidence: RejoinEvidence::LocalHealth,
         advertised: Default::default(),
     };
     let paths = HostPaths {
@@ -41,7 +41,7 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
         artifacts: root.to_owned(),
         backups: root.to_owned(),
         data: None,
-        port: host.place.port.number,
+        port: host.node.port.number,
         fetch_config: FetchConfig::default(),
         keyring: Keyring::new(root.join("trust"), &FetchConfig::default()),
     };

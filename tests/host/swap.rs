@@ -49,7 +49,7 @@ impl SwapFixture {
 #[tokio::test]
 async fn swap_preserves_owner_mode_and_xattrs() {
     let fixture = SwapFixture::new();
-    let attributed = setxattr(
+    let has_xattr = setxattr(
         &fixture.install_path,
         "user.origin",
         b"ops",
@@ -79,7 +79,7 @@ async fn swap_preserves_owner_mode_and_xattrs() {
     assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
     assert_eq!(after.mode(), before.mode());
     assert_eq!((after.uid(), after.gid()), (before.uid(), before.gid()));
-    if attributed {
+    if has_xattr {
         let mut value = [0; 16];
         let length = getxattr(&fixture.install_path, "user.origin", &mut value).unwrap();
         assert_eq!(&value[..length], b"ops");
@@ -93,7 +93,7 @@ async fn swap_preserves_owner_mode_and_xattrs() {
 async fn swap_is_atomic() {
     let fixture = SwapFixture::new();
     let done = AtomicBool::new(false);
-    let looks = std::thread::scope(|scope| {
+    let read_counts = std::thread::scope(|scope| {
         let prober = scope.spawn(|| {
             let (mut old, mut new) = (0, 0);
             while !done.load(Ordering::Relaxed) {
@@ -123,8 +123,8 @@ async fn swap_is_atomic() {
         prober.join().unwrap()
     });
     assert!(
-        looks.0 > 0 && looks.1 > 0,
-        "the reader must see both files: {looks:?}"
+        read_counts.0 > 0 && read_counts.1 > 0,
+        "the reader must see both files: {read_counts:?}"
     );
 }
 

@@ -33,7 +33,7 @@ pub struct TestHost {
     pub mounted: Option<TmpfsMount>,
     pub root: tempfile::TempDir,
     /// The database's port, data directory and environment, with helpers to query it.
-    pub place: NodeSetup,
+    pub node: NodeSetup,
     pub settings: Settings,
     pub manager: Arc<BuiltinManager>,
     digests: Arc<DigestCache>,
@@ -43,22 +43,22 @@ impl TestHost {
     /// Creates a host with this release installed and nothing running.
     pub fn new(release: &Recipe) -> Self {
         let root = tempfile::tempdir().unwrap();
-        let place = NodeSetup::new(root.path(), "n1");
+        let node = NodeSetup::new(root.path(), "n1");
         let data_dir = root.path().join("updater");
         fs::create_dir(&data_dir).unwrap();
         let install_path = root.path().join("database");
         release.build(&install_path);
-        let mut settings = Settings::new(data_dir, install_path, place.arguments());
-        for (name, value) in &place.environment {
+        let mut settings = Settings::new(data_dir, install_path, node.arguments());
+        for (name, value) in &node.environment {
             settings
                 .environment
                 .insert((*name).to_owned(), value.clone());
         }
-        let manager = Arc::new(manager(&settings, place.port.number));
+        let manager = Arc::new(manager(&settings, node.port.number));
         let host = Self {
             mounted: None,
             root,
-            place,
+            node,
             settings,
             manager,
             digests: Arc::default(),
@@ -80,7 +80,7 @@ impl TestHost {
     /// Starts the supervisor if necessary, and waits until the database is healthy.
     pub async fn start(&self) -> RunningProcess {
         self.manager.ensure_supervisor().await.unwrap();
-        self.place.wait_healthy().await;
+        self.node.wait_healthy().await;
         self.running().await
     }
 
@@ -110,7 +110,7 @@ impl TestHost {
 
     /// Spawns a process that starts the supervisor as the daemon does, and then waits to be killed.
     pub async fn start_as_daemon(&self) -> tokio::process::Child {
-        let port = self.place.port.number;
+        let port = self.node.port.number;
         let mut command = tokio::process::Command::new(std::env::current_exe().unwrap());
         command
             .args(body_arguments("test_host::daemon_body"))

@@ -156,7 +156,7 @@ impl RepositoryFixture {
         let origins = Origins::parse(["file://"]).unwrap();
         let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
         self.keyring
-            .read_repository(repository, MetadataSource::from(client), wall_ms)
+            .read_repository(repository, MetadataSource::from_client(client), wall_ms)
             .await
     }
 
@@ -166,7 +166,7 @@ impl RepositoryFixture {
         files: BTreeMap<String, String>,
     ) -> Result<VerifiedRepository, Error> {
         let repository = self.pinned("repository");
-        let files = MetadataSource::Kept(files.into());
+        let files = MetadataSource::InMemory(files.into());
         self.keyring.read_repository(&repository, files, NOW).await
     }
 
@@ -193,7 +193,7 @@ impl RepositoryFixture {
         let origins = Origins::parse(["file://"]).unwrap();
         let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
         let read = keyring
-            .read_repository(&repository, MetadataSource::from(client), NOW)
+            .read_repository(&repository, MetadataSource::from_client(client), NOW)
             .await;
         read.unwrap().metadata
     }
@@ -207,11 +207,11 @@ impl RepositoryFixture {
     /// Returns whether the host, running 0.9.0, accepts this binary.
     pub async fn verify_binary(&self, binary: &Binary) -> Result<(), String> {
         let stored = self.stored_repository().await;
-        let admitted = self
+        let verified = self
             .keyring
             .verify_release(binary, Some("0.9.0"), Some(&stored), NOW)
             .await;
-        admitted.map(drop).map_err(|error| format_error(&error))
+        verified.map(drop).map_err(|error| format_error(&error))
     }
 }
 
@@ -259,12 +259,12 @@ async fn repository_with_foreign_root_is_rejected() {
         ..fixture
     };
     assert!(fixture.read_at(&hostile, NOW).await.is_ok());
-    let none = fixture
+    let without_repository = fixture
         .keyring
         .verify_release(&binary("6.6.6"), None, None, NOW)
         .await;
     assert!(
-        none.is_ok(),
+        without_repository.is_ok(),
         "without a repository, there is nothing to verify against"
     );
 }

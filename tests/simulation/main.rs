@@ -43,9 +43,9 @@ struct SeedResult {
 /// Simulates a seed and returns the world after it has settled or violated an invariant.
 fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
-    let mut setting = WorldConfig::generate(&mut random.split());
-    setting.checks_data = seed.is_multiple_of(2);
-    let mut world = World::new(random.next(), setting, keep_trace);
+    let mut config = WorldConfig::generate(&mut random.split());
+    config.checks_data = seed.is_multiple_of(2);
+    let mut world = World::new(random.next(), config, keep_trace);
     world.form();
     world.run();
     world
@@ -108,10 +108,10 @@ fn seeds() {
     );
     if count >= COVERAGE_SEEDS_MIN {
         println!("{}", coverage.describe_minimums());
-        let lacking = coverage.missed_minimums();
+        let missed = coverage.missed_minimums();
         assert!(
-            lacking.is_empty(),
-            "the seeds did not travel far enough: {lacking:#?}"
+            missed.is_empty(),
+            "the seeds did not travel far enough: {missed:#?}"
         );
     }
 }
@@ -142,8 +142,8 @@ fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
             .map(|worker| scope.spawn(move || work(worker)))
             .collect();
         for worker in running {
-            let (met, worker_failed) = worker.join().expect("a worker panicked");
-            coverage.add(&met);
+            let (worker_coverage, worker_failed) = worker.join().expect("a worker panicked");
+            coverage.add(&worker_coverage);
             failed.extend(worker_failed);
         }
     });

@@ -41,7 +41,7 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
     // The operator works alone, so plans must not need approvals.
     world.set_required_approvals(0);
     // Holds two items per command: the command, and what the leader was waiting for afterwards.
-    let mut typed = Vec::new();
+    let mut transcript = Vec::new();
     let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
         let waits = explain_on_leader(world)?;
@@ -57,9 +57,9 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
             }
             return match remaining_problem(world) {
                 Some(remaining_problem) => Err(format!(
-                    "{remaining_problem}, and nothing is said of it; {typed:?}"
+                    "{remaining_problem}, and nothing is said of it; {transcript:?}"
                 )),
-                None => Ok(typed.len() / 2),
+                None => Ok(transcript.len() / 2),
             };
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
@@ -68,24 +68,26 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
             Some(format!("{command} [{}]", wait.detail))
         });
         let commands: Vec<String> = commands.collect();
-        let new = commands.iter().find(|command| !typed.contains(*command));
+        let new = commands
+            .iter()
+            .find(|command| !transcript.contains(*command));
         let Some(suggestion) = new.or(commands.first()).cloned() else {
             return Err(format!(
-                "nothing helps here: {needs_operator:?}; typed {typed:?}"
+                "nothing helps here: {needs_operator:?}; typed {transcript:?}"
             ));
         };
         let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
-        typed.push(suggestion);
-        if typed.len() > 2 * COMMANDS_MAX {
-            return Err(format!("it goes round: {typed:#?}"));
+        transcript.push(suggestion);
+        if transcript.len() > 2 * COMMANDS_MAX {
+            return Err(format!("it goes round: {transcript:#?}"));
         }
         run_command(world, &command)?;
         world.run_until(60_000, |_| false);
-        typed.push(convergence::waits(world));
+        transcript.push(convergence::waits(world));
         world.settle();
         deadline_ms = world.now + REPORT_TIMEOUT_MS;
         if let Some(violation) = world.oracle.violation() {
-            return Err(format!("{violation:?} after {typed:#?}"));
+            return Err(format!("{violation:?} after {transcript:#?}"));
         }
     }
 }
@@ -149,7 +151,7 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
     let plan = |text: &str| text.parse().map_err(|_| format!("{text} is no plan"));
     let node = |text: &str| text.parse().map_err(|_| format!("{text} is no node"));
-    let live = world.oracle.state.live_plan().map(|plan| plan.id);
+    let live = world.oracle.state.active_plan().map(|plan| plan.id);
     let command = match words[1..] {
         ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
         ["rollback", id] => Command::RollBackPlan(RollBackPlan {
@@ -157,9 +159,9 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
             nodes: None,
             data: Default::default(),
         }),
-        ["plan", "resume", id, ref way @ ..] => Command::ResumePlan(ResumePlan {
+        ["plan", "resume", id, ref direction_flags @ ..] => Command::ResumePlan(ResumePlan {
             plan: plan(id)?,
-            direction: (way == ["--forward"]).then_some(Direction::Forward),
+            direction: (direction_flags == ["--forward"]).then_some(Direction::Forward),
         }),
         ["node", "skip", name] => Command::SkipNode(SkipNode {
             plan: live.ok_or("there is no live plan")?,
@@ -223,7 +225,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         let execute = ExecutePlan {
             plan,
             revision: None,
-            basis: None,
+            preview_digest: None,
         };
         world.submit("the way out", Command::ExecutePlan(execute));
     }
@@ -245,13 +247,13 @@ fn suggested_commands_recover_from_every_final_state() {
                 .state
                 .plans
                 .values()
-                .any(|plan| plan.past_no_return)
+                .any(|plan| plan.past_point_of_no_return)
         };
         if world.oracle.has_violation() || is_past_no_return(&world) {
             continue;
         }
         match follow_suggestions(&mut world) {
-            Ok(typed) => *steps.entry(typed).or_default() += 1,
+            Ok(transcript) => *steps.entry(transcript).or_default() += 1,
             // Resuming an irreversible plan can cross that point too.
             Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
             Err(why) => failed.push((seed, why)),

@@ -173,18 +173,18 @@ pub struct Finalized {
 
 impl Cluster {
     /// Builds the response. `replacing_ca` and `state` are left for the caller to fill in.
-    pub fn of(reading: &StateRead, consensus: RaftStatus, identity: Identity) -> Self {
-        let state = &reading.state;
-        let live_plans = state.live_plan_ids();
-        let formed = state.head.cluster.as_ref();
+    pub fn new(state_read: &StateRead, consensus: RaftStatus, identity: Identity) -> Self {
+        let state = &state_read.state;
+        let live_plans = state.active_plan_ids();
+        let cluster_info = state.head.cluster.as_ref();
         let leader = consensus
             .leader
             .and_then(|member| state.node_of_member(member));
         Self {
             cluster: identity.cluster,
             version: state.head.version,
-            incarnation: formed.map(|cluster| cluster.incarnation),
-            settings: formed.map(|cluster| cluster.settings.clone()),
+            incarnation: cluster_info.map(|cluster| cluster.incarnation),
+            settings: cluster_info.map(|cluster| cluster.settings.clone()),
             leader: leader.map(|node| node.name.clone()),
             leader_member: consensus.leader,
             term: consensus.term,
@@ -199,21 +199,21 @@ impl Cluster {
                 applied: consensus.applied,
                 quorum_ack_age_ms: consensus.quorum_ack_age_ms,
                 insecure_plaintext: identity.insecure_plaintext,
-                supports: Supported::OURS,
+                supports: Supported::THIS_BUILD,
             },
             live_plan: live_plans.first().copied(),
             live_plans,
             run_ms: state.run_ms(),
             journal: state.head.journal.clone(),
             state: None,
-            stale_ms: reading.stale_ms,
+            stale_ms: state_read.stale_ms,
         }
     }
 }
 
 impl StateDigest {
     /// Hashes the entire state. This is expensive, so it is done only on request.
-    pub fn of(state: &State) -> Self {
+    pub fn from_state(state: &State) -> Self {
         Self {
             index: state.head.applied,
             digest: persistence::digest(state).ok(),
@@ -222,7 +222,7 @@ impl StateDigest {
 }
 
 impl Member {
-    pub fn of(node: &Node, hosts: &Hosts, leader: Option<MemberId>, state: &State) -> Self {
+    pub fn from_node(node: &Node, hosts: &Hosts, leader: Option<MemberId>, state: &State) -> Self {
         let is_voter = state.head.membership.voters.contains(&node.member);
         Self {
             node: node.name.clone(),

@@ -158,7 +158,7 @@ impl CreatePlan {
             rehearse_only: data.rehearse_only,
             irreversible: plan.point_of_no_return.is_some(),
             strategy: Some(strategy_json(&plan.strategy)),
-            ..Self::of(Kind::Update)
+            ..Self::new(Kind::Update)
         }
     }
 

@@ -161,7 +161,7 @@ impl Record {
 
     /// Computes the chain hash that this record must have if it follows `previous`. This also works
     /// for facts that this build does not know.
-    pub fn link(&self, previous: &Digest) -> Digest {
+    pub fn chain_hash_after(&self, previous: &Digest) -> Digest {
         let at = self.at.as_deref().and_then(wall_ms);
         let recorded = record::Record {
             index: self.index,
@@ -202,7 +202,7 @@ impl From<&record::Record> for Record {
             reason: record.reason.clone(),
             // A fact is always an object with a `fact` tag, so this cannot fail.
             fact: serde_json::from_value(record.fact_json()).unwrap_or_default(),
-            family: Family::of(&record.fact),
+            family: Family::from_fact(&record.fact),
             told: record.fact.sentence(),
             chain: record.chain,
         }

@@ -128,7 +128,7 @@ impl From<Host> for HostView {
             sample: sample.map(Arc::unwrap_or_clone),
             unhealthy_for_ms: host.unhealthy_for.map(|age| age.0),
             silent_for_ms: Some(host.unreachable_for.0),
-            probed: host.probed,
+            probed: host.probe_result,
             supports: None,
         }
     }

@@ -135,7 +135,7 @@ pub struct ReleaseSlot {
 }
 
 impl Node {
-    pub fn of(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
+    pub fn from_state(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
         let host = hosts.get(&node.name);
         let sample = host.and_then(|host| host.sample.as_ref());
         let intent = node.intent.as_ref().filter(|_| node.result.is_none());
@@ -162,7 +162,7 @@ impl Node {
             in_hand: node.slot.is_some(),
             in_hand_of: node.slot.as_ref().map(|slot| slot.plan),
             doing: intent.map(|intent| intent.goal.name().to_owned()),
-            drifted: node.drifted.clone(),
+            drifted: node.drift.clone(),
             watched: node.observe_only,
             remarks: sample
                 .map(|sample| sample.remarks.clone())
@@ -172,7 +172,7 @@ impl Node {
 }
 
 impl NodeVersion {
-    pub fn of(node: &node::Node, hosts: &Hosts) -> Self {
+    pub fn from_node(node: &node::Node, hosts: &Hosts) -> Self {
         let host = hosts.get(&node.name);
         let (version, binary_hash) = running_binary(node, host);
         Self {
@@ -183,7 +183,7 @@ impl NodeVersion {
             binary_hash,
             updater_version: host
                 .and_then(|host| host.sample.as_ref())
-                .and_then(|sample| sample.remarks.updater.clone()),
+                .and_then(|sample| sample.remarks.daemon_version.clone()),
             reachable: host.is_some_and(|host| host.reachable),
             age_ms: host.and_then(|host| host.age_ms),
         }

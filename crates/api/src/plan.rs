@@ -169,8 +169,8 @@ pub enum NoReturn {
 }
 
 impl NoReturn {
-    fn of(plan: &plan::Plan) -> Option<Self> {
-        if plan.past_no_return {
+    fn from_plan(plan: &plan::Plan) -> Option<Self> {
+        if plan.past_point_of_no_return {
             Some(Self::Passed)
         } else {
             plan.is_irreversible().then_some(Self::Ahead)
@@ -179,21 +179,24 @@ impl NoReturn {
 }
 
 impl Plan {
-    pub fn of(plan: &plan::Plan, state: &State) -> Self {
+    pub fn from_state(plan: &plan::Plan, state: &State) -> Self {
         let release = plan.release.as_ref();
         let nodes: Vec<_> = plan
             .nodes
             .iter()
-            .map(|(name, progress)| PlanNode::of(name, progress, plan, state))
+            .map(|(name, progress)| PlanNode::from_progress(name, progress, plan, state))
             .collect();
         let (paused_from, quorum_lost) = match plan.status {
-            plan::Status::Paused { of, quorum_lost } => (Some(of.into()), quorum_lost),
+            plan::Status::Paused {
+                direction: of,
+                quorum_lost,
+            } => (Some(of.into()), quorum_lost),
             _ => (None, false),
         };
         let versions = versions(&nodes);
         let left = |until: u64| until.saturating_sub(state.run_ms());
         let is_waiting = plan.executed_wall_ms.is_none();
-        let valid_approvals: Vec<_> = approvals::valid(state, plan).collect();
+        let valid_approvals: Vec<_> = approvals::valid_approvals(state, plan).collect();
         let approvals = plan.approvals.iter();
         let approvals =
             approvals.filter(|approval| !is_waiting || valid_approvals.contains(approval));
@@ -224,14 +227,14 @@ impl Plan {
             back_up_data: plan.backs_up_data(),
             data_policy: plan.data.clone(),
             rollback_data_policy: plan.rollback_data.clone(),
-            point_of_no_return: NoReturn::of(plan),
+            point_of_no_return: NoReturn::from_plan(plan),
             epoch_fence: plan.epoch_fence,
             snapshot: plan.snapshot,
-            rollback_in_ms: plan.notice_until_run_ms.map(left),
+            rollback_in_ms: plan.rollback_notice_until_run_ms.map(left),
             returns_in_ms: plan
-                .until
+                .drain_expiry
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
-            turned_for: plan.rollback.as_ref().map(|turn| turn.class),
+            turned_for: plan.rollback.as_ref().map(|cause| cause.class),
             detail: plan.detail.clone(),
             cost: plan.cost,
             took_ms: plan
@@ -266,7 +269,12 @@ impl Plan {
 }
 
 impl PlanNode {
-    fn of(name: &NodeName, progress: &Progress, plan: &plan::Plan, state: &State) -> Self {
+    fn from_progress(
+        name: &NodeName,
+        progress: &Progress,
+        plan: &plan::Plan,
+        state: &State,
+    ) -> Self {
         let node = state.nodes.get(name);
         let (class, detail) = match &progress.status {
             progress::Status::Failed { class, detail }
@@ -323,7 +331,7 @@ fn required_approvals(plan: &plan::Plan, state: &State) -> (usize, Vec<String>) 
     if plan.status == plan::Status::Pending {
         (
             approvals::required_for(state, plan),
-            approvals::missing(state, plan),
+            approvals::missing_approvers(state, plan),
         )
     } else {
         (0, Vec::new())
@@ -358,7 +366,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
             &["watch ID", "explain ID", "plan pause ID"]
         }
         plan::Status::Paused {
-            of: plan::Direction::Back,
+            direction: plan::Direction::Back,
             ..
         } => &["plan resume ID"],
         plan::Status::Paused {
@@ -381,7 +389,7 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     };
     commands
         .iter()
-        .filter(|verb| !(plan.past_no_return && verb.contains("rollback")))
+        .filter(|verb| !(plan.past_point_of_no_return && verb.contains("rollback")))
         .map(|verb| verb.replace("ID", &id.to_string()))
         .collect()
 }

@@ -34,7 +34,7 @@ use crate::schema::{Lifetime, Url, Version};
 #[serde(deny_unknown_fields)]
 pub struct CreatePlan {
     /// The kind of plan. To create a rollback, use `POST /plans/{id}/rollback` instead.
-    #[serde(default = "update")]
+    #[serde(default = "default_kind")]
     pub kind: Kind,
     /// The version to roll. Required for an update.
     #[schema(value_type = Option<Version>)]
@@ -84,7 +84,7 @@ pub struct CreatePlan {
     pub rehearse_only: bool,
 }
 
-const fn update() -> Kind {
+const fn default_kind() -> Kind {
     Kind::Update
 }
 
@@ -280,7 +280,7 @@ pub struct Preview {
 
 impl CreatePlan {
     /// Returns a request for a plan of `kind` on all nodes, with every option at its default.
-    pub const fn of(kind: Kind) -> Self {
+    pub const fn new(kind: Kind) -> Self {
         Self {
             kind,
             version: None,
@@ -311,7 +311,7 @@ impl PlanRef {
 }
 
 impl Preview {
-    pub fn of(
+    pub fn new(
         preview: member::Preview,
         release: Option<&Release>,
         refused: Option<Problem>,

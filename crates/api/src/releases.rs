@@ -158,7 +158,7 @@ pub struct Quarantined {
 }
 
 impl Quarantined {
-    pub fn of(row: &quarantine::Quarantine) -> Self {
+    pub fn from_row(row: &quarantine::Quarantine) -> Self {
         Self {
             version: row.version.clone(),
             sha256: row.sha256,

@@ -101,7 +101,7 @@ pub enum ScopeKind {
 }
 
 impl Scope {
-    pub fn of(scope: &scopes::Scope, state: &State) -> Self {
+    pub fn from_state(scope: &scopes::Scope, state: &State) -> Self {
         let scopes::Scope {
             name,
             nodes,
@@ -111,7 +111,7 @@ impl Scope {
         let ScopeStatus {
             residency,
             transition,
-        } = ScopeStatus::of(state, nodes);
+        } = ScopeStatus::compute(state, nodes);
         let (_, update) = relevant_plans(state, nodes);
         let updates = || {
             state.plans.values().filter(|plan| {
@@ -165,8 +165,8 @@ impl Scope {
 
     /// Returns the scope's most recently executed update, or an error message if there is none.
     pub fn last_executed_update(&self) -> Result<PlanId, String> {
-        let none = || format!("no update has started on the nodes of scope {}", self.name);
-        self.begun.ok_or_else(none)
+        let no_update = || format!("no update has started on the nodes of scope {}", self.name);
+        self.begun.ok_or_else(no_update)
     }
 
     /// Checks that all of a plan's nodes belong to this scope. An operator who rolls back a scope
@@ -202,6 +202,6 @@ fn failure(state: &State, plan: &Plan) -> Option<Class> {
         let known = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
         known.is_revoked().then_some(Class::ReleaseRevoked)
     };
-    let rollback_cause = plan.rollback.as_ref().map(|turn| turn.class);
+    let rollback_cause = plan.rollback.as_ref().map(|cause| cause.class);
     rollback_cause.or_else(node_failure).or_else(revoked)
 }

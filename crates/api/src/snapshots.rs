@@ -105,7 +105,7 @@ pub enum SnapshotStatus {
 }
 
 impl Snapshot {
-    pub fn of(snapshot: &snapshots::Snapshot, state: &State) -> Self {
+    pub fn from_state(snapshot: &snapshots::Snapshot, state: &State) -> Self {
         let (status, index, digest, chain, detail) = match &snapshot.status {
             Status::Waiting { .. } => (SnapshotStatus::Waiting, None, None, None, None),
             Status::Fenced { index, .. } => {
@@ -125,10 +125,10 @@ impl Snapshot {
             }
         };
         let differ: Vec<NodeName> = snapshot.diverged_members().cloned().collect();
-        let members = snapshot.found.keys();
+        let members = snapshot.reported_digests.keys();
         let is_missing = |name: &&NodeName| match status {
             SnapshotStatus::Waiting => snapshot.awaits_backup_of(name),
-            _ => !snapshot.found.contains_key(*name),
+            _ => !snapshot.reported_digests.contains_key(*name),
         };
         let missing = state.nodes.keys().filter(is_missing);
         Self {

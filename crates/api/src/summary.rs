@@ -143,8 +143,8 @@ pub struct SummaryInputs {
 }
 
 impl Summary {
-    pub fn of(reading: &StateRead, mut inputs: SummaryInputs) -> Self {
-        let state = &*reading.state;
+    pub fn new(state_read: &StateRead, mut inputs: SummaryInputs) -> Self {
+        let state = &*state_read.state;
         if !inputs.has_leader {
             let unreachable = inputs.hosts.iter().filter(|(_, host)| !host.reachable);
             let unreachable: Vec<&str> = unreachable.map(|(name, _)| name.as_str()).collect();
@@ -156,23 +156,29 @@ impl Summary {
         let nodes: Vec<NodeState> = state
             .nodes
             .values()
-            .map(|node| NodeState::of(&Node::of(node, &inputs.hosts, state), &inputs.hosts, state))
+            .map(|node| {
+                NodeState::from_node(
+                    &Node::from_state(node, &inputs.hosts, state),
+                    &inputs.hosts,
+                    state,
+                )
+            })
             .collect();
         let verdict = verdict(state, &inputs);
         Self {
             verdict,
             headline: headline(verdict, state, &inputs, &nodes),
             progress: state
-                .live_plan()
-                .map(|plan| ProgressSummary::of(plan, state)),
-            beside: state.live_plan_ids().into_iter().skip(1).collect(),
+                .active_plan()
+                .map(|plan| ProgressSummary::from_plan(plan, state)),
+            beside: state.active_plan_ids().into_iter().skip(1).collect(),
             nodes,
             newest_update: newest_update(state)
-                .map(|plan| NewestUpdate::of(plan, state, inputs.wall_ms)),
-            not_begun: UnstartedUpdate::of(state, inputs.wall_ms),
+                .map(|plan| NewestUpdate::from_plan(plan, state, inputs.wall_ms)),
+            not_begun: UnstartedUpdate::from_state(state, inputs.wall_ms),
             cluster: inputs.cluster,
             waits: inputs.waits,
-            stale_ms: reading.stale_ms,
+            stale_ms: state_read.stale_ms,
         }
     }
 }
@@ -193,7 +199,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
     // host.
     let waits = |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
-    let waiting = state.live_plan().filter(waits);
+    let waiting = state.active_plan().filter(waits);
     let is_awaited = |wait: &Wait| {
         let mut hosts = waiting.iter().flat_map(|plan| plan.nodes.keys());
         wait.code == "daemon_silent"
@@ -201,7 +207,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     };
     let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);
     let all_reachable = inputs.hosts.values().all(|host| host.reachable);
-    match state.live_plan() {
+    match state.active_plan() {
         _ if !inputs.has_leader => Verdict::NoQuorum,
         _ if inputs.waits.iter().any(needs_operator) => Verdict::Attention,
         Some(plan) if plan.status == Status::RollingBack => Verdict::GoingBack,
@@ -233,7 +239,7 @@ fn headline(
         }
         Verdict::Attention => inputs.waits.first().map_or_else(String::new, with_age),
         Verdict::Maintenance => {
-            let plan = state.live_plan();
+            let plan = state.active_plan();
             plan.map_or_else(String::new, |plan| {
                 let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
                 format!("{}{}", names.join(", "), detail_suffix(&plan.detail))
@@ -247,15 +253,16 @@ fn headline(
                     describe_direction(plan, nodes)
                 }
             };
-            let live: Vec<&Plan> = state.live_plans().collect();
+            let live: Vec<&Plan> = state.active_plans().collect();
             match live[..] {
                 [plan] => describe(plan),
                 _ => {
-                    let each = live.iter().map(|plan| {
-                        let ProgressSummary { done, total, .. } = ProgressSummary::of(plan, state);
+                    let per_item = live.iter().map(|plan| {
+                        let ProgressSummary { done, total, .. } =
+                            ProgressSummary::from_plan(plan, state);
                         format!("{}: {}, {done} of {total}", plan.id, describe(plan))
                     });
-                    each.collect::<Vec<_>>().join("; ")
+                    per_item.collect::<Vec<_>>().join("; ")
                 }
             }
         }
@@ -306,7 +313,7 @@ fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
 }
 
 impl ProgressSummary {
-    fn of(plan: &Plan, state: &State) -> Self {
+    fn from_plan(plan: &Plan, state: &State) -> Self {
         let back = plan.status == Status::RollingBack;
         let is_done = |node: &&progress::Progress| {
             if back {
@@ -325,9 +332,9 @@ impl ProgressSummary {
         let total = affected.count();
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
         let newest = done.iter().map(|node| node.since_run_ms).max();
-        let began = plan.cost.began_run_ms;
+        let began = plan.cost.first_drain_run_ms;
         // Until a node has finished, estimate the remaining time from the strategy.
-        let first = || {
+        let initial_estimate = || {
             let takes = plan
                 .strategy
                 .estimate_duration(total, &plan.strategy.deadlines)
@@ -338,25 +345,29 @@ impl ProgressSummary {
         // There is no estimate while a hold or the update window blocks the plan.
         let is_held = !back && hold_gates::check_hold_and_window(state, plan).is_err();
         let left_ms = newest.zip(began).and_then(|(newest, began)| {
-            let each = newest.checked_sub(began)? / done.len() as u64;
+            let per_item = newest.checked_sub(began)? / done.len() as u64;
             let since = state.run_ms().saturating_sub(newest);
-            let left = each * total.saturating_sub(done.len()) as u64;
+            let left = per_item * total.saturating_sub(done.len()) as u64;
             // If the current node is taking longer than the average so far, there is no useful
             // estimate.
-            (since < each).then(|| left.saturating_sub(since))
+            (since < per_item).then(|| left.saturating_sub(since))
         });
         Self {
             plan: plan.id,
             done: done.len(),
             total,
-            left_ms: if done.is_empty() { first() } else { left_ms }
-                .filter(|left| *left > 0 && !is_held),
+            left_ms: if done.is_empty() {
+                initial_estimate()
+            } else {
+                left_ms
+            }
+            .filter(|left| *left > 0 && !is_held),
         }
     }
 }
 
 impl NodeState {
-    fn of(node: &Node, hosts: &Hosts, state: &State) -> Self {
+    fn from_node(node: &Node, hosts: &Hosts, state: &State) -> Self {
         let (doing, for_ms) =
             plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
@@ -380,13 +391,13 @@ impl NodeState {
 
 /// Returns the remaining time of the node's drain or soak, in milliseconds.
 fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
-    let plan = state.live_plan_of(&node.node)?;
+    let plan = state.active_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
     let progress::Status::Updating { step: Some(step) } = progress.status else {
         return None;
     };
     match step {
-        progress::Step::Drained => plan.until?.run_ms.checked_sub(state.run_ms()),
+        progress::Step::Drained => plan.drain_expiry?.run_ms.checked_sub(state.run_ms()),
         progress::Step::Soaking => {
             let since = state.run_ms().saturating_sub(progress.since_run_ms);
             plan.strategy.deadlines.soak.0.checked_sub(since)
@@ -398,7 +409,7 @@ fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
 /// Returns the version that the active plan has just restarted the node into, which the host may
 /// not have reported yet.
 fn restarted_version(node: &Node, state: &State) -> Option<String> {
-    let plan = state.live_plan_of(&node.node)?;
+    let plan = state.active_plan_of(&node.node)?;
     let progress = plan.nodes.get(&node.node)?;
     let (step, binary) = match &progress.status {
         progress::Status::Updating { step } => (step, plan.target_of(&node.node)),
@@ -412,7 +423,7 @@ fn restarted_version(node: &Node, state: &State) -> Option<String> {
 /// Returns the step that the active plan is running on the node, and how long it has run. Returns
 /// `None` if there is none or the host is unreachable.
 fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64>)> {
-    let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
+    let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = match &progress.status {
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => *step,
         progress::Status::Staging => Some(progress::Step::Staging),
@@ -425,13 +436,17 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
 
 /// Returns the check from the host's own configuration that is failing while the node soaks.
 fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
-    let progress = state.live_plan_of(&node.node)?.nodes.get(&node.node)?;
+    let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = Some(progress::Step::Soaking);
-    let soaks =
+    let is_soaking =
         matches!(&progress.status, progress::Status::Updating { step: now } if *now == step);
-    let sample = hosts.get(&node.node).filter(|_| soaks)?.sample.as_ref()?;
+    let sample = hosts
+        .get(&node.node)
+        .filter(|_| is_soaking)?
+        .sample
+        .as_ref()?;
     // Keep only the part before the colon. `explain` shows the details.
-    sample.remarks.trouble.as_deref()?.split(": ").next()
+    sample.remarks.problem.as_deref()?.split(": ").next()
 }
 
 /// Describes a node from its health alone, and returns how long it has been in that state. Used
@@ -439,7 +454,7 @@ fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Optio
 fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, Option<u64>) {
     let host = hosts.get(&node.node);
     let progress = state
-        .live_plan_of(&node.node)
+        .active_plan_of(&node.node)
         .and_then(|plan| plan.nodes.get(&node.node));
     let was_drained =
         progress.is_some_and(|progress| progress.out_of_rotation_since_run_ms.is_some());
@@ -464,7 +479,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
 
 impl UnstartedUpdate {
     /// Returns the newest plan if it is an update that recently failed before it changed any node.
-    fn of(state: &State, wall_ms: u64) -> Option<Self> {
+    fn from_state(state: &State, wall_ms: u64) -> Option<Self> {
         let plan = state.plans.values().next_back()?;
         let began = plan.nodes.values().any(|node| node.permitted);
         if !plan.is_update() || plan.status != Status::Failed || began {
@@ -481,7 +496,7 @@ impl UnstartedUpdate {
 }
 
 impl NewestUpdate {
-    fn of(plan: &Plan, state: &State, wall_ms: u64) -> Self {
+    fn from_plan(plan: &Plan, state: &State, wall_ms: u64) -> Self {
         // Ignore a rollback that failed before any node received a permit, such as in its
         // rehearsal. It changed nothing.
         let was_refused = |other: &Plan| {
@@ -496,8 +511,10 @@ impl NewestUpdate {
             && targets_unchecked(state, plan).is_empty();
         let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
         let strategy = &plan.strategy;
-        let written = plan.nodes_losing_writes(&Scope::All).into_iter();
-        let written = written.filter(|name| back.contains(name)).cloned();
+        let nodes_losing_writes = plan.nodes_losing_writes(&Scope::All).into_iter();
+        let nodes_losing_writes = nodes_losing_writes
+            .filter(|name| back.contains(name))
+            .cloned();
         let mut before = targets(state, plan).into_values();
         let revoked = before.find_map(|binary| {
             let known = state.quarantine.get(&binary.digest);
@@ -506,7 +523,7 @@ impl NewestUpdate {
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
             past_no_return,
-            gives_up_writes_on: written.collect(),
+            gives_up_writes_on: nodes_losing_writes.collect(),
             plan: plan.id,
             status: PlanStatus::from(&plan.status),
             from: wait_reasons::previous_versions(plan),

@@ -90,8 +90,8 @@ pub enum PrincipalKind {
 }
 
 impl Token {
-    pub fn of(token: &token::Token, now_wall_ms: u64) -> Self {
-        let (grants, role) = match token.grants {
+    pub fn from_state(token: &token::Token, now_wall_ms: u64) -> Self {
+        let (grants, role) = match token.permission {
             Permission::Role(role) => (Grants::Role, Some(role)),
             Permission::Join => (Grants::Join, None),
         };

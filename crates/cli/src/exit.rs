@@ -65,7 +65,7 @@ pub enum Failure {
 }
 
 /// The remedy for a request whose outcome is unknown.
-const CHECK_FIRST: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
+const OUTCOME_UNKNOWN_REMEDY: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
     /// Returns the exit code for a plan's current state. `expected` is the final status that the
@@ -149,7 +149,9 @@ impl fmt::Display for Failure {
             Self::Client(error) => {
                 write!(f, "error: {error}")?;
                 let remedy = match error {
-                    Error::Refused(refused) if refused.is_outcome_unknown() => CHECK_FIRST,
+                    Error::Refused(refused) if refused.is_outcome_unknown() => {
+                        OUTCOME_UNKNOWN_REMEDY
+                    }
                     Error::Refused(refused) if refused.is_leaderless() => {
                         "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
                     }
@@ -166,7 +168,7 @@ impl fmt::Display for Failure {
                     Error::Unreachable { .. } => {
                         "check that the daemon is running. To contact another member, add `--endpoint URL`. If node.control_socket is not the default, add `--endpoint unix:PATH`"
                     }
-                    Error::OutcomeUnknown { .. } => CHECK_FIRST,
+                    Error::OutcomeUnknown { .. } => OUTCOME_UNKNOWN_REMEDY,
                     Error::Setting { .. } | Error::NotUnderstood { .. } => "",
                 };
                 if remedy.is_empty() {

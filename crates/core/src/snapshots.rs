@@ -32,7 +32,8 @@ pub struct Snapshot {
     pub proposed_wall_ms: u64,
     pub ended_wall_ms: Option<u64>,
     /// The digest that each member reported.
-    pub found: BTreeMap<NodeName, Digest>,
+    #[serde(rename = "found")]
+    pub reported_digests: BTreeMap<NodeName, Digest>,
     /// The signatures of the members that responded during the fence. They are written to the
     /// journal when the snapshot ends.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -80,16 +81,16 @@ pub struct Signed {
 }
 
 impl Signed {
-    pub fn verifies(&self, statement: &str) -> bool {
+    pub fn is_valid_for(&self, statement: &str) -> bool {
         let Self { key, signature } = self;
         verify_signature(key.as_bytes(), statement.as_bytes(), signature.as_bytes())
     }
 }
 
 /// Returns the text that a member signs. `state_digest` is the digest of its state.
-pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, records: &Digest) -> String {
+pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, state_digest: &Digest) -> String {
     format!(
-        "aegis-updates: I hold these records\ncluster {cluster}\nsnapshot {snapshot}\nepoch {epoch}\nsha256 {records}\n"
+        "aegis-updates: I hold these records\ncluster {cluster}\nsnapshot {snapshot}\nepoch {epoch}\nsha256 {state_digest}\n"
     )
 }
 
@@ -119,7 +120,7 @@ impl Snapshot {
             _ => None,
         };
         let differs = move |found: &Digest| digest.is_some_and(|digest| digest != found);
-        let found = self.found.iter();
+        let found = self.reported_digests.iter();
         found.filter_map(move |(node, found)| differs(found).then_some(node))
     }
 }

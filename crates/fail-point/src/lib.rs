@@ -85,12 +85,12 @@ mod armed {
         mut inspect: impl FnMut(&str) -> T + 'static,
         work: impl FnOnce(),
     ) -> Vec<T> {
-        let (sender, found) = std::sync::mpsc::channel();
+        let (sender, results) = std::sync::mpsc::channel();
         let hook = move |label: &str| drop(sender.send(inspect(label)));
         HIT_HOOK.set(Some(Box::new(hook)));
         work();
         HIT_HOOK.set(None);
-        found.into_iter().collect()
+        results.into_iter().collect()
     }
 
     /// Returns the trigger file's path. Returns `None` if none is set or this process is the

@@ -44,7 +44,7 @@ pub enum CheckFailure {
 
 impl Check {
     /// Returns why the check's configuration is invalid, if it is.
-    pub fn problem(&self) -> Option<&'static str> {
+    pub fn config_error(&self) -> Option<&'static str> {
         let uses_prometheus = self.prometheus.is_some();
         let bounded = self.most.is_some() || self.least.is_some();
         match (uses_prometheus, self.command.is_empty()) {
@@ -60,16 +60,16 @@ impl Check {
     }
 
     /// Runs the check once.
-    pub async fn run(&self, node: &str, within: Duration) -> Result<(), CheckFailure> {
+    pub async fn run(&self, node: &str, time_limit: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
-            let ran = subprocess::run(&self.command, node, "", within).await;
+            let ran = subprocess::run(&self.command, node, "", time_limit).await;
             return ran.map_err(|error| match error {
                 subprocess::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
                 subprocess::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
             });
         };
         let query = self.query.as_deref().unwrap_or_default();
-        let response = query_prometheus(server, query, within).await;
+        let response = query_prometheus(server, query, time_limit).await;
         let values = response.and_then(|response| values(&response));
         let values = values.map_err(|why| {
             let server = redact_url(server);
@@ -97,8 +97,12 @@ impl Check {
     }
 }
 
-async fn query_prometheus(server: &str, query: &str, within: Duration) -> Result<Value, String> {
-    let client = builder(TlsTrust::System).timeout(within).build();
+async fn query_prometheus(
+    server: &str,
+    query: &str,
+    time_limit: Duration,
+) -> Result<Value, String> {
+    let client = builder(TlsTrust::System).timeout(time_limit).build();
     let client = client.map_err(|error| root_cause(&error))?;
     let url = format!("{}/api/v1/query", server.trim_end_matches('/'));
     let url =

@@ -75,7 +75,7 @@ struct Background {
     probing: bool,
     /// When the latest probe started.
     probed_at: Option<Instant>,
-    sampled: Option<(Instant, SampleKey)>,
+    last_sample: Option<(Instant, SampleKey)>,
     drained_at: Option<Instant>,
     /// The ID of the running effect, and the token that cancels it.
     running_effect: Option<(u64, CancellationToken)>,
@@ -100,8 +100,12 @@ impl Driver {
     /// Fails if the ledger cannot be written, because the host must not act without recording it.
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let (events, mut event_receiver) = mpsc::unbounded_channel();
-        let (reports, waiting) = mpsc::channel(REPORT_QUEUE_CAPACITY);
-        let reporting = tokio::spawn(send_reports(self.link.clone(), waiting, events.clone()));
+        let (reports, report_queue) = mpsc::channel(REPORT_QUEUE_CAPACITY);
+        let reporting = tokio::spawn(send_reports(
+            self.link.clone(),
+            report_queue,
+            events.clone(),
+        ));
         let manager_monitor = tokio::spawn(monitor_process_manager(
             self.effects.clone(),
             events.clone(),
@@ -111,7 +115,7 @@ impl Driver {
             reports,
             probing: false,
             probed_at: None,
-            sampled: None,
+            last_sample: None,
             drained_at: None,
             running_effect: None,
             latest_probe: None,
@@ -152,7 +156,7 @@ impl Driver {
         // first.
         if let Some(applied) = self.link.applied() {
             // The generation increases each time the leader gives this node a new desired state.
-            if applied.generation > self.host.ledger.newest {
+            if applied.generation > self.host.ledger.newest_generation {
                 self.effects.invalidate_cache();
             }
             self.step(background, Input::AppliedState(applied)).await?;
@@ -180,7 +184,7 @@ impl Driver {
         let machine = self.host.next_wakeup_ms(now_ms);
         let machine = machine.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
         // Samples continue during a slow probe, or the leader would consider this host unreachable.
-        let sample = background.sampled.map(|(at, _)| at + SAMPLE_INTERVAL);
+        let sample = background.last_sample.map(|(at, _)| at + SAMPLE_INTERVAL);
         [probe, machine, sample].into_iter().flatten().min()
     }
 
@@ -284,8 +288,8 @@ impl Driver {
         // Ignore the probe if the process is running but was probed at the wrong address.
         let is_usable =
             |probe: &&HealthProbe| probe.process_error.is_none() || probe.process.is_none();
-        let answers = newest.filter(is_usable).map(|probe| probe.reports_healthy);
-        let (state, reason) = match (background.ready, answers) {
+        let reports_healthy = newest.filter(is_usable).map(|probe| probe.reports_healthy);
+        let (state, reason) = match (background.ready, reports_healthy) {
             (true, Some(true)) => (State::Ready, "the database is healthy"),
             (true, Some(false)) => (State::Drained, "the database is not healthy"),
             // There is no usable probe, as after a daemon restart, so keep the previous state.
@@ -331,13 +335,13 @@ impl Driver {
             ready: self.switch.current().state == State::Ready,
         };
         let unchanged = background
-            .sampled
+            .last_sample
             .as_ref()
             .filter(|(at, unchanged)| at.elapsed() < SAMPLE_INTERVAL && *unchanged == key);
         if unchanged.is_some() {
             return;
         }
-        background.sampled = Some((Instant::now(), key));
+        background.last_sample = Some((Instant::now(), key));
         let (effects, link) = (self.effects.clone(), self.link.clone());
         let (ledger, switch) = (self.host.ledger.clone(), self.switch.clone());
         tokio::spawn(async move {
@@ -436,10 +440,10 @@ fn is_due(last: Option<Instant>, every: Duration) -> bool {
 /// Sends reports one at a time, so that they reach the log in order.
 async fn send_reports(
     link: Arc<dyn ClusterLink>,
-    mut waiting: mpsc::Receiver<Observation>,
+    mut report_queue: mpsc::Receiver<Observation>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
-    while let Some(observation) = waiting.recv().await {
+    while let Some(observation) = report_queue.recv().await {
         let sequence = observation.sequence;
         match link.send_report(observation).await {
             Err(ProposalError::Refused(refusal)) => {

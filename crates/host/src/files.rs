@@ -43,7 +43,7 @@ impl Error {
 }
 
 /// Adds the operation and path to an I/O error: `.map_err(io_context("open", path))`.
-pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+pub fn io_context(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
     let path = path.to_owned();
     move |source| Error {
         doing,
@@ -53,28 +53,29 @@ pub fn at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error +
 }
 
 /// Like `io_context`, for system calls that return an `Errno`.
-pub fn errno_at(
+pub fn errno_context(
     doing: &'static str,
     path: &Path,
 ) -> impl FnOnce(rustix::io::Errno) -> Error + use<> {
-    let failed = at(doing, path);
+    let failed = io_context(doing, path);
     move |errno| failed(errno.into())
 }
 
 /// Atomically replaces `path`. After a crash, the file has either its old or its new contents in
 /// full.
 pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> {
-    let temporary = beside(path, ".", ".writing");
+    let temporary = sibling_path(path, ".", ".writing");
     let mut file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(mode)
         .open(&temporary)
-        .map_err(at("create", &temporary))?;
-    file.write_all(bytes).map_err(at("write", &temporary))?;
+        .map_err(io_context("create", &temporary))?;
+    file.write_all(bytes)
+        .map_err(io_context("write", &temporary))?;
     fail_point("files.written");
-    file.sync_all().map_err(at("sync", &temporary))?;
+    file.sync_all().map_err(io_context("sync", &temporary))?;
     fail_point("files.synced");
     rename_durably(&temporary, path)
 }
@@ -82,7 +83,7 @@ pub fn write_durably(path: &Path, bytes: &[u8], mode: u32) -> Result<(), Error> 
 /// Renames a file and syncs the directory of `to`. The directory of `from` is not synced if it is a
 /// different one.
 pub fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
-    fs::rename(from, to).map_err(at("rename to", to))?;
+    fs::rename(from, to).map_err(io_context("rename to", to))?;
     fail_point("files.renamed");
     sync_parent(to)
 }
@@ -95,7 +96,7 @@ pub fn remove_durably(path: &Path) -> Result<(), Error> {
             sync_parent(path)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(at("remove", path)(error)),
+        Err(error) => Err(io_context("remove", path)(error)),
     }
 }
 
@@ -105,16 +106,16 @@ pub fn sync_parent(path: &Path) -> Result<(), Error> {
     let directory = parent(path);
     File::open(directory)
         .and_then(|file| file.sync_all())
-        .map_err(at("sync the directory", directory))
+        .map_err(io_context("sync the directory", directory))
 }
 
 /// Returns the paths of a directory's entries.
 pub fn entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
-    let listed = fs::read_dir(directory).map_err(at("list", directory))?;
+    let listed = fs::read_dir(directory).map_err(io_context("list", directory))?;
     let entries = listed.map(|entry| entry.map(|entry| entry.path()));
     entries
         .collect::<Result<_, _>>()
-        .map_err(at("list", directory))
+        .map_err(io_context("list", directory))
 }
 
 /// Reads a file, or returns `None` if it does not exist.
@@ -122,13 +123,13 @@ pub fn read_if_present(path: &Path) -> Result<Option<Vec<u8>>, Error> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(at("read", path)(error)),
+        Err(error) => Err(io_context("read", path)(error)),
     }
 }
 
 /// Returns a path in the same directory as `path`, with a prefix and a suffix added to the file
 /// name.
-pub fn beside(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
+pub fn sibling_path(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
     let mut name = OsString::from(prefix);
     name.push(path.file_name().unwrap_or_default());
     name.push(suffix);
@@ -193,8 +194,8 @@ mod tests {
         );
         assert!(error.is_not_found());
         assert!(!error.is_disk_full());
-        assert!(errno_at("write", missing)(rustix::io::Errno::NOSPC).is_disk_full());
-        assert!(errno_at("write", missing)(rustix::io::Errno::DQUOT).is_disk_full());
+        assert!(errno_context("write", missing)(rustix::io::Errno::NOSPC).is_disk_full());
+        assert!(errno_context("write", missing)(rustix::io::Errno::DQUOT).is_disk_full());
     }
 
     #[tokio::test]

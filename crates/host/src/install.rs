@@ -47,7 +47,7 @@ impl Install {
     /// Returns the directory that stores multi-file releases, each named by its binary's digest.
     pub fn releases_dir(&self) -> Option<PathBuf> {
         let link = self.link.as_ref()?;
-        Some(files::beside(link, ".", ".aegis-updates-releases"))
+        Some(files::sibling_path(link, ".", ".aegis-updates-releases"))
     }
 
     /// Returns every executable path that a database process can have. A process that was started
@@ -58,9 +58,9 @@ impl Install {
             .releases_dir()
             .and_then(|stored| fs::read_dir(stored).ok());
         let stored = stored.into_iter().flatten().flatten();
-        let before = stored.map(|release| resolved(&self.program_of(&release.path())));
+        let previous_paths = stored.map(|release| resolved(&self.program_of(&release.path())));
         std::iter::once(resolved(&self.program))
-            .chain(before)
+            .chain(previous_paths)
             .collect()
     }
 }
@@ -99,22 +99,22 @@ mod tests {
     fn release_link_resolves_current_and_stored_binaries() {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path().canonicalize().unwrap();
-        let place = |name: &str| root.join(name);
+        let path_to = |name: &str| root.join(name);
         for release in ["aegis-1", "aegis-2"] {
-            fs::create_dir_all(place(release).join("bin")).unwrap();
-            fs::write(place(release).join("bin/server"), release).unwrap();
+            fs::create_dir_all(path_to(release).join("bin")).unwrap();
+            fs::write(path_to(release).join("bin/server"), release).unwrap();
         }
-        symlink("aegis-2", place("current")).unwrap();
-        let install = Install::new(place("current/bin/server"), Some(place("current")));
-        assert_eq!(install.swap_path(), place("current"));
-        assert_eq!(install.program_of(&place("x")), place("x/bin/server"));
+        symlink("aegis-2", path_to("current")).unwrap();
+        let install = Install::new(path_to("current/bin/server"), Some(path_to("current")));
+        assert_eq!(install.swap_path(), path_to("current"));
+        assert_eq!(install.program_of(&path_to("x")), path_to("x/bin/server"));
         let stored = install.releases_dir().unwrap();
         fs::create_dir(&stored).unwrap();
-        symlink(place("aegis-1"), stored.join("digest")).unwrap();
-        let expected = [place("aegis-2/bin/server"), place("aegis-1/bin/server")];
+        symlink(path_to("aegis-1"), stored.join("digest")).unwrap();
+        let expected = [path_to("aegis-2/bin/server"), path_to("aegis-1/bin/server")];
         assert_eq!(install.executable_paths(), expected);
-        let file = Install::from(place("aegis-1/bin/server"));
+        let file = Install::from(path_to("aegis-1/bin/server"));
         assert_eq!(file.swap_path(), file.program());
-        assert_eq!(file.executable_paths(), [place("aegis-1/bin/server")]);
+        assert_eq!(file.executable_paths(), [path_to("aegis-1/bin/server")]);
     }
 }

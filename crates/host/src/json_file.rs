@@ -8,7 +8,7 @@ use aegis_updates_core::base::format::{TooNew, Versioned};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::{self, Error, at};
+use super::files::{self, Error, io_context};
 
 /// Reads a file, or returns `None` if it does not exist. Blocking.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
@@ -19,13 +19,14 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 /// Parses the contents of the file at `path`.
 pub fn parse<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Result<T, Error> {
     check_format(path, bytes)?;
-    serde_json::from_slice(bytes).map_err(|error| at("parse", path)(io::Error::other(error)))
+    serde_json::from_slice(bytes)
+        .map_err(|error| io_context("parse", path)(io::Error::other(error)))
 }
 
 /// Replaces a file with one that only its owner can read. Blocking.
 pub fn write(path: &Path, document: &impl Serialize) -> Result<(), Error> {
     let bytes = serde_json::to_vec(&Versioned::new(document))
-        .map_err(|error| at("encode", path)(io::Error::other(error)))?;
+        .map_err(|error| io_context("encode", path)(io::Error::other(error)))?;
     files::write_durably(path, &bytes, 0o600)
 }
 
@@ -39,7 +40,7 @@ pub fn check_directory(directory: &Path) -> Result<(), Error> {
         // A mirrored file must pass its checksum before its format number can be trusted. Any
         // other error is left to the reader of the file, which may be able to recover from it.
         if path.extension().is_some_and(|suffix| suffix == "json")
-            && !files::beside(&path, "", ".mirror").exists()
+            && !files::sibling_path(&path, "", ".mirror").exists()
             && let Ok(Some(bytes)) = files::read_if_present(&path)
         {
             check_format(&path, &bytes)?;
@@ -56,5 +57,5 @@ pub fn is_too_new(error: &Error) -> bool {
 }
 
 fn check_format(path: &Path, bytes: &[u8]) -> Result<(), Error> {
-    format::check(bytes).map_err(|newer| at("read", path)(io::Error::other(newer)))
+    format::check(bytes).map_err(|newer| io_context("read", path)(io::Error::other(newer)))
 }

@@ -75,7 +75,7 @@ impl LedgerFile {
         // run.
         if !startable.is_empty() && *allowed != startable {
             fail_point("ledger.allowed.before");
-            supervisor::write_allowed(&self.supervisor_dir, &startable)?;
+            supervisor::write_allowlist(&self.supervisor_dir, &startable)?;
             fail_point("ledger.allowed.after");
             *allowed = startable;
         }
@@ -104,13 +104,13 @@ mod tests {
         file.save(&ledger).unwrap();
         assert_eq!(file.load(&name).unwrap(), ledger);
 
-        let listed = |of: &[u8]| {
+        let listed = |content: &[u8]| {
             let entries = std::fs::read_dir(directory.path()).unwrap();
             let mut files = entries.map(|entry| std::fs::read_to_string(entry.unwrap().path()));
-            files.any(|text| text.unwrap().contains(&Digest::of(of).to_string()))
+            files.any(|text| text.unwrap().contains(&Digest::of(content).to_string()))
         };
         for binary in [b"one", b"two"] {
-            ledger.good = Some(Binary {
+            ledger.last_good = Some(Binary {
                 version: "1.0.0".to_owned(),
                 digest: Digest::of(binary),
             });

@@ -14,7 +14,7 @@ use std::time::Duration;
 use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
-use super::files::{self, at};
+use super::files::{self, io_context};
 use super::process::proc;
 use super::{json_file, session};
 
@@ -54,7 +54,7 @@ impl ExecutorLock {
             .create(true)
             .truncate(false)
             .open(path)
-            .map_err(at("open the lock file", path))
+            .map_err(io_context("open the lock file", path))
             .map_err(Error::Io)?;
         match file.try_lock() {
             Ok(()) => Ok(Self {
@@ -64,7 +64,7 @@ impl ExecutorLock {
             Err(TryLockError::WouldBlock) => Err(Error::Held {
                 path: path.to_owned(),
             }),
-            Err(TryLockError::Error(error)) => Err(Error::Io(at("lock", path)(error))),
+            Err(TryLockError::Error(error)) => Err(Error::Io(io_context("lock", path)(error))),
         }
     }
 
@@ -130,7 +130,7 @@ fn write_record(record_file: &Path, leader: Option<u32>) -> Result<(), files::Er
 }
 
 fn record_path(lock: &Path) -> PathBuf {
-    files::beside(lock, "", ".acting")
+    files::sibling_path(lock, "", ".acting")
 }
 
 /// Kills the process group that a previous executor recorded, unless its leader has exited or the
@@ -141,8 +141,10 @@ fn kill_recorded_child(lock: &Path) -> Result<(), files::Error> {
         return Ok(());
     };
     if proc::start_ticks(child_record.leader) == Some(child_record.start_ticks) {
-        session::kill_group(child_record.leader)
-            .map_err(at("kill the process group recorded in", &record_file))?;
+        session::kill_group(child_record.leader).map_err(io_context(
+            "kill the process group recorded in",
+            &record_file,
+        ))?;
     }
     files::remove_durably(&record_file)
 }

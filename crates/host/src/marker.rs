@@ -9,7 +9,7 @@ use aegis_updates_core::base::format::Versioned;
 use aegis_updates_fail_point::fail_point;
 use serde::{Deserialize, Serialize};
 
-use super::files::{self, at};
+use super::files::{self, io_context};
 use super::json_file;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,9 +57,9 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
         cluster: cluster.to_owned(),
     };
     let bytes = serde_json::to_vec(&contents)
-        .map_err(|error| Error::Io(at("encode", &marker)(io::Error::other(error))))?;
+        .map_err(|error| Error::Io(io_context("encode", &marker)(io::Error::other(error))))?;
     // The name includes the PID, so that two daemons never write the same temporary file.
-    let temporary = files::beside(&marker, "", &format!(".{}", std::process::id()));
+    let temporary = files::sibling_path(&marker, "", &format!(".{}", std::process::id()));
     files::write_durably(&temporary, &bytes, 0o644).map_err(Error::Io)?;
     // Unlike a rename, a hard link fails if the target exists, so the first daemon wins.
     fail_point("marker.before");
@@ -80,7 +80,7 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
             }),
             None => Err(Error::Damaged { marker }),
         },
-        Err(error) => Err(Error::Io(at("create", &marker)(error))),
+        Err(error) => Err(Error::Io(io_context("create", &marker)(error))),
     }
 }
 
@@ -89,12 +89,12 @@ pub fn claim(install_path: &Path, cluster: &str) -> Result<Claim, Error> {
 pub fn add_format(install_path: &Path) -> Result<(), files::Error> {
     let path = path(install_path);
     let bytes = files::read_if_present(&path)?;
-    let Some(bytes) = bytes.filter(|bytes| format::of(bytes).is_none()) else {
+    let Some(bytes) = bytes.filter(|bytes| format::read_number(bytes).is_none()) else {
         return Ok(());
     };
     let marker: Marker = json_file::parse(&path, &bytes)?;
     let bytes = serde_json::to_vec(&Versioned::new(marker))
-        .map_err(|error| at("encode", &path)(io::Error::other(error)))?;
+        .map_err(|error| io_context("encode", &path)(io::Error::other(error)))?;
     files::write_durably(&path, &bytes, 0o644)
 }
 
@@ -122,7 +122,7 @@ pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
 }
 
 pub fn path(install_path: &Path) -> PathBuf {
-    files::beside(install_path, ".", ".aegis-updates-cluster")
+    files::sibling_path(install_path, ".", ".aegis-updates-cluster")
 }
 
 #[cfg(test)]

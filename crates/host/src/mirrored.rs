@@ -14,7 +14,7 @@ use aegis_updates_fail_point::fail_point;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::files::{self, Error, at};
+use super::files::{self, Error, io_context};
 use super::json_file;
 
 /// The start of the first field, which holds the SHA-256 of everything after it except the trailing
@@ -34,7 +34,7 @@ pub struct MirroredFile {
 
 impl MirroredFile {
     pub fn new(path: PathBuf) -> Self {
-        let mirror = files::beside(&path, "", ".mirror");
+        let mirror = files::sibling_path(&path, "", ".mirror");
         Self {
             paths: [path, mirror],
             length: 0,
@@ -64,7 +64,7 @@ impl MirroredFile {
     /// Blocking.
     pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
         let text = serde_json::to_string(&Versioned::new(value))
-            .map_err(|error| at("encode", self.path())(error.into()))?;
+            .map_err(|error| io_context("encode", self.path())(error.into()))?;
         let fields = text.trim_start_matches('{');
         let sum = Digest::of(fields.as_bytes());
         let mut bytes = format!("{CHECKSUM_PREFIX}{sum}{CHECKSUM_SUFFIX}{fields}").into_bytes();
@@ -75,7 +75,7 @@ impl MirroredFile {
         );
         for path in &self.paths {
             if bytes.len() == length && path.exists() {
-                overwrite(path, &bytes).map_err(at("write", path))?
+                overwrite(path, &bytes).map_err(io_context("write", path))?
             } else {
                 files::write_durably(path, &bytes, 0o600)?
             }
@@ -96,7 +96,7 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
     let Some(bytes) = files::read_if_present(path)? else {
         return Ok(None);
     };
-    verify_checksum(&bytes).map_err(at("parse", path))?;
+    verify_checksum(&bytes).map_err(io_context("parse", path))?;
     json_file::parse(path, &bytes).map(Some)
 }
 

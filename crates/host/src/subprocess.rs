@@ -35,8 +35,13 @@ pub enum Error {
 
 /// Runs a command with `input` on its standard input and `node` in the variable `NODE`. Succeeds if
 /// it exits with 0, or if `argv` is empty.
-pub async fn run(argv: &[String], node: &str, input: &str, within: Duration) -> Result<(), Error> {
-    run_with(argv, &[("NODE", node)], input, None, within).await
+pub async fn run(
+    argv: &[String],
+    node: &str,
+    input: &str,
+    time_limit: Duration,
+) -> Result<(), Error> {
+    run_with(argv, &[("NODE", node)], input, None, time_limit).await
 }
 
 /// Runs a command that shares the executor lock, so that two instances never overlap. If this
@@ -45,9 +50,9 @@ pub async fn run_locked(
     lock: &ExecutorLock,
     argv: &[String],
     variables: &[(&str, &str)],
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<(), Error> {
-    let ran = run_with(argv, variables, "", Some(lock), within).await;
+    let ran = run_with(argv, variables, "", Some(lock), time_limit).await;
     // A stale record of a process that has exited is harmless.
     let _ = lock.record_child(None).await;
     ran
@@ -58,7 +63,7 @@ async fn run_with(
     variables: &[(&str, &str)],
     input: &str,
     lock: Option<&ExecutorLock>,
-    within: Duration,
+    time_limit: Duration,
 ) -> Result<(), Error> {
     let Some((program, arguments)) = argv.split_first() else {
         return Ok(());
@@ -100,12 +105,12 @@ async fn run_with(
         }
         child.wait().await
     };
-    let status = match timeout(within, wait).await {
+    let status = match timeout(time_limit, wait).await {
         Ok(status) => status.map_err(|error| failed(error.to_string()))?,
         Err(_) => {
             // Kill its descendants as well.
             let _ = leader.map(kill_group);
-            return Err(failed(format!("timed out after {within:?}")));
+            return Err(failed(format!("timed out after {time_limit:?}")));
         }
     };
     if status.success() {
@@ -136,9 +141,9 @@ fn last_line(output: &mut File) -> Option<String> {
 mod tests {
     use super::*;
 
-    async fn ran(script: &str, within: Duration) -> Result<(), Error> {
+    async fn ran(script: &str, time_limit: Duration) -> Result<(), Error> {
         let argv = ["/bin/sh", "-c", script].map(str::to_owned);
-        run(&argv, "n1", "a message", within).await
+        run(&argv, "n1", "a message", time_limit).await
     }
 
     #[tokio::test]

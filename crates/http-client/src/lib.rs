@@ -35,7 +35,7 @@ pub struct TrustedCertificates(Arc<PinnedVerifier>);
 struct PinnedVerifier {
     certificates: Vec<CertificateDer<'static>>,
     /// Validates certificate chains. `None` if no root certificate is usable.
-    chains: Option<Arc<WebPkiServerVerifier>>,
+    chain_verifier: Option<Arc<WebPkiServerVerifier>>,
     /// The name to verify instead of the host in the URL.
     name: Option<ServerName<'static>>,
     provider: Arc<CryptoProvider>,
@@ -74,7 +74,7 @@ impl TrustedCertificates {
         Ok(Self(Arc::new(PinnedVerifier {
             certificates,
             // Without a usable root certificate, only exact matches are accepted.
-            chains: chains.build().ok(),
+            chain_verifier: chains.build().ok(),
             name,
             provider,
         })))
@@ -103,7 +103,7 @@ impl ServerCertVerifier for PinnedVerifier {
             return Ok(ServerCertVerified::assertion());
         }
         let chains = self
-            .chains
+            .chain_verifier
             .as_ref()
             .ok_or(CertificateError::UnknownIssuer)?;
         let name = self.name.as_ref().unwrap_or(server_name);
@@ -157,9 +157,9 @@ pub fn builder(trust: TlsTrust) -> reqwest::ClientBuilder {
 /// Returns the message of the innermost cause. reqwest's own message says only "error sending
 /// request".
 pub fn root_cause(error: &reqwest::Error) -> String {
-    let mut at: &dyn std::error::Error = error;
-    while let Some(root_cause) = at.source() {
-        at = root_cause;
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(root_cause) = cause.source() {
+        cause = root_cause;
     }
-    at.to_string()
+    cause.to_string()
 }

@@ -30,7 +30,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CLIENTS: u32 = 4;
 const WRITE_EVERY: Duration = Duration::from_millis(20);
 const WRITE_FOR: Duration = Duration::from_secs(3);
-const TRIES: u32 = 5;
+const STOPS_PER_SIGNAL: u32 = 5;
 
 /// Stops the first node's database `STOPS_PER_SIGNAL` times with SIGTERM and as often with SIGKILL,
 /// and prints the losses. The node's process manager restarts it each time.
@@ -44,18 +44,18 @@ pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
     let observer = Observer::start(observed, cluster.tools.clock)
         .map_err(Error::io("start", "the observer"))?;
     for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
-        let (mut written, mut lost, mut stops) = (0, 0, 0);
-        for _ in 0..TRIES {
+        let (mut written, mut lost, mut stops_with_loss) = (0, 0, 0);
+        for _ in 0..STOPS_PER_SIGNAL {
             let process = wait_until_healthy(&observer, &name, None).await?;
             let acknowledged = write_and_stop(cluster, &name, signal, process).await?;
             wait_until_healthy(&observer, &name, Some(process)).await?;
-            let back = read_back(&acknowledged, &cluster.databases()).await;
-            written += back.checked;
-            lost += back.lost.len();
-            stops += usize::from(!back.lost.is_empty());
+            let result = read_back(&acknowledged, &cluster.databases()).await;
+            written += result.checked;
+            lost += result.lost.len();
+            stops_with_loss += usize::from(!result.lost.is_empty());
         }
         print_line(&format!(
-            "baseline, {signal_name} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops} of {TRIES} stops"
+            "baseline, {signal_name} without a drain while {CLIENTS} clients write: {lost} of {written} acknowledged writes lost, in {stops_with_loss} of {STOPS_PER_SIGNAL} stops"
         ));
     }
     Ok(())
@@ -69,10 +69,10 @@ async fn wait_until_healthy(
 ) -> Result<ProcessInstance, Error> {
     let what = format!("{name} is healthy");
     wait_for(HEALTHY_TIMEOUT, &what, async || {
-        let record = observer.observations();
-        let process = record.running(name)?.instance;
+        let observations = observer.observations();
+        let process = observations.running(name)?.instance;
         // `u64::MAX` selects the latest probe.
-        let health = record.health_at(name, u64::MAX);
+        let health = observations.health_at(name, u64::MAX);
         let is_ready = matches!(health, Some(Health::Healthy { .. })) && Some(process) != before;
         is_ready.then_some(process)
     })
@@ -103,7 +103,7 @@ async fn write_and_stop(
 /// Writes keys until the connection fails, and returns the acknowledged writes.
 async fn write_until_error(address: String, name: String, prefix: String) -> Vec<Acknowledged> {
     let mut written = Vec::new();
-    let Ok(mut link) = Connection::connect(&address, REQUEST_TIMEOUT).await else {
+    let Ok(mut connection) = Connection::connect(&address, REQUEST_TIMEOUT).await else {
         return written;
     };
     let mut ticks = tokio::time::interval(WRITE_EVERY);
@@ -116,7 +116,7 @@ async fn write_until_error(address: String, name: String, prefix: String) -> Vec
             .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)));
         let Ok(request) = request else { break };
-        match link.send(request, REQUEST_TIMEOUT).await {
+        match connection.send(request, REQUEST_TIMEOUT).await {
             Ok(response) if response.status().is_success() => written.push(Acknowledged {
                 backend: name.clone(),
                 value: key.clone(),

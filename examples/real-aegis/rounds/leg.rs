@@ -33,7 +33,7 @@ use crate::acts;
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The time within which the plan must end or pause. It exceeds the time that `ScenarioRun` waits
 /// for its plan.
-const REST_WITHIN_MS: u64 = 250_000;
+const SETTLE_WITHIN_MS: u64 = 250_000;
 /// How often the journal is polled for the step at which to kill the leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// One request in this many is a write. The database rewrites its whole key file on every write, so
@@ -45,7 +45,7 @@ const WRITE_EVERY: u64 = 4;
 pub struct Leg<'a> {
     /// Unique within the run.
     pub name: String,
-    pub order: PlanAction,
+    pub action: PlanAction,
     /// The release that every node must run afterwards.
     pub to: &'a Release,
     pub kill: Option<Kill>,
@@ -54,7 +54,7 @@ pub struct Leg<'a> {
 #[derive(Debug)]
 pub struct LegOutcome {
     pub plan: PlanId,
-    pub act: ScenarioResult,
+    pub result: ScenarioResult,
     /// The leader whose daemon was killed, if any.
     pub killed: Option<String>,
     pub violations: Vec<String>,
@@ -68,41 +68,41 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     let paths = paths.map(|host| (host.name.clone(), host.install_path()));
     let install = InstallWatcher::start(paths.collect(), clock)
         .map_err(Error::io("watch", "the install paths"))?;
-    let script = ScenarioSpec {
+    let spec = ScenarioSpec {
         name: leg.name.clone(),
         title: format!("{} → {}", before.version, leg.to.version),
-        action: leg.order,
+        action: leg.action,
         quiet: true,
         write_every: WRITE_EVERY,
     };
     let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
-    let mut scene = ScenarioRun::start_behind(Box::new(balancer), cluster, script).await?;
-    let (plan, known) = (scene.plan, scene.journal.records.len());
+    let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
+    let (plan, earlier_records) = (run.plan, run.journal.records.len());
     let sampler = Sampler::start(cluster.api.clone(), plan.to_string(), clock);
     let fault = match leg.kill {
-        Some(kill) => kill_leader(cluster, &mut scene, kill).await?,
+        Some(kill) => kill_leader(cluster, &mut run, kill).await?,
         None => None,
     };
-    let status = scene.wait_for_plan(cluster).await?;
-    let (at_ms, ready) = wait_until_settled(cluster, || scene.observations(), TIMEOUT).await;
+    let status = run.wait_for_plan(cluster).await?;
+    let (at_ms, ready) = wait_until_settled(cluster, || run.observations(), TIMEOUT).await;
     let view = cluster.api.get(&format!("/plans/{plan}"), TIMEOUT).await?;
-    let mut lines = sampler.finish();
-    lines.push(TraceEvent::Plan(describe_plan(plan, leg.to)));
-    lines.extend(fault.clone().map(TraceEvent::Fault));
-    lines.push(TraceEvent::FinalState(FinalState {
+    let mut events = sampler.finish();
+    events.push(TraceEvent::Plan(describe_plan(plan, leg.to)));
+    events.extend(fault.clone().map(TraceEvent::Fault));
+    events.push(TraceEvent::FinalState(FinalState {
         at_ms,
         plan: plan.to_string(),
         status: status.clone(),
         mixed: view["plan"]["mixed"].as_bool().unwrap_or_default(),
-        next: view["plan"]["next"].as_array().map_or(0, Vec::len),
+        next_steps: view["plan"]["next"].as_array().map_or(0, Vec::len),
         ready,
     }));
-    scene.follow().await?;
-    let records = scene.journal.records.clone();
+    run.follow().await?;
+    let records = run.journal.records.clone();
     let mut expected = acts::expected_roll(cluster, leg.to, &before);
     if leg.kill.is_some()
         || leader_changed_early(
-            records.get(known..).unwrap_or_default(),
+            records.get(earlier_records..).unwrap_or_default(),
             plan,
             cluster.hosts.len(),
         )
@@ -112,77 +112,80 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     if status == "Completed" {
         cluster.installed = leg.to.clone();
     }
-    let act = scene.finish(cluster, status, expected).await?;
+    let result = run.finish(cluster, status, expected).await?;
     let mut trace = Trace {
-        header: header(cluster, &before, &act),
-        events: lines,
+        header: header(cluster, &before, &result),
+        events,
     };
     trace.add_facts(&records);
-    trace.add_observations(&act.observations);
+    trace.add_observations(&result.observations);
     trace
         .events
         .extend(install.finish().into_iter().map(TraceEvent::Path));
-    let traffic = Traffic::summarize(&act.load, &act.read_back);
+    let traffic = Traffic::summarize(&result.load, &result.read_back);
     trace.events.push(TraceEvent::Traffic(traffic));
     trace.write(&cluster.directory().join(format!("{}.jsonl", leg.name)))?;
     Ok(LegOutcome {
         plan,
         killed: fault.and_then(|fault| fault.daemons.into_iter().next()),
-        violations: violations(&act, &trace),
-        act,
+        violations: violations(&result, &trace),
+        result,
     })
 }
 
 /// Collects violations from both the verdicts and the trace rules. They overlap, but check in
 /// different ways.
-fn violations(act: &ScenarioResult, trace: &Trace) -> Vec<String> {
-    let bad = check_all(act).into_iter().filter(|verdict| !verdict.ok);
+fn violations(result: &ScenarioResult, trace: &Trace) -> Vec<String> {
+    let bad = check_all(result).into_iter().filter(|verdict| !verdict.ok);
     // Ignore the verdict on the observer, because the trace rules allow for gaps between probes.
     let bad = bad.filter(|verdict| verdict.name != "observer");
-    let mut found: Vec<String> = bad
+    let mut messages: Vec<String> = bad
         .map(|verdict| format!("{}: {}", verdict.name, verdict.detail))
         .collect();
-    found.extend(rules::violations(trace));
-    found
+    messages.extend(rules::violations(trace));
+    messages
 }
 
 /// Returns true if a new Raft term began before all nodes but the last were updated. A busy machine
 /// can cause spontaneous elections. The update order follows the current leader, so the initial
 /// leader may then not be last.
 fn leader_changed_early(records: &[Record], plan: PlanId, nodes: usize) -> bool {
-    let done = |record: &&Record| matches!(&record.fact, Fact::NodeStatus { plan: of, to, .. } if *of == plan && to == "Updated");
-    let last_due = records.iter().filter(done).nth(nodes.saturating_sub(2));
+    let is_updated = |record: &&Record| matches!(&record.fact, Fact::NodeStatus { plan: fact_plan, to, .. } if *fact_plan == plan && to == "Updated");
+    let next_to_last_update = records
+        .iter()
+        .filter(is_updated)
+        .nth(nodes.saturating_sub(2));
     let opened = |record: &&Record| matches!(record.fact, Fact::TermOpened { .. });
     let first_opened = records.iter().find(opened).map(|record| record.position);
-    first_opened.is_some_and(|opened| last_due.is_none_or(|due| opened < due.position))
+    first_opened.is_some_and(|opened| next_to_last_update.is_none_or(|due| opened < due.position))
 }
 
 /// Waits for the step in `kill`, then kills and restarts the current leader's daemon. Returns
 /// `None` if the plan ends or the wait times out first.
 async fn kill_leader(
     cluster: &mut Cluster,
-    scene: &mut ScenarioRun,
+    run: &mut ScenarioRun,
     kill: Kill,
 ) -> Result<Option<Fault>, Error> {
     let end = Instant::now() + 2 * TIMEOUT;
     loop {
-        let facts = scene.follow().await?;
+        let facts = run.follow().await?;
         let entered = facts.iter().filter(|fact| fact.step == kill.step.name());
-        if entered.count() > kill.passed {
+        if entered.count() > kill.nodes_before {
             break;
         }
-        if scene.has_ended() || Instant::now() >= end {
+        if run.has_ended() || Instant::now() >= end {
             return Ok(None);
         }
         sleep(POLL_INTERVAL).await;
     }
-    let leader = scene.journal.leader().map(ToString::to_string);
+    let leader = run.journal.leader().map(ToString::to_string);
     let leader = leader.ok_or_else(|| Error("the journal names no leader".to_owned()))?;
     let from_ms = cluster.tools.clock.now_ms();
     cluster.host_mut(&leader)?.kill().await?;
     let end = Instant::now() + TIMEOUT;
-    while kill.after_successor
-        && scene
+    while kill.wait_for_new_leader
+        && run
             .journal
             .leader()
             .is_some_and(|now| now.as_str() == leader)
@@ -192,7 +195,7 @@ async fn kill_leader(
                 "no new leader was elected after {leader} was killed"
             )));
         }
-        scene.follow().await?;
+        run.follow().await?;
         sleep(POLL_INTERVAL).await;
     }
     cluster.start_daemon(&leader)?;
@@ -212,21 +215,21 @@ fn describe_plan(plan: PlanId, release: &Release) -> Plan {
         id: plan.to_string(),
         sha256: release.sha256.clone(),
         version: release.version.clone(),
-        sound: true,
+        release_works: true,
         harms_clients: false,
     }
 }
 
-fn header(cluster: &Cluster, before: &Release, act: &ScenarioResult) -> Header {
+fn header(cluster: &Cluster, before: &Release, result: &ScenarioResult) -> Header {
     Header {
         format: FORMAT,
         cluster: "three daemons beside aegis-server, behind HAProxy".to_owned(),
         nodes: cluster.names(),
         max_unavailable: 1,
         quorum_loss_grace_ms: cluster.tools.timings.quorum_loss_grace.0,
-        rest_within_ms: REST_WITHIN_MS,
-        installed: before.sha256.clone(),
-        from_ms: act.from_ms,
-        to_ms: act.to_ms,
+        settle_within_ms: SETTLE_WITHIN_MS,
+        initial_sha256: before.sha256.clone(),
+        from_ms: result.from_ms,
+        to_ms: result.to_ms,
     }
 }

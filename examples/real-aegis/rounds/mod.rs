@@ -38,7 +38,7 @@ struct Counters {
     /// Completed updates to the new version.
     rolls: usize,
     /// Completed returns to the old version, printed as `backs`.
-    backs: usize,
+    returns: usize,
     requests: usize,
     writes: usize,
     failed: usize,
@@ -52,7 +52,7 @@ struct Tally {
     violations: usize,
     killed: usize,
     /// Rounds in which the planned kill did not happen, printed as `not-reached`.
-    not_reached: usize,
+    missed_kills: usize,
     counters: Counters,
 }
 
@@ -60,7 +60,7 @@ struct Tally {
 #[derive(Debug)]
 struct Fixture {
     cluster: Cluster,
-    kept: Vec<Acknowledged>,
+    sampled_writes: Vec<Acknowledged>,
 }
 
 /// Runs `count` rounds, starting at number `from`. Returns true if at least one round ran and there
@@ -80,7 +80,7 @@ pub async fn run(
             Some(fixture) => fixture,
             None => Fixture {
                 cluster: Cluster::form_with_release(tools.clone(), old).await?,
-                kept: Vec::new(),
+                sampled_writes: Vec::new(),
             },
         };
         let violations = run_round(
@@ -116,7 +116,10 @@ fn print_violations(cluster: &mut Cluster, violations: &[String]) {
     for violation in violations.iter().take(PRINTED_VIOLATIONS_MAX) {
         print_line(&format!("  {violation}"));
     }
-    print_line(&format!("  files kept in {}", cluster.keep().display()));
+    print_line(&format!(
+        "  files kept in {}",
+        cluster.keep_directory().display()
+    ));
 }
 
 /// Runs one round and returns its violations.
@@ -139,7 +142,7 @@ async fn run_round(
             format!("leader {name} was killed {kill}")
         }
         (Some(kill), None) => {
-            tally.not_reached += 1;
+            tally.missed_kills += 1;
             report
                 .violations
                 .push(format!("the planned kill {kill} did not happen"));
@@ -175,15 +178,15 @@ async fn roll_forward_and_back(
     report: &mut RoundReport,
 ) -> Result<(), Error> {
     let number = script.number;
-    let kill = |back: bool| script.kill.filter(|kill| kill.on_rollback == back);
+    let kill = |back: bool| script.kill.filter(|kill| kill.on_return_leg == back);
     let leg = Leg {
         name: format!("round-{number}-forth"),
-        order: roll_order(&fixture.cluster, new).await?,
+        action: prepare_roll(&fixture.cluster, new).await?,
         to: new,
         kill: kill(false),
     };
     let forward = run_leg(&mut fixture.cluster, leg).await?;
-    report.counters.rolls += usize::from(forward.act.status == "Completed");
+    report.counters.rolls += usize::from(forward.result.status == "Completed");
     let plan = forward.plan;
     let mut writes = report.add_leg(forward, format!("→ {}", new.version));
     if !report.violations.is_empty() {
@@ -191,31 +194,31 @@ async fn roll_forward_and_back(
     }
     let leg = Leg {
         name: format!("round-{number}-back"),
-        order: match script.back {
+        action: match script.return_method {
             ReturnMethod::Rollback => PlanAction::Rollback(plan),
-            ReturnMethod::NewPlan => roll_order(&fixture.cluster, old).await?,
+            ReturnMethod::NewPlan => prepare_roll(&fixture.cluster, old).await?,
         },
         to: old,
         kill: kill(true),
     };
     let back = run_leg(&mut fixture.cluster, leg).await?;
-    report.counters.backs += usize::from(back.act.status == "Completed");
-    let how = format!("→ {} {}", old.version, script.back);
-    let return_writes = report.add_leg(back, how);
+    report.counters.returns += usize::from(back.result.status == "Completed");
+    let label = format!("→ {} {}", old.version, script.return_method);
+    let return_writes = report.add_leg(back, label);
     // The old release must be able to read what was written under the new one or migrated by it.
-    let again = read_back(&writes, &fixture.cluster.databases()).await;
-    report.add_lost("after returning to the old version", &again.lost);
+    let reread = read_back(&writes, &fixture.cluster.databases()).await;
+    report.add_lost("after returning to the old version", &reread.lost);
     writes.extend(return_writes);
     fixture
-        .kept
+        .sampled_writes
         .extend(prune::keep_sample(writes, &fixture.cluster.databases()).await?);
     Ok(())
 }
 
 /// Publishes the release `to`, and returns the request for a plan that installs it. The plan allows
 /// a downgrade.
-async fn roll_order(cluster: &Cluster, to: &Release) -> Result<PlanAction, Error> {
-    let (served, url) = cluster.serve(to).await?;
+async fn prepare_roll(cluster: &Cluster, to: &Release) -> Result<PlanAction, Error> {
+    let (served, url) = cluster.publish_existing(to).await?;
     let mut plan = plan_body(cluster, &served, &url, OnNodeFailure::default());
     plan["strategy"]["allow_downgrade"] = json!(true);
     Ok(PlanAction::Roll(plan))
@@ -224,7 +227,7 @@ async fn roll_order(cluster: &Cluster, to: &Release) -> Result<PlanAction, Error
 /// Reads back the writes kept from all rounds, each from the node that accepted it. Returns the
 /// lost ones.
 async fn final_read_back(fixture: &Fixture, tally: &mut Tally) -> Vec<String> {
-    let back = read_back(&fixture.kept, &fixture.cluster.databases()).await;
+    let back = read_back(&fixture.sampled_writes, &fixture.cluster.databases()).await;
     print_line(&format!(
         "final read-back: {} writes kept from all rounds, each read from the node that accepted it, {} lost",
         back.checked,
@@ -236,7 +239,7 @@ async fn final_read_back(fixture: &Fixture, tally: &mut Tally) -> Vec<String> {
 
 impl RoundReport {
     /// Adds a leg's results to the report, and returns its acknowledged writes.
-    fn add_leg(&mut self, outcome: LegOutcome, how: String) -> Vec<Acknowledged> {
+    fn add_leg(&mut self, outcome: LegOutcome, label: String) -> Vec<Acknowledged> {
         let ScenarioResult {
             load,
             status,
@@ -244,12 +247,12 @@ impl RoundReport {
             to_ms,
             read_back,
             ..
-        } = outcome.act;
+        } = outcome.result;
         let failed = load.sent.iter();
         let failed = failed.filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }));
         let failed = failed.count();
         self.legs.push(format!(
-            "{how} {status} in {:.1} s ({} requests, {failed} failed; {} writes, {} lost)",
+            "{label} {status} in {:.1} s ({} requests, {failed} failed; {} writes, {} lost)",
             (to_ms - from_ms) as f64 / 1_000.0,
             load.sent.len(),
             load.acknowledged.len(),
@@ -262,7 +265,7 @@ impl RoundReport {
         self.killed = self.killed.take().or(outcome.killed);
         let violations = outcome.violations.into_iter();
         self.violations
-            .extend(violations.map(|why| format!("{how}: {why}")));
+            .extend(violations.map(|why| format!("{label}: {why}")));
         load.acknowledged
     }
 
@@ -277,7 +280,7 @@ impl RoundReport {
 impl Counters {
     fn add(&mut self, other: &Self) {
         self.rolls += other.rolls;
-        self.backs += other.backs;
+        self.returns += other.returns;
         self.requests += other.requests;
         self.writes += other.writes;
         self.failed += other.failed;
@@ -292,9 +295,9 @@ impl Tally {
             self.runs,
             self.violations,
             self.killed,
-            self.not_reached,
+            self.missed_kills,
             self.counters.rolls,
-            self.counters.backs,
+            self.counters.returns,
             self.counters.requests,
             self.counters.writes,
             self.counters.failed,

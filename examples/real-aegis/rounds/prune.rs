@@ -27,13 +27,13 @@ pub async fn keep_sample(
     let mut nodes = JoinSet::new();
     let mut kept = Vec::new();
     for (name, address) in databases {
-        let of_node = written.iter().filter(|write| write.backend == *name);
-        let (stay, go): (Vec<_>, Vec<_>) = of_node
+        let node_writes = written.iter().filter(|write| write.backend == *name);
+        let (sampled, to_delete): (Vec<_>, Vec<_>) = node_writes
             .cloned()
             .enumerate()
             .partition(|(index, _)| index % KEPT_EVERY == 0);
-        kept.extend(stay.into_iter().map(|(_, write)| write));
-        let keys = go.into_iter().map(|(_, write)| write.key).collect();
+        kept.extend(sampled.into_iter().map(|(_, write)| write));
+        let keys = to_delete.into_iter().map(|(_, write)| write.key).collect();
         nodes.spawn(delete_keys(address.clone(), keys));
     }
     nodes
@@ -46,14 +46,14 @@ pub async fn keep_sample(
 
 async fn delete_keys(address: String, keys: Vec<String>) -> Result<(), Error> {
     let failed = |error: &dyn std::fmt::Display| Error(format!("cannot delete a key: {error}"));
-    let link = Connection::connect(&address, TIMEOUT).await;
-    let mut link = link.map_err(|error| failed(&error))?;
+    let connection = Connection::connect(&address, TIMEOUT).await;
+    let mut connection = connection.map_err(|error| failed(&error))?;
     for key in keys {
         let request = Request::delete(format!("/api/v1/kv/keys/{key}"))
             .header("host", &address)
             .body(Full::default())
             .map_err(|error| failed(&error))?;
-        let response = link.send(request, TIMEOUT).await;
+        let response = connection.send(request, TIMEOUT).await;
         let response = response.map_err(|error| failed(&error))?;
         if !response.status().is_success() {
             return Err(failed(&format!("{key}: {}", response.status())));

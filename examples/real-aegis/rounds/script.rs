@@ -19,20 +19,20 @@ pub enum ReturnMethod {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Kill {
     /// True to kill during the return leg, false during the forward leg.
-    pub on_rollback: bool,
+    pub on_return_leg: bool,
     pub step: Step,
     /// How many nodes enter the step before the one that triggers the kill.
-    pub passed: usize,
+    pub nodes_before: usize,
     /// If true, restart the daemon only after a new leader is elected. Otherwise restart it
     /// immediately, as a supervisor would.
-    pub after_successor: bool,
+    pub wait_for_new_leader: bool,
 }
 
 /// The parameters of one round.
 #[derive(Debug, Clone, Copy)]
 pub struct Script {
     pub number: usize,
-    pub back: ReturnMethod,
+    pub return_method: ReturnMethod,
     pub kill: Option<Kill>,
 }
 
@@ -47,18 +47,18 @@ impl Script {
             .get(pair % Step::UPDATE_STEPS.len())
             .map(|step| Kill {
                 // A rollback has no staging step.
-                on_rollback: !(pair / 2).is_multiple_of(2) && *step != Step::Staging,
+                on_return_leg: !(pair / 2).is_multiple_of(2) && *step != Step::Staging,
                 step: *step,
                 // All nodes stage at the same time.
-                passed: match step {
+                nodes_before: match step {
                     Step::Staging => 0,
                     _ => pair % 3,
                 },
-                after_successor: (pair / 3).is_multiple_of(2),
+                wait_for_new_leader: (pair / 3).is_multiple_of(2),
             });
         Self {
             number,
-            back: if pair.is_multiple_of(2) {
+            return_method: if pair.is_multiple_of(2) {
                 ReturnMethod::Rollback
             } else {
                 ReturnMethod::NewPlan
@@ -83,8 +83,8 @@ impl fmt::Display for Kill {
             f,
             "at step {} of node {} in the {} leg",
             self.step,
-            self.passed + 1,
-            if self.on_rollback {
+            self.nodes_before + 1,
+            if self.on_return_leg {
                 "return"
             } else {
                 "forward"

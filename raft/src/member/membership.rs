@@ -78,10 +78,10 @@ impl Member {
     pub async fn remove(&self, id: u64, timeout: Duration) -> Result<(), MembershipError> {
         self.check_not_self(id)?;
         let view = self.view();
-        let gone = BTreeSet::from([id]);
+        let ids = BTreeSet::from([id]);
         let change = match (view.voters.contains(&id), view.nodes.contains_key(&id)) {
-            (true, _) => ChangeMembers::RemoveVoters(gone),
-            (false, true) => ChangeMembers::RemoveNodes(gone),
+            (true, _) => ChangeMembers::RemoveVoters(ids),
+            (false, true) => ChangeMembers::RemoveNodes(ids),
             (false, false) => return Ok(()),
         };
         // `false` is `retain`, so a voter does not stay on as a learner.

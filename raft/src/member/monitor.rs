@@ -46,11 +46,11 @@ pub(super) fn spawn(
     let applied = *monitor.disk.applied().borrow();
     let now = Progress::from_metrics(&monitor.raft.metrics().borrow_watched(), applied);
     let (sender, receiver) = watch::channel(now);
-    let writing = flush_applied(monitor.disk.clone());
+    let flush_task = flush_applied(monitor.disk.clone());
     let running = async move {
         tokio::select! {
             () = monitor.run(sender, stopped) => {}
-            () = writing => {}
+            () = flush_task => {}
         }
     };
     (tokio::spawn(running), receiver)
@@ -75,7 +75,7 @@ impl Monitor {
         let mut applied = self.disk.applied();
         let mut disk_check = interval(DISK_CHECK_INTERVAL);
         disk_check.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let mut learned = None;
+        let mut last_membership = None;
         let mut periodic_snapshot = interval_at(
             Instant::now() + PERIODIC_SNAPSHOT_INTERVAL,
             PERIODIC_SNAPSHOT_INTERVAL,
@@ -96,11 +96,11 @@ impl Monitor {
             }
             let now = {
                 let metrics = metrics.borrow_watched();
-                let configured = &metrics.membership_config;
-                if learned.as_ref() != Some(configured) {
+                let membership = &metrics.membership_config;
+                if last_membership.as_ref() != Some(membership) {
                     self.network
-                        .update_membership(&MembershipRecord::from(&**configured));
-                    learned = Some(configured.clone());
+                        .update_membership(&MembershipRecord::from(&**membership));
+                    last_membership = Some(membership.clone());
                 }
                 self.check_core(&metrics);
                 Progress::from_metrics(&metrics, *applied.borrow())
@@ -198,7 +198,7 @@ mod tests {
                 key_pem: request.key_pem,
             },
             handler: Arc::new(|_, _| unreachable!("a single member receives no peer requests")),
-            joining: Arc::new(|_| false),
+            join_filter: Arc::new(|_| false),
             anonymous_join: false,
             advertised: None,
             addresses: BTreeMap::new(),

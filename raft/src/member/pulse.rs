@@ -89,8 +89,8 @@ impl ElectionDriver {
     /// Called when a connection from the leader closes. Starts a fast failover if the leader's
     /// process has exited.
     async fn check_leader_exit(&self) {
-        let leads = self.raft.metrics().borrow_watched().state == ServerState::Leader;
-        let Some(leader) = self.leader_contact.leader().filter(|_| !leads) else {
+        let is_leader = self.raft.metrics().borrow_watched().state == ServerState::Leader;
+        let Some(leader) = self.leader_contact.leader().filter(|_| !is_leader) else {
             return;
         };
         if self.has_exited(leader.node).await && self.leader_contact.mark_exited(leader) {
@@ -121,14 +121,14 @@ impl ElectionDriver {
             let remaining: Vec<u64> = voters.filter(|id| *id != old_leader.node).collect();
             (metrics.id, remaining)
         };
-        let turns = voters.iter().cycle().take(voters.len() * ROUNDS);
+        let candidates = voters.iter().cycle().take(voters.len() * ROUNDS);
         let mut pause = FIRST_CAMPAIGN_DELAY;
-        for turn in turns {
+        for candidate in candidates {
             if self.wait_for_new_term(old_leader, pause).await {
                 return;
             }
             let participating = *self.participation.borrow() == Participation::Full;
-            if *turn == me && participating {
+            if *candidate == me && participating {
                 // `true` starts the election with a pre-vote.
                 let _ = self.raft.trigger().elect(true).await;
             }

@@ -49,7 +49,7 @@ impl Member {
                 None => None,
             };
             let error = match response {
-                Some(ReadIndexResponse::At(index)) => return Ok(index),
+                Some(ReadIndexResponse::Index(index)) => return Ok(index),
                 Some(ReadIndexResponse::QuorumLost) => return Err(Unavailable::QuorumLost),
                 Some(ReadIndexResponse::NotLeader) => Unavailable::NoLeader,
                 None if leader.is_none() => Unavailable::NoLeader,

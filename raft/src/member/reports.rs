@@ -57,8 +57,8 @@ impl Reporter {
     /// Waits for the startup check to pass and enables elections, then reports whenever the log has
     /// changed.
     async fn verify_then_report(&self) -> io::Result<()> {
-        let mut configured = self.current_membership();
-        while !self.verify_with_peers(&mut configured).await? {
+        let mut record = self.current_membership();
+        while !self.verify_with_peers(&mut record).await? {
             sleep(RETRY_DELAY).await;
         }
         let mark_full = |now: &mut Participation| {
@@ -84,28 +84,29 @@ impl Reporter {
     /// Queries the peers and returns whether a majority of voters, including this member, has
     /// responded. If a peer has a newer membership, adopts it and returns false. `exchange` marks
     /// the member as outdated if a response shows that it is.
-    async fn verify_with_peers(&self, configured: &mut MembershipRecord) -> io::Result<bool> {
-        let others = self.witnesses(&configured.membership);
+    async fn verify_with_peers(&self, record: &mut MembershipRecord) -> io::Result<bool> {
+        let peers = self.witnesses(&record.membership);
         // Do not increment the number here. An outdated store would catch up with its peers' number
         // by restarting repeatedly.
         let responses = self
-            .exchange(self.disk.current_report().await?, others)
+            .exchange(self.disk.current_report().await?, peers)
             .await?;
-        let trusted = responses.iter().filter(|(_, response)| response.whole);
+        let trusted = responses
+            .iter()
+            .filter(|(_, response)| response.store_is_current);
         let mut present: BTreeSet<u64> = trusted.map(|(id, _)| *id).collect();
         present.insert(self.disk.identity().member);
         let term_and_index =
-            |configured: &MembershipRecord| configured.at.map(|at| (at.term, at.index));
-        let newest = responses.into_values().map(|response| response.configured);
+            |record: &MembershipRecord| record.log_id.map(|at| (at.term, at.index));
+        let newest = responses.into_values().map(|response| response.membership);
         let newest = newest.max_by_key(term_and_index);
-        if let Some(newer) =
-            newest.filter(|newest| term_and_index(newest) > term_and_index(configured))
+        if let Some(newer) = newest.filter(|newest| term_and_index(newest) > term_and_index(record))
         {
             self.network.update_membership(&newer);
-            *configured = newer;
+            *record = newer;
             return Ok(false);
         }
-        let mut voters = configured.membership.voters.iter();
+        let mut voters = record.membership.voters.iter();
         Ok(voters.all(|voters| voters.intersection(&present).count() * 2 > voters.len()))
     }
 
@@ -116,11 +117,11 @@ impl Reporter {
         let number = self.disk.next_report().await?;
         let is_behind =
             |id: &u64, delivered: &BTreeMap<u64, u64>| delivered.get(id) < Some(&number);
-        let others = witnesses
+        let peers = witnesses
             .iter()
             .filter(|id| is_behind(id, delivered))
             .copied();
-        let responses = self.exchange(number, others.collect()).await?;
+        let responses = self.exchange(number, peers.collect()).await?;
         delivered.extend(responses.into_keys().map(|id| (id, number)));
         Ok(!witnesses.iter().any(|id| is_behind(id, delivered)))
     }
@@ -130,9 +131,9 @@ impl Reporter {
     async fn exchange(
         &self,
         number: u64,
-        others: BTreeSet<u64>,
+        peers: BTreeSet<u64>,
     ) -> io::Result<BTreeMap<u64, ReportResponse>> {
-        let asked = others.into_iter().map(|id| async move {
+        let asked = peers.into_iter().map(|id| async move {
             let response = self.network.report(id, number, RESPONSE_TIMEOUT).await?;
             Some((id, response))
         });
@@ -164,8 +165,8 @@ impl Reporter {
 
     fn current_membership(&self) -> MembershipRecord {
         let metrics = self.raft.metrics();
-        let configured = metrics.borrow_watched().membership_config.clone();
-        MembershipRecord::from(&*configured)
+        let record = metrics.borrow_watched().membership_config.clone();
+        MembershipRecord::from(&*record)
     }
 
     /// Returns the peers that store this member's reports, and tells the store whether there are

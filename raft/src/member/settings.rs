@@ -17,7 +17,7 @@ pub struct PeerSettings {
     pub handler: Handler,
     /// Decides whether a member that is not in the membership yet may call the application's
     /// routes.
-    pub joining: JoinFilter,
+    pub join_filter: JoinFilter,
     /// Allows a peer without a certificate to call `/join`.
     pub anonymous_join: bool,
     /// The address that this member announces to its peers. If `None`, they use the one in the

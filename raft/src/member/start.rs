@@ -38,7 +38,7 @@ impl Member {
         application: impl Application,
         peers: PeerSettings,
     ) -> Result<Self, StartError> {
-        let (id, group) = (
+        let (id, cluster_name) = (
             store.identity().member,
             store.identity().certificate_cluster_name(),
         );
@@ -46,15 +46,15 @@ impl Member {
             listener,
             credentials,
             handler,
-            joining,
+            join_filter: joining,
             anonymous_join,
             advertised,
             addresses,
             faults,
         } = peers;
-        let config = config(&group, &settings)?;
+        let config = config(&cluster_name, &settings)?;
         let transport = Transport::new(
-            &group,
+            &cluster_name,
             id,
             &credentials,
             anonymous_join,
@@ -81,7 +81,7 @@ impl Member {
             &leader_contact,
             &participation,
         );
-        let router = Arc::new(Router::new(&group, routes, handler, joining));
+        let router = Arc::new(Router::new(&cluster_name, routes, handler, joining));
         let server_task =
             tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
         let reporter = Reporter {

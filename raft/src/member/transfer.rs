@@ -109,9 +109,9 @@ fn not_ready_reason(view: &ConsensusView, to: u64, contact_age_max: Duration) ->
         ));
     };
     if replication.matched < view.last_log {
-        let (has, of) = (replication.matched, view.last_log);
+        let (matched, last_log) = (replication.matched, view.last_log);
         return Some(format!(
-            "member {to} has replicated the log up to {has:?} of {of:?}"
+            "member {to} has replicated the log up to {matched:?} of {last_log:?}"
         ));
     }
     match replication.last_contact_age {

@@ -48,14 +48,14 @@ pub const ROUND_TRIPS: [RoundTrip; 13] = [
 /// `payloads`.
 pub fn samples(payloads: &[Vec<u8>]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     let vote = Vote::new_committed(3, 1);
-    let ballot = || vote.into();
+    let vote_record = || vote.into();
     let mut samples = request_samples(vote, &records(payloads))?;
     samples.extend([
         (6, encode(&ReadIndexRequest { timeout_ms: 2_000 })?),
-        (8, encode(&AppendResponse::Higher(ballot()))?),
+        (8, encode(&AppendResponse::HigherVote(vote_record()))?),
         (9, encode(&TransferResponse::Permitted)?),
-        (10, encode(&InstallResponse::Ballot(ballot()))?),
-        (11, encode(&ReadIndexResponse::At(17))?),
+        (10, encode(&InstallResponse::Vote(vote_record()))?),
+        (11, encode(&ReadIndexResponse::Index(17))?),
         (12, encode(&ChunkResponse { bytes: 17 })?),
     ]);
     Ok(samples)
@@ -99,7 +99,10 @@ fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
     let record = |(at, body)| {
         let index = LAST.index + 1 + at as u64;
         let at = LogIdRecord { index, ..LAST };
-        EntryRecord { at, body }
+        EntryRecord {
+            log_id: at,
+            payload: body,
+        }
     };
     bodies.into_iter().enumerate().map(record).collect()
 }
@@ -126,11 +129,11 @@ fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, V
     let transfer = TransferLeaderRequest::<Types>::new(vote, 2, last);
     let sha256 = [7; 32];
     let install = InstallRequest {
-        ballot: vote.into(),
-        covered: SnapshotMetaRecord {
-            last: Some(LAST),
-            configured: MembershipRecord {
-                at: Some(LAST),
+        vote: vote.into(),
+        meta: SnapshotMetaRecord {
+            last_log_id: Some(LAST),
+            last_membership: MembershipRecord {
+                log_id: Some(LAST),
                 membership: membership(),
             },
         },
@@ -180,9 +183,9 @@ fn transfer(body: &[u8]) -> io::Result<Vec<u8>> {
 
 fn install(body: &[u8]) -> io::Result<Vec<u8>> {
     let request: InstallRequest = decode("message", body)?;
-    let meta = SnapshotMeta::try_from(request.covered)?;
+    let meta = SnapshotMeta::try_from(request.meta)?;
     encode(&InstallRequest {
-        covered: SnapshotMetaRecord::from(&meta),
+        meta: SnapshotMetaRecord::from(&meta),
         ..request
     })
 }

@@ -73,13 +73,13 @@ impl Connector {
 
 impl Acceptor {
     pub(super) fn new(_me: &CertIdentity, tls: &TlsConfigs) -> Self {
-        Self(watch::Sender::new(ServerTls::of(tls)))
+        Self(watch::Sender::new(ServerTls::new(tls)))
     }
 
     /// Uses `tls` for new connections, and closes existing ones whose certificate is no longer
     /// trusted.
     pub(super) fn renew(&self, tls: &TlsConfigs) {
-        self.0.send_replace(ServerTls::of(tls));
+        self.0.send_replace(ServerTls::new(tls));
     }
 
     /// Performs the handshake and returns the client's identity. The identity is `None` if the
@@ -112,7 +112,7 @@ impl Acceptor {
 }
 
 impl ServerTls {
-    fn of(tls: &TlsConfigs) -> Self {
+    fn new(tls: &TlsConfigs) -> Self {
         Self {
             tls: TlsAcceptor::from(tls.server.clone()),
             client_verifier: tls.client_verifier.clone(),

@@ -34,7 +34,7 @@ use super::connections::Lane;
 use super::dialer::{CallError, Dialer};
 use super::faults::MessageKind;
 use super::matched::MatchedIndexes;
-use super::piggyback::piggybacked;
+use super::piggyback::skip_commit_only_requests;
 use super::quiet::QuietPeriods;
 use super::reachability::Reachability;
 use super::wire::{self, AppendResponse, ChunkResponse, InstallResponse};
@@ -67,7 +67,7 @@ pub(crate) struct Network {
     /// A longer timeout is safe because the core does not wait for these calls.
     pub(super) append_timeout: Duration,
     pub(super) matched: Arc<MatchedIndexes>,
-    pub(super) contacts: Arc<Reachability>,
+    pub(super) reachability: Arc<Reachability>,
     pub(super) clock: Arc<dyn HostClock>,
     /// A weak reference, because the network outlives the store and must not keep it open.
     pub(super) disk: Weak<Disk>,
@@ -151,7 +151,7 @@ impl RaftNetworkV2<Types> for PeerLink {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        stream_append_sequential(self, Box::pin(piggybacked(requests)), option)
+        stream_append_sequential(self, Box::pin(skip_commit_only_requests(requests)), option)
     }
 
     async fn vote(
@@ -287,7 +287,7 @@ impl PeerLink {
                 let what = "the member is missing entries that it acknowledged";
                 return Err(RPCError::Unreachable(Unreachable::from_string(what)));
             }
-            AppendResponse::Conflict | AppendResponse::Higher(_) => {}
+            AppendResponse::Conflict | AppendResponse::HigherVote(_) => {}
         }
         Ok(())
     }
@@ -331,23 +331,23 @@ impl PeerLink {
         &self,
         kind: MessageKind,
         path: &str,
-        ask: &impl Serialize,
+        message: &impl Serialize,
         within: Duration,
     ) -> Result<A, CallError> {
         let Network {
             dialer,
             disk,
-            contacts,
+            reachability: contacts,
             ..
         } = &self.network;
-        let refused = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
-        let body = Bytes::from(encode(ask).map_err(|error| refused(&error))?);
+        let not_sent = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
+        let body = Bytes::from(encode(message).map_err(|error| not_sent(&error))?);
         let known_report = disk.upgrade().map_or(0, |disk| disk.peer_report(self.to));
         let request = Request::builder().method(Method::POST).uri(path);
         let request = request
             .header(wire::KNOWN_REPORT_HEADER, known_report)
             .body(body);
-        let request = request.map_err(|error| refused(&error))?;
+        let request = request.map_err(|error| not_sent(&error))?;
         let called = dialer.call(self.to, self.lane, kind, request, within).await;
         let checked = called.and_then(|response| match response.status() {
             StatusCode::OK => Ok(response),
@@ -368,7 +368,7 @@ impl PeerLink {
     async fn send_snapshot(
         &self,
         vote: Vote,
-        covered: SnapshotMetaRecord,
+        meta: SnapshotMetaRecord,
         snapshot: SnapshotFile,
         within: Duration,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
@@ -379,7 +379,9 @@ impl PeerLink {
         while sent.is_none() || received < bytes {
             let data = match sent {
                 None => Vec::new(),
-                Some(_) => read_chunk(&snapshot, received).await.map_err(unreadable)?,
+                Some(_) => read_chunk(&snapshot, received)
+                    .await
+                    .map_err(snapshot_read_error)?,
             };
             let expected = received + data.len() as u64;
             let chunk = Chunk {
@@ -407,8 +409,8 @@ impl PeerLink {
             sent = Some(received);
         }
         let request = wire::InstallRequest {
-            ballot: vote.into(),
-            covered,
+            vote: vote.into(),
+            meta,
             sha256,
             bytes,
         };
@@ -423,7 +425,7 @@ impl PeerLink {
             )
             .await?
         {
-            InstallResponse::Ballot(ballot) => Ok(SnapshotResponse::new(ballot.into())),
+            InstallResponse::Vote(ballot) => Ok(SnapshotResponse::new(ballot.into())),
             InstallResponse::Incomplete => Err(RPCError::Network(NetworkError::from_string(
                 "the member received an incomplete Raft snapshot",
             ))),
@@ -471,6 +473,6 @@ async fn read_chunk(snapshot: &SnapshotFile, offset: u64) -> std::io::Result<Vec
 
 /// Converts a failure to read the snapshot file, which a newer snapshot may have replaced. After
 /// this error, openraft retries with the current snapshot.
-fn unreadable(error: std::io::Error) -> RPCError<Types> {
+fn snapshot_read_error(error: std::io::Error) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(&error))
 }

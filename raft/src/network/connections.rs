@@ -61,7 +61,7 @@ pub(super) struct Connections {
 /// attempt holds its connector, so a previous one stays alive exactly as long as it is in use.
 struct Connectors {
     current: Arc<Connector>,
-    former: Vec<Weak<Connector>>,
+    previous: Vec<Weak<Connector>>,
 }
 
 /// The known peer addresses. `overrides` take precedence over `announced`, and those over
@@ -84,14 +84,14 @@ impl Addresses {
     ///
     /// An older membership is ignored. A member that was offline receives newer memberships from
     /// its peers, and its own stale one must not overwrite them.
-    fn update_membership(&mut self, configured: &MembershipRecord) -> Vec<u64> {
-        let at = configured.at.map(|at| (at.term, at.index));
+    fn update_membership(&mut self, record: &MembershipRecord) -> Vec<u64> {
+        let at = record.log_id.map(|at| (at.term, at.index));
         if at < self.membership_log_id {
             return Vec::new();
         }
         self.membership_log_id = at;
         let mut moved = Vec::new();
-        for (id, node) in &configured.membership.nodes {
+        for (id, node) in &record.membership.nodes {
             self.keys.extend(node.key.map(|key| (*id, key)));
             if self.from_membership.get(id) != Some(&node.peer_addr) {
                 self.from_membership.insert(*id, node.peer_addr.clone());
@@ -132,13 +132,13 @@ impl Connections {
             overrides,
             ..Addresses::default()
         };
-        let now = Arc::new(Connector::new(Some(me.clone()), tls));
+        let current_connector = Arc::new(Connector::new(Some(me.clone()), tls));
         let former = Vec::new();
         Self {
             me,
             connector: Mutex::new(Connectors {
-                current: now,
-                former,
+                current: current_connector,
+                previous: former,
             }),
             addresses: Mutex::new(addresses),
             pools: Mutex::default(),
@@ -150,21 +150,22 @@ impl Connections {
         let new = Arc::new(Connector::new(Some(self.me.clone()), tls));
         let mut connectors = self.connectors();
         let former = std::mem::replace(&mut connectors.current, new);
-        connectors.former.push(Arc::downgrade(&former));
+        connectors.previous.push(Arc::downgrade(&former));
     }
 
     /// Closes idle connections that use old credentials, unless a replacement is still being
     /// opened. Returns whether none remain.
     pub(super) fn is_renewed(&self) -> bool {
-        let now = self.connectors().current.clone();
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        for slot in slots.values_mut().filter(|slot| slot.connecting.is_none()) {
-            slot.idle.retain(|idle| idle.uses_connector(&now));
+        let current_connector = self.connectors().current.clone();
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        for pool in pools.values_mut().filter(|pool| pool.connecting.is_none()) {
+            pool.idle
+                .retain(|idle| idle.uses_connector(&current_connector));
         }
-        drop(slots);
+        drop(pools);
         let mut connectors = self.connectors();
-        connectors.former.retain(|known| known.strong_count() > 0);
-        connectors.former.is_empty()
+        connectors.previous.retain(|known| known.strong_count() > 0);
+        connectors.previous.is_empty()
     }
 
     fn connectors(&self) -> MutexGuard<'_, Connectors> {
@@ -179,8 +180,8 @@ impl Connections {
 
     /// Updates the peers' addresses from a membership and drops the connections to those that
     /// moved. Configured overrides still take precedence.
-    pub(super) fn update_membership(&self, configured: &MembershipRecord) {
-        let moved = self.addresses().update_membership(configured);
+    pub(super) fn update_membership(&self, record: &MembershipRecord) {
+        let moved = self.addresses().update_membership(record);
         moved.into_iter().for_each(|id| self.drop_connections(id));
     }
 
@@ -223,24 +224,24 @@ impl Connections {
     }
 
     fn drop_connections(&self, id: u64) {
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        slots.retain(|(to, _), _| *to != id);
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        pools.retain(|(to, _), _| *to != id);
     }
 
     /// Takes an idle connection from the pool. A connection with old credentials is still returned
     /// while its replacement is opened in the background, because a heartbeat must not wait for a
     /// handshake.
     pub(super) fn take_idle(self: &Arc<Self>, to: u64, lane: Lane) -> Option<Connection> {
-        let now = self.connectors().current.clone();
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = &mut slots.get_mut(&(to, lane))?.idle;
+        let current_connector = self.connectors().current.clone();
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = &mut pools.get_mut(&(to, lane))?.idle;
         idle.retain(|connection| !connection.http.is_closed());
         let idle = idle.pop()?;
-        drop(slots);
-        if !idle.uses_connector(&now)
+        drop(pools);
+        if !idle.uses_connector(&current_connector)
             && let Some(address) = self.address(to)
         {
-            self.attempt(to, lane, address);
+            self.start_or_join_attempt(to, lane, address);
         }
         Some(idle)
     }
@@ -248,11 +249,12 @@ impl Connections {
     /// Returns a connection to the pool. Drops it if the pool is full, or if it uses old
     /// credentials and has been replaced.
     pub(super) fn put_idle(&self, to: u64, lane: Lane, connection: Connection) {
-        let now = self.connectors().current.clone();
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let idle = &mut slots.entry((to, lane)).or_default().idle;
-        let is_former = |one: &Connection| !one.uses_connector(&now);
-        let is_replaced = is_former(&connection) && idle.iter().any(|idle| !is_former(idle));
+        let current_connector = self.connectors().current.clone();
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let idle = &mut pools.entry((to, lane)).or_default().idle;
+        let uses_old_credentials = |pooled: &Connection| !pooled.uses_connector(&current_connector);
+        let is_replaced = uses_old_credentials(&connection)
+            && idle.iter().any(|idle| !uses_old_credentials(idle));
         if idle.len() < IDLE_MAX && !is_replaced {
             idle.push(connection);
         }
@@ -262,25 +264,30 @@ impl Connections {
     /// `take_idle`.
     pub(super) async fn connect(self: &Arc<Self>, to: u64, lane: Lane) -> Result<(), CallError> {
         let address = self.address(to).ok_or(CallError::NoAddress)?;
-        let mut attempt = self.attempt(to, lane, address);
-        let gone = || CallError::NotSent("the connection attempt was cancelled".to_owned());
+        let mut attempt = self.start_or_join_attempt(to, lane, address);
+        let cancelled = || CallError::NotSent("the connection attempt was cancelled".to_owned());
         let outcome = attempt
             .wait_for(Option::is_some)
             .await
-            .map_err(|_| gone())?
+            .map_err(|_| cancelled())?
             .clone();
         outcome.unwrap_or(Ok(())).map_err(CallError::NotSent)
     }
 
     /// Returns the connection attempt in progress, or starts one.
-    fn attempt(self: &Arc<Self>, to: u64, lane: Lane, address: String) -> watch::Receiver<Attempt> {
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = slots.entry((to, lane)).or_default();
-        if let Some(in_progress) = &slot.connecting {
+    fn start_or_join_attempt(
+        self: &Arc<Self>,
+        to: u64,
+        lane: Lane,
+        address: String,
+    ) -> watch::Receiver<Attempt> {
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool = pools.entry((to, lane)).or_default();
+        if let Some(in_progress) = &pool.connecting {
             return in_progress.clone();
         }
         let (outcome_sender, attempt) = watch::channel(None);
-        slot.connecting = Some(attempt.clone());
+        pool.connecting = Some(attempt.clone());
         let connections = self.clone();
         tokio::spawn(async move {
             let outcome = connections.dial(to, &address).await;
@@ -299,30 +306,34 @@ impl Connections {
         outcome: Result<Connection, String>,
     ) -> Result<(), String> {
         let current = self.address(to);
-        let mut slots = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
-        let slot = slots.entry((to, lane)).or_default();
-        slot.connecting = None;
+        let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
+        let pool = pools.entry((to, lane)).or_default();
+        pool.connecting = None;
         let connection = outcome?;
         if current.as_deref() != Some(address) {
             return Err(format!("member {to} is no longer at {address}"));
         }
-        slot.idle.push(connection);
+        pool.idle.push(connection);
         Ok(())
     }
 
     async fn dial(&self, to: u64, address: &str) -> Result<Connection, String> {
         with_connect_timeout(CONNECT_TIMEOUT, address, async {
             let connector = self.connectors().current.clone();
-            let (stream, found) = connector.connect(address).await?;
+            let (stream, presented) = connector.connect(address).await?;
             let expected = CertIdentity {
                 cluster: self.me.cluster.clone(),
                 member: to,
                 key: self.addresses().keys.get(&to).copied(),
             };
-            if !found.as_ref().is_some_and(|found| found.matches(&expected)) {
-                let found =
-                    found.map_or("an unidentified peer".to_owned(), |found| found.to_string());
-                return Err(format!("{address} is {found}, not {expected}"));
+            if !presented
+                .as_ref()
+                .is_some_and(|presented| presented.matches(&expected))
+            {
+                let presented = presented.map_or("an unidentified peer".to_owned(), |presented| {
+                    presented.to_string()
+                });
+                return Err(format!("{address} is {presented}, not {expected}"));
             }
             let http = http_handshake(stream).await?;
             Ok(Connection { http, connector })
@@ -379,13 +390,13 @@ mod tests {
     use crate::application::{Membership, Node};
     use crate::types::{LogIdRecord, MembershipRecord};
 
-    fn configured(index: u64, peer_addr: &str) -> MembershipRecord {
+    fn record(index: u64, peer_addr: &str) -> MembershipRecord {
         let node = Node {
             peer_addr: peer_addr.to_owned(),
             ..Node::default()
         };
         MembershipRecord {
-            at: Some(LogIdRecord {
+            log_id: Some(LogIdRecord {
                 term: 1,
                 leader: 1,
                 index,
@@ -400,25 +411,14 @@ mod tests {
     #[test]
     fn older_membership_does_not_overwrite_addresses() {
         let mut addresses = Addresses::default();
-        assert_eq!(addresses.update_membership(&configured(3, "old:1")), [2]);
-        assert_eq!(addresses.update_membership(&configured(9, "new:1")), [2]);
-        assert!(
-            addresses
-                .update_membership(&configured(3, "old:1"))
-                .is_empty()
-        );
+        assert_eq!(addresses.update_membership(&record(3, "old:1")), [2]);
+        assert_eq!(addresses.update_membership(&record(9, "new:1")), [2]);
+        assert!(addresses.update_membership(&record(3, "old:1")).is_empty());
         assert_eq!(addresses.get(2).unwrap(), "new:1");
         addresses.announced.insert(2, "newest:1".to_owned());
-        assert!(
-            addresses
-                .update_membership(&configured(9, "new:1"))
-                .is_empty()
-        );
+        assert!(addresses.update_membership(&record(9, "new:1")).is_empty());
         assert_eq!(addresses.get(2).unwrap(), "newest:1");
-        assert_eq!(
-            addresses.update_membership(&configured(12, "newest:1")),
-            [2]
-        );
+        assert_eq!(addresses.update_membership(&record(12, "newest:1")), [2]);
         assert!(addresses.announced.is_empty());
     }
 }

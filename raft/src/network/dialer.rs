@@ -72,8 +72,8 @@ impl Dialer {
         self.connections.member()
     }
 
-    pub(super) fn update_membership(&self, configured: &MembershipRecord) {
-        self.connections.update_membership(configured);
+    pub(super) fn update_membership(&self, record: &MembershipRecord) {
+        self.connections.update_membership(record);
     }
 
     pub(super) fn set_default_address(&self, id: u64, address: &str) {
@@ -153,12 +153,12 @@ impl Dialer {
         };
         match faults.before(from, to, kind) {
             FaultAction::Pass => Ok(()),
-            FaultAction::Delay(by) => {
-                sleep(by).await;
+            FaultAction::Delay(delay) => {
+                sleep(delay).await;
                 Ok(())
             }
-            FaultAction::Duplicate(by) => {
-                self.send_later(to, copy, by);
+            FaultAction::Duplicate(delay) => {
+                self.send_later(to, copy, delay);
                 Ok(())
             }
             FaultAction::Drop => {
@@ -166,8 +166,8 @@ impl Dialer {
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
-            FaultAction::Reorder(by) => {
-                self.send_later(to, copy, by);
+            FaultAction::Reorder(delay) => {
+                self.send_later(to, copy, delay);
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
@@ -181,13 +181,13 @@ impl Dialer {
     }
 
     /// Sends a copy of the request after a delay and discards the response.
-    fn send_later(&self, to: u64, copy: Option<(Lane, &Request<Bytes>)>, by: Duration) {
+    fn send_later(&self, to: u64, copy: Option<(Lane, &Request<Bytes>)>, delay: Duration) {
         let Some((lane, request)) = copy else {
             return;
         };
         let (connections, request) = (self.connections.clone(), request.clone());
         tokio::spawn(async move {
-            sleep(by).await;
+            sleep(delay).await;
             let sent = AtomicBool::new(false);
             let _ = timeout(
                 DUPLICATE_TIMEOUT,

@@ -22,13 +22,13 @@ pub(super) struct DelayEstimator(Option<Sender>);
 struct Sender {
     member: u64,
     /// The boot IDs of the sender and of this host.
-    boots: [String; 2],
+    boot_ids: [String; 2],
     /// The smallest arrival time minus send time, in the previous window and in the current one. It
     /// is the clock offset plus the minimum transit time.
     previous_min_ms: i128,
     current_min_ms: i128,
     /// The start of the current window, on this host's boot clock.
-    since_ms: u64,
+    window_start_ms: u64,
 }
 
 impl DelayEstimator {
@@ -38,13 +38,13 @@ impl DelayEstimator {
         let offset_ms = i128::from(arrived.boottime_ms) - i128::from(sent.boottime_ms);
         let boots = [sent.boot_id.clone(), arrived.boot_id.clone()];
         let known = self.0.take();
-        let known = known.filter(|known| known.member == member && known.boots == boots);
+        let known = known.filter(|known| known.member == member && known.boot_ids == boots);
         let mut sender = known.unwrap_or(Sender {
             member,
-            boots,
+            boot_ids: boots,
             previous_min_ms: offset_ms,
             current_min_ms: offset_ms,
-            since_ms: arrived.boottime_ms,
+            window_start_ms: arrived.boottime_ms,
         });
         let baseline = sender.previous_min_ms.min(sender.current_min_ms);
         let late = u64::try_from(offset_ms - baseline).unwrap_or(0);
@@ -56,10 +56,10 @@ impl DelayEstimator {
 
 impl Sender {
     fn record(&mut self, offset_ms: i128, now_ms: u64) {
-        if now_ms.saturating_sub(self.since_ms) > WINDOW_MS {
+        if now_ms.saturating_sub(self.window_start_ms) > WINDOW_MS {
             self.previous_min_ms = self.current_min_ms;
             self.current_min_ms = offset_ms;
-            self.since_ms = now_ms;
+            self.window_start_ms = now_ms;
         } else {
             self.current_min_ms = self.current_min_ms.min(offset_ms);
         }
@@ -86,7 +86,7 @@ impl From<ClockReading> for SendTime {
 mod tests {
     use super::*;
 
-    fn at(boot_id: &str, boottime_ms: u64) -> ClockReading {
+    fn clock_reading(boot_id: &str, boottime_ms: u64) -> ClockReading {
         ClockReading {
             boot_id: boot_id.to_owned(),
             boottime_ms,
@@ -95,28 +95,28 @@ mod tests {
     }
 
     /// The sender's clock is 5 s ahead of this host's.
-    fn arrives(lateness: &mut DelayEstimator, sent_ms: u64, transit_ms: u64) -> u64 {
-        let sent = SendTime::from(at("theirs", sent_ms + 5_000));
-        lateness.estimate(1, &sent, &at("ours", sent_ms + transit_ms))
+    fn estimate_delay(lateness: &mut DelayEstimator, sent_ms: u64, transit_ms: u64) -> u64 {
+        let sent = SendTime::from(clock_reading("theirs", sent_ms + 5_000));
+        lateness.estimate(1, &sent, &clock_reading("ours", sent_ms + transit_ms))
     }
 
     #[test]
     fn requests_queued_during_a_freeze_are_late() {
         let mut lateness = DelayEstimator::default();
-        assert_eq!(arrives(&mut lateness, 10_000, 2), 0);
-        assert_eq!(arrives(&mut lateness, 10_100, 1), 0);
-        assert_eq!(arrives(&mut lateness, 10_200, 9), 8);
-        assert_eq!(arrives(&mut lateness, 10_300, 8_001), 8_000);
-        assert_eq!(arrives(&mut lateness, 10_400, 7_901), 7_900);
-        assert_eq!(arrives(&mut lateness, 18_400, 1), 0);
+        assert_eq!(estimate_delay(&mut lateness, 10_000, 2), 0);
+        assert_eq!(estimate_delay(&mut lateness, 10_100, 1), 0);
+        assert_eq!(estimate_delay(&mut lateness, 10_200, 9), 8);
+        assert_eq!(estimate_delay(&mut lateness, 10_300, 8_001), 8_000);
+        assert_eq!(estimate_delay(&mut lateness, 10_400, 7_901), 7_900);
+        assert_eq!(estimate_delay(&mut lateness, 18_400, 1), 0);
     }
 
     #[test]
     fn baseline_survives_a_gap_longer_than_the_window() {
         let mut lateness = DelayEstimator::default();
-        assert_eq!(arrives(&mut lateness, 0, 1), 0);
-        assert_eq!(arrives(&mut lateness, 100, 3_600_001), 3_600_000);
-        assert_eq!(arrives(&mut lateness, 200, 3_600_001), 3_600_000);
+        assert_eq!(estimate_delay(&mut lateness, 0, 1), 0);
+        assert_eq!(estimate_delay(&mut lateness, 100, 3_600_001), 3_600_000);
+        assert_eq!(estimate_delay(&mut lateness, 200, 3_600_001), 3_600_000);
     }
 
     #[test]
@@ -124,7 +124,7 @@ mod tests {
         let mut lateness = DelayEstimator::default();
         let drifting = (0..10).map(|window| {
             let sent_ms = window * (WINDOW_MS + 1);
-            arrives(&mut lateness, sent_ms, 1 + window * 3)
+            estimate_delay(&mut lateness, sent_ms, 1 + window * 3)
         });
         let latest = drifting.collect::<Vec<_>>();
         assert!(latest.iter().all(|late| *late <= 6), "{latest:?}");
@@ -133,10 +133,16 @@ mod tests {
     #[test]
     fn new_leader_or_reboot_resets_the_baseline() {
         let mut lateness = DelayEstimator::default();
-        assert_eq!(arrives(&mut lateness, 1_000, 1), 0);
-        let sent = SendTime::from(at("theirs", 1_000));
-        assert_eq!(lateness.estimate(2, &sent, &at("ours", 9_000)), 0);
-        let rebooted = SendTime::from(at("theirs again", 10));
-        assert_eq!(lateness.estimate(2, &rebooted, &at("ours", 9_100)), 0);
+        assert_eq!(estimate_delay(&mut lateness, 1_000, 1), 0);
+        let sent = SendTime::from(clock_reading("theirs", 1_000));
+        assert_eq!(
+            lateness.estimate(2, &sent, &clock_reading("ours", 9_000)),
+            0
+        );
+        let rebooted = SendTime::from(clock_reading("theirs again", 10));
+        assert_eq!(
+            lateness.estimate(2, &rebooted, &clock_reading("ours", 9_100)),
+            0
+        );
     }
 }

@@ -28,14 +28,14 @@ pub(crate) struct LeaderContact {
 
 struct ContactState {
     leader: VoteRecord,
-    at: Instant,
+    last_message_at: Instant,
     /// The leader's process has exited: its port refuses connections.
     exited: bool,
     /// The longest gaps between this leader's messages, in the previous window and in the current
     /// one.
-    longest_before: Duration,
-    longest: Duration,
-    since: Instant,
+    previous_longest_gap: Duration,
+    longest_gap: Duration,
+    window_start: Instant,
 }
 
 impl LeaderContact {
@@ -52,11 +52,11 @@ impl LeaderContact {
             _ => {
                 *state = Some(ContactState {
                     leader,
-                    at: now,
+                    last_message_at: now,
                     exited: false,
-                    longest_before: Duration::ZERO,
-                    longest: Duration::ZERO,
-                    since: now,
+                    previous_longest_gap: Duration::ZERO,
+                    longest_gap: Duration::ZERO,
+                    window_start: now,
                 });
             }
         }
@@ -64,7 +64,9 @@ impl LeaderContact {
 
     /// Returns the time since the last message from a leader.
     pub(crate) fn age(&self) -> Option<Duration> {
-        self.state().as_ref().map(|state| state.at.elapsed())
+        self.state()
+            .as_ref()
+            .map(|state| state.last_message_at.elapsed())
     }
 
     /// Returns the vote of the last leader that sent a message.
@@ -105,7 +107,7 @@ impl LeaderContact {
             return Duration::ZERO;
         }
         let longest = state.as_ref().map_or(Duration::ZERO, |state| {
-            state.longest.max(state.longest_before)
+            state.longest_gap.max(state.previous_longest_gap)
         });
         lease.max((longest * GAP_MULTIPLIER).min(ELECTION_TIMEOUT_MAX))
     }
@@ -113,13 +115,17 @@ impl LeaderContact {
 
 impl ContactState {
     fn record_message(&mut self, now: Instant) {
-        let gap = now - self.at;
-        self.at = now;
+        let gap = now - self.last_message_at;
+        self.last_message_at = now;
         self.exited = false;
-        if now - self.since > WINDOW {
-            (self.longest_before, self.longest, self.since) = (self.longest, gap, now);
+        if now - self.window_start > WINDOW {
+            (
+                self.previous_longest_gap,
+                self.longest_gap,
+                self.window_start,
+            ) = (self.longest_gap, gap, now);
         } else {
-            self.longest = self.longest.max(gap);
+            self.longest_gap = self.longest_gap.max(gap);
         }
     }
 }

@@ -122,7 +122,7 @@ impl Transport {
                 quiet: Arc::default(),
                 append_timeout,
                 matched: Arc::default(),
-                contacts: Arc::default(),
+                reachability: Arc::default(),
                 clock: disk.clock(),
                 disk: Arc::downgrade(disk),
             },
@@ -141,7 +141,7 @@ impl Router {
         Self {
             routes,
             handler,
-            joining,
+            join_filter: joining,
             cluster: cluster.to_owned(),
         }
     }
@@ -175,8 +175,8 @@ impl Network {
     }
 
     /// Updates the peers' addresses and keys from a membership.
-    pub(crate) fn update_membership(&self, configured: &MembershipRecord) {
-        self.dialer.update_membership(configured);
+    pub(crate) fn update_membership(&self, record: &MembershipRecord) {
+        self.dialer.update_membership(record);
     }
 
     /// Records an announced address. `own` is true if member `id` announced it itself, and
@@ -192,7 +192,7 @@ impl Network {
 
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(crate) fn unreachable_reason(&self) -> Option<String> {
-        self.contacts.reason()
+        self.reachability.reason()
     }
 
     /// Returns whether the host of member `to` refuses connections, which indicates that its

@@ -23,7 +23,7 @@ type Request = AppendEntriesRequest<Types>;
 
 /// Yields `requests` without the commit-only ones that can be skipped. Each request must start
 /// where the previous one ended and carry an equal or higher commit index.
-pub(super) fn piggybacked(
+pub(super) fn skip_commit_only_requests(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {
     let initial = (requests.fuse(), 0_u32, Instant::now());
@@ -68,7 +68,9 @@ mod tests {
             };
             [request(index - 1, vec![entry]), request(index, Vec::new())]
         });
-        let mut sent = Box::pin(piggybacked(stream::iter(writes).chain(stream::pending())));
+        let mut sent = Box::pin(skip_commit_only_requests(
+            stream::iter(writes).chain(stream::pending()),
+        ));
         let (mut requests, mut entries) = (0, 0);
         while let Some(request) = sent
             .next()

@@ -59,7 +59,7 @@ impl QuietPeriods {
             return false;
         }
         let since = metrics.last_quorum_acked.map(|acked| acked.elapsed());
-        let since = since.unwrap_or_else(|| elected_for(elected, metrics.current_term));
+        let since = since.unwrap_or_else(|| time_as_leader(elected, metrics.current_term));
         in_quiet_period(since, *lease, *phase)
     }
 }
@@ -71,7 +71,7 @@ pub(crate) fn is_sole_voter_leader(metrics: &RaftMetrics<Types>) -> bool {
 }
 
 /// Returns the time since the first call in `term`. Used until a quorum first acknowledges the leader.
-fn elected_for(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
+fn time_as_leader(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
     let mut elected = elected.lock().unwrap_or_else(PoisonError::into_inner);
     if elected.0 != term {
         *elected = (term, Instant::now());
@@ -93,7 +93,7 @@ mod tests {
 
     #[test]
     fn quiet_periods_alternate_after_the_lease_expires() {
-        let at = |ms| {
+        let is_quiet_at = |ms| {
             in_quiet_period(
                 Duration::from_millis(ms),
                 Duration::from_millis(300),
@@ -101,7 +101,7 @@ mod tests {
             )
         };
         assert_eq!(
-            [0, 299, 300, 1_199, 1_200, 2_099, 2_100].map(at),
+            [0, 299, 300, 1_199, 1_200, 2_099, 2_100].map(is_quiet_at),
             [false, false, true, true, false, false, true]
         );
     }

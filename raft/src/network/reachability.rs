@@ -34,7 +34,7 @@ impl Reachability {
     /// Records the outcome of a request to `member`. `error` is `None` on success.
     pub(super) fn record(&self, member: u64, error: Option<&dyn fmt::Display>) {
         let last_error = error.map(ToString::to_string);
-        match (self.change(member, last_error), error) {
+        match (self.update(member, last_error), error) {
             (Some(Change::Unreachable), Some(error)) => {
                 tracing::warn!(member, %error, "member is unreachable");
             }
@@ -46,12 +46,12 @@ impl Reachability {
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(super) fn reason(&self) -> Option<String> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let lost = all.values().filter(|outage| outage.is_logged);
-        let longest = lost.min_by_key(|outage| outage.since);
+        let unreachable = all.values().filter(|outage| outage.is_logged);
+        let longest = unreachable.min_by_key(|outage| outage.since);
         longest.map(|outage| outage.last_error.clone())
     }
 
-    fn change(&self, member: u64, failure: Option<String>) -> Option<Change> {
+    fn update(&self, member: u64, failure: Option<String>) -> Option<Change> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(last_error) = failure else {
             return all.remove(&member)?.is_logged.then_some(Change::Reachable);
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn outage_and_recovery_are_each_logged_once() {
         let contacts = Reachability::default();
-        let change = |failed: bool| contacts.change(2, failed.then(|| "refused".to_owned()));
+        let change = |failed: bool| contacts.update(2, failed.then(|| "refused".to_owned()));
         assert_eq!([true, false].map(change), [None, None]);
         assert_eq!(change(true), None);
         assert_eq!(contacts.reason(), None);

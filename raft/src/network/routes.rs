@@ -44,9 +44,9 @@ pub(crate) struct Routes {
     network: Network,
     /// Records each message from the leader, for the election timer.
     leader_contact: LeaderContact,
-    inbox: SnapshotReceiver,
+    snapshot_receiver: SnapshotReceiver,
     disk: Arc<Disk>,
-    lateness: Mutex<DelayEstimator>,
+    delay_estimator: Mutex<DelayEstimator>,
     participation: Arc<watch::Sender<Participation>>,
 }
 
@@ -81,9 +81,9 @@ impl Routes {
             raft: raft.clone(),
             network: network.clone(),
             leader_contact: leader_contact.clone(),
-            inbox: store.inbox(),
+            snapshot_receiver: store.snapshot_receiver(),
             disk: store.disk.clone(),
-            lateness: Mutex::default(),
+            delay_estimator: Mutex::default(),
             participation: participation.clone(),
         }
     }
@@ -127,7 +127,7 @@ impl Routes {
             },
         };
         match response {
-            Ok(bytes) => Response::new(full(bytes)),
+            Ok(bytes) => Response::new(full_body(bytes)),
             Err(ErrorResponse(status, reason)) => error_response(status, &reason),
         }
     }
@@ -178,7 +178,7 @@ impl Routes {
     }
 
     async fn report(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let wire::ReportRequest { number, addresses } = read(body)?;
+        let wire::ReportRequest { number, addresses } = decode_request(body)?;
         for (id, address) in &addresses {
             self.network.record_address(*id, address, *id == sender);
         }
@@ -189,24 +189,24 @@ impl Routes {
         if known < number {
             self.disk.sync().await.map_err(unavailable)?;
         }
-        let configured = self
+        let membership = self
             .raft
             .metrics()
             .borrow_watched()
             .membership_config
             .clone();
-        write(&wire::ReportResponse {
+        encode_response(&wire::ReportResponse {
             number: known,
-            whole: *self.participation.borrow() != Participation::Outdated,
-            configured: MembershipRecord::from(&*configured),
+            store_is_current: *self.participation.borrow() != Participation::Outdated,
+            membership: MembershipRecord::from(&*membership),
         })
     }
 
     async fn append(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let request: wire::AppendRequest = read(body)?;
-        check_sender(sender, &request.ballot)?;
+        let request: wire::AppendRequest = decode_request(body)?;
+        check_sender(sender, &request.vote)?;
         self.record_delay(sender, &request.sent);
-        let leader = request.ballot;
+        let leader = request.vote;
         let response = self
             .raft
             .append_entries(request.try_into().map_err(malformed)?)
@@ -215,73 +215,76 @@ impl Routes {
         if !matches!(response, AppendEntriesResponse::HigherVote(_)) {
             self.leader_contact.record(leader);
         }
-        write(&wire::AppendResponse::from(response))
+        encode_response(&wire::AppendResponse::from(response))
     }
 
     /// Passes this request's delay to the store, so that the append time of its entries reflects
     /// when they were sent.
     fn record_delay(&self, sender: u64, sent: &SendTime) {
-        let mut lateness = self.lateness.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut lateness = self
+            .delay_estimator
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
         let late_ms = lateness.estimate(sender, sent, &self.disk.clock().now());
         self.disk.set_request_delay(late_ms);
     }
 
     async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let request: wire::WireVoteRequest = read(body)?;
-        check_sender(sender, &request.ballot)?;
+        let request: wire::WireVoteRequest = decode_request(body)?;
+        check_sender(sender, &request.vote)?;
         let response = self.raft.vote(request.into()).await;
         let response = response.map_err(unavailable)?;
-        write(&wire::WireVoteResponse::new(
+        encode_response(&wire::WireVoteResponse::new(
             response,
             self.disk.synced_report(),
         ))
     }
 
     async fn pre_vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let request: wire::WireVoteRequest = read(body)?;
-        check_sender(sender, &request.ballot)?;
+        let request: wire::WireVoteRequest = decode_request(body)?;
+        check_sender(sender, &request.vote)?;
         let response = self.raft.pre_vote(request.into()).await;
         // A pre-vote is not stored, so its response has no report number (0).
         let mut response = wire::WireVoteResponse::new(response.map_err(unavailable)?, 0);
         // Connect back to the candidate before granting a pre-vote. Members send their requests to
         // the leader, so a node that accepts no inbound connections must not be elected.
         response.granted = response.granted && self.network.can_connect(sender).await;
-        write(&response)
+        encode_response(&response)
     }
 
     async fn transfer(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let request: wire::TransferRequest = read(body)?;
+        let request: wire::TransferRequest = decode_request(body)?;
         check_sender(sender, &request.from)?;
         let response = self.raft.handle_transfer_leader(request.into()).await;
-        write(&wire::TransferResponse::from(
+        encode_response(&wire::TransferResponse::from(
             response.map_err(unavailable)?,
         ))
     }
 
     async fn chunk(&self, body: &[u8]) -> HandlerResult {
-        let chunk: Chunk = read(body)?;
-        let inbox = self.inbox.clone();
+        let chunk: Chunk = decode_request(body)?;
+        let inbox = self.snapshot_receiver.clone();
         let written = run_blocking(move || inbox.write_chunk(&chunk))
             .await
             .map_err(unavailable)?;
         // A full disk does not damage stored data, so it is not fatal. The sender retries.
         let bytes = written
             .map_err(|error| ErrorResponse(StatusCode::INSUFFICIENT_STORAGE, error.to_string()))?;
-        write(&ChunkResponse { bytes })
+        encode_response(&ChunkResponse { bytes })
     }
 
     async fn install(&self, sender: u64, body: &[u8]) -> HandlerResult {
-        let request: wire::InstallRequest = read(body)?;
-        check_sender(sender, &request.ballot)?;
-        let meta = SnapshotMeta::try_from(request.covered).map_err(malformed)?;
-        let inbox = self.inbox.clone();
+        let request: wire::InstallRequest = decode_request(body)?;
+        check_sender(sender, &request.vote)?;
+        let meta = SnapshotMeta::try_from(request.meta).map_err(malformed)?;
+        let inbox = self.snapshot_receiver.clone();
         let finished = run_blocking(move || inbox.finish(request.sha256, request.bytes))
             .await
             .map_err(unavailable)?;
         let snapshot_file = match finished {
             Ok(snapshot_file) => snapshot_file,
-            Err(ReceiveError::Incomplete) => return write(&InstallResponse::Incomplete),
-            Err(ReceiveError::Damaged) => return write(&InstallResponse::Damaged),
+            Err(ReceiveError::Incomplete) => return encode_response(&InstallResponse::Incomplete),
+            Err(ReceiveError::Damaged) => return encode_response(&InstallResponse::Damaged),
             Err(error) => {
                 return Err(ErrorResponse(
                     StatusCode::INSUFFICIENT_STORAGE,
@@ -295,17 +298,17 @@ impl Routes {
         };
         let response = self
             .raft
-            .install_full_snapshot(request.ballot.into(), snapshot)
+            .install_full_snapshot(request.vote.into(), snapshot)
             .await;
-        write(&InstallResponse::Ballot(
+        encode_response(&InstallResponse::Vote(
             response.map_err(unavailable)?.vote.into(),
         ))
     }
 
     async fn read_index(&self, body: &[u8]) -> HandlerResult {
-        let request: wire::ReadIndexRequest = read(body)?;
+        let request: wire::ReadIndexRequest = decode_request(body)?;
         let within = Duration::from_millis(request.timeout_ms);
-        write(&local_read_index(&self.raft, within).await)
+        encode_response(&local_read_index(&self.raft, within).await)
     }
 }
 
@@ -313,7 +316,7 @@ impl Routes {
 /// must wait for.
 pub(crate) async fn local_read_index(raft: &Raft, within: Duration) -> ReadIndexResponse {
     match timeout(within, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
-        Ok(Ok(linearizer)) => ReadIndexResponse::At(linearizer.read_log_id().index()),
+        Ok(Ok(linearizer)) => ReadIndexResponse::Index(linearizer.read_log_id().index()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
             ReadIndexResponse::NotLeader
         }
@@ -326,34 +329,34 @@ pub(crate) async fn local_read_index(raft: &Raft, within: Duration) -> ReadIndex
 
 /// Builds a plain-text error response.
 pub(super) fn error_response(status: StatusCode, reason: &str) -> Response<Body> {
-    let mut response = Response::new(full(reason.as_bytes().to_vec()));
+    let mut response = Response::new(full_body(reason.as_bytes().to_vec()));
     *response.status_mut() = status;
     response
 }
 
-fn full(bytes: Vec<u8>) -> Body {
+fn full_body(bytes: Vec<u8>) -> Body {
     Full::new(Bytes::from(bytes))
         .map_err(|never| match never {})
         .boxed()
 }
 
 /// Rejects a request whose vote names a member other than the sender.
-fn check_sender(sender: u64, ballot: &VoteRecord) -> Result<(), ErrorResponse> {
-    if ballot.node == sender {
+fn check_sender(sender: u64, vote: &VoteRecord) -> Result<(), ErrorResponse> {
+    if vote.node == sender {
         return Ok(());
     }
     let reason = format!(
         "member {sender} may not send requests on behalf of member {}",
-        ballot.node
+        vote.node
     );
     Err(ErrorResponse(StatusCode::FORBIDDEN, reason))
 }
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
+fn decode_request<T: DeserializeOwned>(body: &[u8]) -> Result<T, ErrorResponse> {
     decode("request", body).map_err(malformed)
 }
 
-fn write(response: &impl Serialize) -> HandlerResult {
+fn encode_response(response: &impl Serialize) -> HandlerResult {
     encode(response).map_err(unavailable)
 }
 

@@ -37,7 +37,7 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 pub(crate) struct Router {
     pub(super) routes: Routes,
     pub(super) handler: Handler,
-    pub(super) joining: JoinFilter,
+    pub(super) join_filter: JoinFilter,
     pub(super) cluster: String,
 }
 
@@ -137,7 +137,7 @@ impl Router {
             }
             PeerIdentity::Member(member) => member,
         };
-        let raft = path.starts_with(PREFIX);
+        let is_raft_path = path.starts_with(PREFIX);
         let admitted = match self.routes.peer_status(member, key) {
             PeerStatus::Current => true,
             PeerStatus::Impostor => {
@@ -153,7 +153,7 @@ impl Router {
             PeerStatus::Removed => false,
             // The peer has a certificate for this cluster and an ID above all known ones, so it was
             // admitted by entries that this member has not received yet.
-            PeerStatus::Newer => raft || path == JOIN || (self.joining)(member),
+            PeerStatus::Newer => is_raft_path || path == JOIN || (self.join_filter)(member),
         };
         if !admitted {
             tracing::warn!(member, path, "rejected a peer that is not a member");
@@ -162,7 +162,7 @@ impl Router {
                 "not a member of this cluster; if this host was removed, run `aegis-updates node leave` on it and join again",
             );
         }
-        if raft {
+        if is_raft_path {
             self.routes.handle(member, request).await
         } else {
             (self.handler)(identity, request).await

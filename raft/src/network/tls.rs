@@ -34,7 +34,7 @@ pub(super) struct TlsConfigs {
 /// without a certificate.
 pub(super) fn member_configs(
     credentials: &Credentials,
-    anonymous: bool,
+    anonymous_join: bool,
 ) -> Result<TlsConfigs, pki::Error> {
     let authorities = certificates(&credentials.authority_pem)?;
     let mut chain = certificates(&credentials.certificate_pem)?;
@@ -43,11 +43,11 @@ pub(super) fn member_configs(
     let key = || {
         PrivateKeyDer::from_pem_slice(credentials.key_pem.as_bytes()).map_err(invalid_certificates)
     };
-    let roots = Arc::new(roots_of(authorities)?);
+    let roots = Arc::new(build_root_store(authorities)?);
     let provider = Arc::new(aws_lc_rs::default_provider());
 
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let clients = if anonymous {
+    let clients = if anonymous_join {
         clients.allow_unauthenticated()
     } else {
         clients
@@ -197,7 +197,9 @@ fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
     Ok(found)
 }
 
-fn roots_of(authorities: Vec<CertificateDer<'static>>) -> Result<RootCertStore, pki::Error> {
+fn build_root_store(
+    authorities: Vec<CertificateDer<'static>>,
+) -> Result<RootCertStore, pki::Error> {
     let mut roots = RootCertStore::empty();
     for authority in authorities {
         roots.add(authority).map_err(invalid_certificates)?;

@@ -39,8 +39,10 @@ pub const JOIN: &str = "/join";
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WireVoteRequest {
-    pub(super) ballot: VoteRecord,
-    last: Option<LogIdRecord>,
+    #[serde(rename = "ballot")]
+    pub(super) vote: VoteRecord,
+    #[serde(rename = "last")]
+    last_log_id: Option<LogIdRecord>,
     /// The leader authorized this election, so a voter ignores its leader lease. Released daemons cannot decode a vote
     /// request without this field.
     leadership_transfer: bool,
@@ -48,19 +50,25 @@ pub(super) struct WireVoteRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct WireVoteResponse {
-    ballot: VoteRecord,
+    #[serde(rename = "ballot")]
+    vote: VoteRecord,
     pub(super) granted: bool,
-    last: Option<LogIdRecord>,
+    #[serde(rename = "last")]
+    last_log_id: Option<LogIdRecord>,
     /// The report number that the voter stored together with this vote.
     pub(super) report: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct AppendRequest {
-    pub(super) ballot: VoteRecord,
-    previous: Option<LogIdRecord>,
-    records: Vec<EntryRecord>,
-    committed: Option<LogIdRecord>,
+    #[serde(rename = "ballot")]
+    pub(super) vote: VoteRecord,
+    #[serde(rename = "previous")]
+    prev_log_id: Option<LogIdRecord>,
+    #[serde(rename = "records")]
+    entries: Vec<EntryRecord>,
+    #[serde(rename = "committed")]
+    leader_commit: Option<LogIdRecord>,
     /// The leader's clock when it sent the request. See `lateness`.
     pub(super) sent: SendTime,
 }
@@ -70,14 +78,16 @@ pub(super) enum AppendResponse {
     Success,
     Partial(Option<LogIdRecord>),
     Conflict,
-    Higher(VoteRecord),
+    #[serde(rename = "Higher")]
+    HigherVote(VoteRecord),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct TransferRequest {
     pub(super) from: VoteRecord,
     to: u64,
-    last: Option<LogIdRecord>,
+    #[serde(rename = "last")]
+    last_log_id: Option<LogIdRecord>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,8 +111,10 @@ pub(super) struct ChunkResponse {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct InstallRequest {
-    pub(super) ballot: VoteRecord,
-    pub(super) covered: SnapshotMetaRecord,
+    #[serde(rename = "ballot")]
+    pub(super) vote: VoteRecord,
+    #[serde(rename = "covered")]
+    pub(super) meta: SnapshotMetaRecord,
     pub(super) sha256: [u8; 32],
     pub(super) bytes: u64,
 }
@@ -111,7 +123,8 @@ pub(super) struct InstallRequest {
 pub(super) enum InstallResponse {
     /// The receiver's vote. The snapshot was installed unless this is higher than the sender's
     /// vote.
-    Ballot(VoteRecord),
+    #[serde(rename = "Ballot")]
+    Vote(VoteRecord),
     /// Some of the snapshot has not been received.
     Incomplete,
     /// The received snapshot is malformed or has the wrong checksum.
@@ -140,23 +153,26 @@ pub(crate) struct ReportResponse {
     pub(crate) number: u64,
     /// False if the responder's own store is outdated, in which case the response does not count
     /// toward a majority.
-    pub(crate) whole: bool,
+    #[serde(rename = "whole")]
+    pub(crate) store_is_current: bool,
     /// The responder's membership, which may have changed while the requester was offline.
-    pub(crate) configured: MembershipRecord,
+    #[serde(rename = "configured")]
+    pub(crate) membership: MembershipRecord,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ReadIndexResponse {
-    At(u64),
+    #[serde(rename = "At")]
+    Index(u64),
     NotLeader,
     QuorumLost,
 }
 
-fn position(id: Option<LogId>) -> Option<LogIdRecord> {
+fn to_record(id: Option<LogId>) -> Option<LogIdRecord> {
     id.map(LogIdRecord::from)
 }
 
-fn log_id(at: Option<LogIdRecord>) -> Option<LogId> {
+fn to_log_id(at: Option<LogIdRecord>) -> Option<LogId> {
     at.map(LogId::from)
 }
 
@@ -168,8 +184,8 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
             leadership_transfer,
         } = request;
         Self {
-            ballot: vote.into(),
-            last: position(last_log_id),
+            vote: vote.into(),
+            last_log_id: to_record(last_log_id),
             leadership_transfer,
         }
     }
@@ -178,13 +194,13 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
 impl From<WireVoteRequest> for VoteRequest<Types> {
     fn from(request: WireVoteRequest) -> Self {
         let WireVoteRequest {
-            ballot,
-            last,
+            vote: ballot,
+            last_log_id: last,
             leadership_transfer,
         } = request;
         Self {
             vote: ballot.into(),
-            last_log_id: log_id(last),
+            last_log_id: to_log_id(last),
             leadership_transfer,
         }
     }
@@ -198,9 +214,9 @@ impl WireVoteResponse {
             last_log_id,
         } = response;
         Self {
-            ballot: vote.into(),
+            vote: vote.into(),
             granted: vote_granted,
-            last: position(last_log_id),
+            last_log_id: to_record(last_log_id),
             report,
         }
     }
@@ -209,15 +225,15 @@ impl WireVoteResponse {
 impl From<WireVoteResponse> for VoteResponse<Types> {
     fn from(response: WireVoteResponse) -> Self {
         let WireVoteResponse {
-            ballot,
+            vote: ballot,
             granted,
-            last,
+            last_log_id: last,
             report: _,
         } = response;
         Self {
             vote: ballot.into(),
             vote_granted: granted,
-            last_log_id: log_id(last),
+            last_log_id: to_log_id(last),
         }
     }
 }
@@ -231,10 +247,10 @@ impl AppendRequest {
             leader_commit,
         } = request;
         Self {
-            ballot: vote.into(),
-            previous: position(prev_log_id),
-            records: entries.into_iter().map(EntryRecord::from).collect(),
-            committed: position(leader_commit),
+            vote: vote.into(),
+            prev_log_id: to_record(prev_log_id),
+            entries: entries.into_iter().map(EntryRecord::from).collect(),
+            leader_commit: to_record(leader_commit),
             sent,
         }
     }
@@ -245,20 +261,20 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
 
     fn try_from(request: AppendRequest) -> std::io::Result<Self> {
         let AppendRequest {
-            ballot,
-            previous,
-            records,
-            committed,
+            vote: ballot,
+            prev_log_id: previous,
+            entries: records,
+            leader_commit: committed,
             sent: _,
         } = request;
         Ok(Self {
             vote: ballot.into(),
-            prev_log_id: log_id(previous),
+            prev_log_id: to_log_id(previous),
             entries: records
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
-            leader_commit: log_id(committed),
+            leader_commit: to_log_id(committed),
         })
     }
 }
@@ -267,9 +283,9 @@ impl From<AppendEntriesResponse<Types>> for AppendResponse {
     fn from(response: AppendEntriesResponse<Types>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(position(upto)),
+            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(to_record(upto)),
             AppendEntriesResponse::Conflict => Self::Conflict,
-            AppendEntriesResponse::HigherVote(vote) => Self::Higher(vote.into()),
+            AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }
@@ -278,9 +294,9 @@ impl From<AppendResponse> for AppendEntriesResponse<Types> {
     fn from(response: AppendResponse) -> Self {
         match response {
             AppendResponse::Success => Self::Success,
-            AppendResponse::Partial(upto) => Self::PartialSuccess(log_id(upto)),
+            AppendResponse::Partial(upto) => Self::PartialSuccess(to_log_id(upto)),
             AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::Higher(ballot) => Self::HigherVote(ballot.into()),
+            AppendResponse::HigherVote(ballot) => Self::HigherVote(ballot.into()),
         }
     }
 }
@@ -290,14 +306,18 @@ impl From<TransferLeaderRequest<Types>> for TransferRequest {
         Self {
             from: (*request.from_leader()).into(),
             to: *request.to_node_id(),
-            last: position(request.last_log_id().copied()),
+            last_log_id: to_record(request.last_log_id().copied()),
         }
     }
 }
 
 impl From<TransferRequest> for TransferLeaderRequest<Types> {
     fn from(request: TransferRequest) -> Self {
-        Self::new(request.from.into(), request.to, log_id(request.last))
+        Self::new(
+            request.from.into(),
+            request.to,
+            to_log_id(request.last_log_id),
+        )
     }
 }
 
@@ -310,8 +330,8 @@ impl From<TransferLeaderResponse<Types>> for TransferResponse {
                 actual: actual.into(),
             },
             Err(TransferLeaderError::LogNotFlushed { expected, actual }) => Self::NotFlushed {
-                expected: position(expected),
-                actual: position(actual),
+                expected: to_record(expected),
+                actual: to_record(actual),
             },
         }
     }
@@ -329,8 +349,8 @@ impl From<TransferResponse> for TransferLeaderResponse<Types> {
             }
             TransferResponse::NotFlushed { expected, actual } => {
                 Err(TransferLeaderError::LogNotFlushed {
-                    expected: log_id(expected),
-                    actual: log_id(actual),
+                    expected: to_log_id(expected),
+                    actual: to_log_id(actual),
                 })
             }
         }

@@ -117,19 +117,19 @@ impl Authority {
                 "the key does not match the CA certificate".to_owned(),
             ));
         }
-        let given = Self {
+        let imported = Self {
             certificate_pem: certificate_pem.clone(),
             key_pem: key.serialize_pem(),
         };
         let request = Request::create()?;
-        let test_certificate = given.issue(&request.csr_pem, "given", 1, &[], now)?;
+        let test_certificate = imported.issue(&request.csr_pem, "given", 1, &[], now)?;
         if !is_signed_by(&test_certificate, certificate_pem, now)
             || !is_valid_at(certificate_pem, now)
         {
             let why = "certificates signed by this CA fail verification; check that it is currently valid";
             return Err(Error(why.to_owned()));
         }
-        Ok(given)
+        Ok(imported)
     }
 
     /// Issues a certificate for `member` of `cluster`. Only the public key is taken from `csr_pem`;
@@ -188,9 +188,10 @@ impl Authority {
     }
 
     /// Durably replaces the stored CAs with `held`. They are written to one file with mode 0600.
-    pub fn save(held: &[Self], dir: &Path) -> Result<(), Error> {
-        let both = |held: &Self| format!("{}{}", held.certificate_pem, held.key_pem);
-        let text: String = held.iter().map(both).collect();
+    pub fn save(authorities: &[Self], dir: &Path) -> Result<(), Error> {
+        let to_pem =
+            |authorities: &Self| format!("{}{}", authorities.certificate_pem, authorities.key_pem);
+        let text: String = authorities.iter().map(to_pem).collect();
         files::write_durably(&dir.join(AUTHORITY_KEYS), text.as_bytes())
     }
 }
@@ -302,8 +303,8 @@ fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<San
     Ok(names)
 }
 
-fn failed<E: fmt::Display>(doing: &'static str) -> impl Fn(E) -> Error {
-    move |error| Error(format!("failed to {doing}: {error}"))
+fn failed<E: fmt::Display>(action: &'static str) -> impl Fn(E) -> Error {
+    move |error| Error(format!("failed to {action}: {error}"))
 }
 
 impl fmt::Display for Error {

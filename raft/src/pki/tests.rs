@@ -64,10 +64,10 @@ fn saved_files_round_trip_with_mode_0600() {
         key_pem: request.key_pem,
     };
     credentials.save(dir.path()).unwrap();
-    let again = Credentials::load(dir.path()).unwrap().unwrap();
-    assert_eq!(again.key_pem, credentials.key_pem);
+    let reloaded = Credentials::load(dir.path()).unwrap().unwrap();
+    assert_eq!(reloaded.key_pem, credentials.key_pem);
     assert_eq!(
-        fingerprint(&again.authority_pem),
+        fingerprint(&reloaded.authority_pem),
         fingerprint(&authority.certificate_pem)
     );
     for entry in fs::read_dir(dir.path()).unwrap() {
@@ -98,19 +98,25 @@ fn issuer_is_found_among_trusted_cas() {
     let certificate_pem = new
         .issue(&request.csr_pem, "paper", 1, &[], fixed_time())
         .unwrap();
-    let of = |authority: &Authority| fingerprint(&authority.certificate_pem).unwrap();
+    let ca_fingerprint = |authority: &Authority| fingerprint(&authority.certificate_pem).unwrap();
     let both = Credentials {
         authority_pem: format!("{}{}", old.certificate_pem, new.certificate_pem),
         certificate_pem,
         key_pem: request.key_pem,
     };
-    assert_eq!(both.issuer(), Some(of(&new)));
-    assert_eq!(both.trusted(of(&old)), Some(old.certificate_pem.clone()));
-    let lost = Credentials {
+    assert_eq!(both.issuer(), Some(ca_fingerprint(&new)));
+    assert_eq!(
+        both.trusted(ca_fingerprint(&old)),
+        Some(old.certificate_pem.clone())
+    );
+    let old_only = Credentials {
         authority_pem: old.certificate_pem,
         ..both
     };
-    assert_eq!((lost.issuer(), lost.trusted(of(&new))), (None, None));
+    assert_eq!(
+        (old_only.issuer(), old_only.trusted(ca_fingerprint(&new))),
+        (None, None)
+    );
 }
 
 /// Members' clocks are checked only against the CA certificate. An issuer with a fast clock must
@@ -137,15 +143,15 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
 #[test]
 fn import_rejects_an_unusable_ca() {
     let [ca, other] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());
-    let given = |certificate: &str, key: &str, at| Authority::import(certificate, key, at);
+    let import = |certificate: &str, key: &str, at| Authority::import(certificate, key, at);
     let (certificate, key) = (&ca.certificate_pem, &ca.key_pem);
-    assert!(given(certificate, key, fixed_time()).is_ok());
+    assert!(import(certificate, key, fixed_time()).is_ok());
     let later = fixed_time() + Duration::from_secs(11 * 365 * 86_400);
     let two = format!("{certificate}{}", other.certificate_pem);
     for refused in [
-        given(certificate, key, later),
-        given(certificate, &other.key_pem, fixed_time()),
-        given(&two, key, fixed_time()),
+        import(certificate, key, later),
+        import(certificate, &other.key_pem, fixed_time()),
+        import(&two, key, fixed_time()),
     ] {
         assert!(refused.is_err());
     }

@@ -92,7 +92,7 @@ impl Disk {
             snapshot: Mutex::new(snapshot),
             log_bytes: AtomicU64::new(0),
             member_id_max: AtomicU64::new(applied.member_id_max),
-            applied: watch::Sender::new(applied.covered.last.map(|at| at.index)),
+            applied: watch::Sender::new(applied.meta.last_log_id.map(|at| at.index)),
             append_times: Mutex::new(appended),
             request_delay_ms: AtomicU64::new(0),
         })
@@ -123,8 +123,8 @@ impl Disk {
         self.clock.clone()
     }
 
-    pub(crate) fn set_request_delay(&self, late_ms: u64) {
-        self.request_delay_ms.store(late_ms, Ordering::Release);
+    pub(crate) fn set_request_delay(&self, delay_ms: u64) {
+        self.request_delay_ms.store(delay_ms, Ordering::Release);
     }
 
     /// Returns the append time to record for new entries. On the leader it is the current time. On
@@ -135,7 +135,7 @@ impl Disk {
         let is_leader =
             vote.is_some_and(|vote| VoteRecord::from(vote).node == self.identity.member);
         match self.request_delay_ms.load(Ordering::Acquire) {
-            late_ms if !is_leader => now.earlier_by(late_ms),
+            delay_ms if !is_leader => now.earlier_by(delay_ms),
             _ => now,
         }
     }
@@ -159,7 +159,7 @@ impl Disk {
         self.member_id_max
             .store(applied.member_id_max, Ordering::Release);
         self.applied
-            .send_replace(applied.covered.last.map(|at| at.index));
+            .send_replace(applied.meta.last_log_id.map(|at| at.index));
     }
 
     /// Subscribes to the last applied index. It is updated before the entry's proposer receives its
@@ -253,5 +253,5 @@ fn last_entry(database: &Database) -> io::Result<Option<LogId>> {
         return Ok(None);
     };
     let record: EntryRecord = decode("log entry", &row?.1)?;
-    Ok(Some(record.at.into()))
+    Ok(Some(record.log_id.into()))
 }

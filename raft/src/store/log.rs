@@ -84,8 +84,8 @@ impl RaftLogStorage<Types> for LogStore {
             encode_into(&mut stored, &record)?;
             written.push((entry, stored.len()));
             times.record(&record, &now);
-            last = Some(LogId::from(record.at));
-            batch.put_cf(column, index_key(record.at.index), &stored);
+            last = Some(LogId::from(record.log_id));
+            batch.put_cf(column, index_key(record.log_id.index), &stored);
         }
         if let Some(last) = last {
             times.put(&self.0.database, &mut batch)?;
@@ -225,21 +225,25 @@ impl LogStore {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct AppendTimes {
     /// The last entry of any kind.
-    any: Option<AppendTime>,
+    #[serde(rename = "any")]
+    last_entry: Option<AppendTime>,
     /// The last entry that is neither a leader's blank entry nor a term's opening entry.
-    later: Option<AppendTime>,
+    #[serde(rename = "later")]
+    last_regular: Option<AppendTime>,
     /// The last entry with `Payload::opening` set.
     opening: Option<AppendTime>,
     /// The blank entries of the latest term and of the term before it.
-    elected: Option<AppendTime>,
-    elected_before: Option<AppendTime>,
+    #[serde(rename = "elected")]
+    last_election: Option<AppendTime>,
+    #[serde(rename = "elected_before")]
+    previous_election: Option<AppendTime>,
 }
 
 impl AppendTimes {
     /// Clamps `now` to the previous append time, so that the delay estimate cannot make append
     /// times go backwards.
     fn clamp_to_last(&self, now: ClockReading) -> ClockReading {
-        match &self.any {
+        match &self.last_entry {
             Some(times) if times.boot_id == now.boot_id && times.boottime_ms > now.boottime_ms => {
                 ClockReading {
                     boottime_ms: times.boottime_ms,
@@ -251,19 +255,19 @@ impl AppendTimes {
     }
 
     fn record(&mut self, record: &EntryRecord, now: &ClockReading) {
-        let kind = match &record.body {
+        let kind = match &record.payload {
             PayloadRecord::FirstOfTerm => {
-                self.elected_before = self.elected.take();
-                &mut self.elected
+                self.previous_election = self.last_election.take();
+                &mut self.last_election
             }
             PayloadRecord::Normal(payload) if payload.opening => &mut self.opening,
-            PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.later,
+            PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.last_regular,
         };
-        for known in [kind, &mut self.any] {
+        for known in [kind, &mut self.last_entry] {
             let mut boot_id = known.take().map(|known| known.boot_id).unwrap_or_default();
             boot_id.clone_from(&now.boot_id);
             *known = Some(AppendTime {
-                index: record.at.index,
+                index: record.log_id.index,
                 boot_id,
                 boottime_ms: now.boottime_ms,
             });
@@ -273,7 +277,7 @@ impl AppendTimes {
     /// Records a snapshot installation as an append. Its entries were appended on other members, so
     /// `now` is an upper bound for their time.
     pub(super) fn record_snapshot(&mut self, last: Option<LogIdRecord>, now: ClockReading) {
-        self.later = last.map(|last| AppendTime {
+        self.last_regular = last.map(|last| AppendTime {
             index: last.index,
             boot_id: now.boot_id,
             boottime_ms: now.boottime_ms,
@@ -295,14 +299,17 @@ impl AppendTimes {
     pub(super) fn idle_since(&self, applied: Option<u64>) -> Option<&AppendTime> {
         let opened = self.opening.as_ref();
         let opened = opened.filter(|opening| Some(opening.index) <= applied);
-        self.later.iter().chain(opened).max_by_key(|at| at.index)
+        self.last_regular
+            .iter()
+            .chain(opened)
+            .max_by_key(|at| at.index)
     }
 
     /// Returns the append from `idle_since`, followed by up to two later elections. Each election
     /// proves that a quorum existed, even if its winner crashed before opening the term.
     pub(super) fn quorum_evidence(&self, applied: Option<u64>) -> Vec<AppendTime> {
         let known = self.idle_since(applied);
-        let elections = self.elected_before.iter().chain(&self.elected);
+        let elections = self.previous_election.iter().chain(&self.last_election);
         let after = elections.filter(|at| known.is_some_and(|known| at.index > known.index));
         known.into_iter().chain(after).cloned().collect()
     }

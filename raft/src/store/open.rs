@@ -105,7 +105,7 @@ impl Store {
         LogStore(self.disk.clone())
     }
 
-    pub(crate) fn inbox(&self) -> SnapshotReceiver {
+    pub(crate) fn snapshot_receiver(&self) -> SnapshotReceiver {
         SnapshotReceiver::new(self.disk.clone())
     }
 

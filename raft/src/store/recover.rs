@@ -33,14 +33,14 @@ impl Store {
         let vote = disk.database.meta::<VoteRecord>(key::VOTE)?;
         let terms = (vote.map(|vote| vote.term), last.map(|last| last.term));
         let term = terms.0.max(terms.1).unwrap_or(0) + 1;
-        let at = LogIdRecord {
+        let log_id = LogIdRecord {
             term,
             leader: next.member,
             index: last.map_or(0, |last| last.index + 1),
         };
         let record = EntryRecord {
-            at,
-            body: PayloadRecord::Membership(membership),
+            log_id,
+            payload: PayloadRecord::Membership(membership),
         };
         let vote = VoteRecord {
             term,
@@ -49,7 +49,7 @@ impl Store {
         };
         let mut batch = WriteBatch::default();
         let log = disk.database.column(LOG)?;
-        batch.put_cf(log, index_key(at.index), encode(&record)?);
+        batch.put_cf(log, index_key(log_id.index), encode(&record)?);
         disk.database.put_meta(&mut batch, key::VOTE, &vote)?;
         disk.database.put_meta(&mut batch, key::IDENTITY, &next)?;
         disk.database.write(batch)?;
@@ -66,11 +66,11 @@ impl Store {
             .rows(LOG, &index_key(0), &index_key(u64::MAX), true)?
         {
             let record: EntryRecord = decode("log entry", &row?.1)?;
-            if let PayloadRecord::Membership(membership) = record.body {
+            if let PayloadRecord::Membership(membership) = record.payload {
                 return Ok(membership);
             }
         }
         let applied = disk.database.meta::<AppliedRow>(key::APPLIED)?;
-        Ok(applied.unwrap_or_default().covered.configured.membership)
+        Ok(applied.unwrap_or_default().meta.last_membership.membership)
     }
 }

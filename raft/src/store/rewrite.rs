@@ -66,7 +66,7 @@ fn replace(
         batch.put_cf(state, key, value);
     }
     let applied = database.meta::<AppliedRow>(key::APPLIED)?;
-    if let Some(last) = applied.and_then(|applied| applied.covered.last) {
+    if let Some(last) = applied.and_then(|applied| applied.meta.last_log_id) {
         let log = database.column(LOG)?;
         batch.delete_range_cf(log, index_key(0), index_key(last.index + 1));
         database.put_meta(&mut batch, key::PURGED, &last)?;

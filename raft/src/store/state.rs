@@ -52,7 +52,8 @@ pub(crate) struct StateMachine {
 /// The last applied log ID and membership. It is written in the same batch as the state.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AppliedRow {
-    pub(crate) covered: SnapshotMetaRecord,
+    #[serde(rename = "covered")]
+    pub(crate) meta: SnapshotMetaRecord,
     /// The highest member ID that has ever been in the membership. IDs are never reused, so a lower
     /// ID that is not in the membership belongs to a removed member.
     pub(crate) member_id_max: u64,
@@ -61,7 +62,7 @@ pub(crate) struct AppliedRow {
 impl AppliedRow {
     pub(super) fn advanced_to(self, covered: SnapshotMetaRecord) -> Self {
         let newest = covered
-            .configured
+            .last_membership
             .membership
             .nodes
             .keys()
@@ -70,7 +71,7 @@ impl AppliedRow {
             .unwrap_or(0);
         Self {
             member_id_max: self.member_id_max.max(newest),
-            covered,
+            meta: covered,
         }
     }
 }
@@ -81,7 +82,7 @@ impl AppliedRow {
     pub(super) fn installed_over(self, before: &Self) -> Self {
         let member_id_max = self.member_id_max.max(before.member_id_max);
         Self {
-            covered: self.covered,
+            meta: self.meta,
             member_id_max,
         }
     }
@@ -109,7 +110,7 @@ impl StateMachine {
     }
 
     fn apply_one(&mut self, record: EntryRecord, batch: &mut WriteBatch) -> io::Result<Vec<u8>> {
-        let (kind, payload) = match record.body {
+        let (kind, payload) = match record.payload {
             PayloadRecord::FirstOfTerm => (EntryKind::FirstOfTerm, Bytes::new()),
             PayloadRecord::Normal(payload) => (
                 EntryKind::Normal {
@@ -119,21 +120,21 @@ impl StateMachine {
             ),
             PayloadRecord::Membership(membership) => {
                 let configured = MembershipRecord {
-                    at: Some(record.at),
+                    log_id: Some(record.log_id),
                     membership: membership.clone(),
                 };
                 self.applied = std::mem::take(&mut self.applied).advanced_to(SnapshotMetaRecord {
-                    last: Some(record.at),
-                    configured,
+                    last_log_id: Some(record.log_id),
+                    last_membership: configured,
                 });
                 (EntryKind::Membership(membership), Bytes::new())
             }
         };
-        self.applied.covered.last = Some(record.at);
+        self.applied.meta.last_log_id = Some(record.log_id);
         let entry = EntryContext {
-            index: record.at.index,
-            term: record.at.term,
-            leader: record.at.leader,
+            index: record.log_id.index,
+            term: record.log_id.term,
+            leader: record.log_id.leader,
             kind,
         };
         // An uncaught panic would leave a core that looks alive but never applies another entry.
@@ -143,7 +144,7 @@ impl StateMachine {
         let Applied {
             reply,
             rows,
-            journal_prune_before: journal_from,
+            journal_prune_before: prune_before,
             journal_truncate,
         } = applied.map_err(|_| {
             self.disk
@@ -151,10 +152,10 @@ impl StateMachine {
         })?;
         self.unwritten += 1;
         self.must_write_state |= !matches!(entry.kind, EntryKind::Normal { opening: false })
-            || journal_from.is_some()
+            || prune_before.is_some()
             || journal_truncate.is_some()
             || rows.iter().any(|row| row.column == Column::Application);
-        if let Some(first) = journal_from {
+        if let Some(first) = prune_before {
             let column = self.disk.database.column(JOURNAL)?;
             batch.delete_range_cf(column, &[] as &[u8], &first);
         }
@@ -183,7 +184,7 @@ impl StateMachine {
     /// Returns whether the state write can be deferred because a burst is in progress.
     fn can_defer_state(&self) -> bool {
         let appended = self.disk.last_log_id().map_or(0, |last| last.index);
-        let applied = self.applied.covered.last.map_or(0, |last| last.index);
+        let applied = self.applied.meta.last_log_id.map_or(0, |last| last.index);
         !self.must_write_state && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
     }
 
@@ -235,10 +236,10 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let covered = self.applied.covered.clone();
+        let covered = self.applied.meta.clone();
         Ok((
-            covered.last.map(LogId::from),
-            covered.configured.try_into()?,
+            covered.last_log_id.map(LogId::from),
+            covered.last_membership.try_into()?,
         ))
     }
 
@@ -293,7 +294,7 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         Ok(Some(Snapshot {
             meta: pointer.meta()?,
-            snapshot: pointer.open(&self.disk.snapshot_dir),
+            snapshot: pointer.to_file(&self.disk.snapshot_dir),
         }))
     }
 }
@@ -373,7 +374,7 @@ mod tests {
             .await
             .unwrap();
         let opened = || store.state_machine(Count(0)).unwrap();
-        let stored = || opened().applied.covered.last.map(|last| last.index);
+        let stored = || opened().applied.meta.last_log_id.map(|last| last.index);
         let counts = || {
             let rows = store.disk.journal(&[], &[0xff], 99, false).unwrap();
             rows.into_iter().map(|(_, value)| value[0])

@@ -13,17 +13,20 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn ca_rotation_under_load_locks_out_the_old_ca() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     let term = hosts[0].member.view().term;
-    let old_ca_peer = outsider(2, CLUSTER, world.credentials(CLUSTER, 2), &hosts[0]).await;
-    let (old, new) = (&world.authority, Authority::create(CLUSTER, now()).unwrap());
+    let old_ca_peer = outsider(2, CLUSTER, cluster.credentials(CLUSTER, 2), &hosts[0]).await;
+    let (old, new) = (
+        &cluster.authority,
+        Authority::create(CLUSTER, now()).unwrap(),
+    );
     let both = format!("{}{}", old.certificate_pem, new.certificate_pem);
-    let only = new.certificate_pem.clone();
+    let new_only = new.certificate_pem.clone();
     let replaced = AtomicBool::new(false);
     let replacing = async {
-        for (trusted, issuer) in [(&both, old), (&both, &new), (&only, &new)] {
+        for (trusted, issuer) in [(&both, old), (&both, &new), (&new_only, &new)] {
             let response = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
             assert_eq!(
                 response.unwrap().0,

@@ -18,28 +18,31 @@ use crate::support::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_that_was_away_catches_up() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
-    let away = hosts.pop().unwrap();
-    away.member.shutdown().await;
+    let stopped = hosts.pop().unwrap();
+    stopped.member.shutdown().await;
     for value in 0..50 {
         put(&hosts[0], "a", &value.to_string()).await.unwrap();
     }
-    let back = world.start(3).await;
-    assert_converged(&[&hosts[0], &hosts[1], &back]).await;
-    assert_eq!(back.app.rows().get(b"a".as_slice()), Some(&b"=49".to_vec()));
+    let restarted = cluster.start(3).await;
+    assert_converged(&[&hosts[0], &hosts[1], &restarted]).await;
+    assert_eq!(
+        restarted.app.rows().get(b"a".as_slice()),
+        Some(&b"=49".to_vec())
+    );
     assert!(
         hosts
             .iter()
-            .all(|host| host.failures.lock().unwrap().is_empty())
+            .all(|host| host.fatal_errors.lock().unwrap().is_empty())
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_receives_the_leader_and_every_entry_kind() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(2).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(2).await;
     let opening = Payload::opening(b"open=1".to_vec());
     hosts[0]
         .member
@@ -49,14 +52,14 @@ async fn application_receives_the_leader_and_every_entry_kind() {
     let reply = put(&hosts[0], "a", "1").await.unwrap();
     assert_converged(&[&hosts[0], &hosts[1]]).await;
 
-    let seen = hosts[1].app.0.lock().unwrap().seen.clone();
+    let seen = hosts[1].app.0.lock().unwrap().applied_entries.clone();
     let indexes: Vec<u64> = seen.iter().map(|entry| entry.index).collect();
     assert_eq!(indexes, (0..=reply.index).collect::<Vec<_>>());
-    let of_term = seen
+    let blank_entry = seen
         .iter()
         .find(|entry| entry.kind == EntryKind::FirstOfTerm)
         .unwrap();
-    assert_eq!((of_term.term, of_term.leader), (reply.term, 1));
+    assert_eq!((blank_entry.term, blank_entry.leader), (reply.term, 1));
     assert!(
         seen.iter()
             .any(|entry| entry.kind == EntryKind::Normal { opening: true })
@@ -78,8 +81,8 @@ async fn application_receives_the_leader_and_every_entry_kind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_handed_over() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let before = hosts[0].member.view().term;
     let term = hosts[0]
@@ -105,8 +108,8 @@ async fn leadership_is_handed_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_not_handed_to_a_member_that_is_down() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(3).await;
     hosts.pop().unwrap().member.shutdown().await;
     put(&hosts[0], "a", "1").await.unwrap();
     let refused = hosts[0]
@@ -123,8 +126,8 @@ async fn leadership_is_not_handed_to_a_member_that_is_down() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_shuts_down_hands_over_first() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     let term = hosts[0].member.view().term;
     hosts.remove(0).member.shutdown().await;
@@ -140,8 +143,8 @@ async fn a_leader_that_shuts_down_hands_over_first() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn reads_are_linearizable_at_any_member() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     for value in 0..20 {
         let reply = put(&hosts[0], "a", &value.to_string()).await.unwrap();
         for host in &hosts {
@@ -155,8 +158,8 @@ async fn reads_are_linearizable_at_any_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn requests_fail_in_time_without_a_quorum() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     for host in hosts.drain(1..) {
         host.member.shutdown().await;
@@ -200,48 +203,56 @@ async fn requests_fail_in_time_without_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
-    let mut world = TestCluster::new();
-    world.snapshots = RaftSnapshotPolicy {
+    let mut cluster = TestCluster::new();
+    cluster.snapshots = RaftSnapshotPolicy {
         entries: 50,
         log_bytes: u64::MAX,
         keep: 16,
     };
-    let hosts = world.form(1).await;
+    let hosts = cluster.form(1).await;
     for value in 0..300 {
         put(&hosts[0], &format!("k{}", value % 40), &value.to_string())
             .await
             .unwrap();
     }
-    let snapshot_dir = world.store_dir(1).join("images");
+    let snapshot_dir = cluster.store_dir(1).join("images");
     eventually(
         "a snapshot is built and older ones are removed",
         || matches!(support::files_in(&snapshot_dir).as_slice(), [one] if one.ends_with(".image")),
     )
     .await;
 
-    let learner = world.start(2).await;
+    let learner = cluster.start(2).await;
     hosts[0]
         .member
         .add_learner(2, node(2, &learner.address), LONG_TIMEOUT)
         .await
         .unwrap();
     assert_converged(&[&hosts[0], &learner]).await;
-    let first_seen = learner.app.0.lock().unwrap().seen.first().unwrap().index;
+    let first_seen = learner
+        .app
+        .0
+        .lock()
+        .unwrap()
+        .applied_entries
+        .first()
+        .unwrap()
+        .index;
     assert!(
         first_seen > 200,
         "the learner applied entries from {first_seen} instead of installing a snapshot"
     );
-    let all = |host: &support::Host| {
+    let journal_rows = |host: &support::Host| {
         host.member
             .journal(&[], &[0xff; 9], usize::MAX, false)
             .unwrap()
     };
-    assert_eq!(all(&learner), all(&hosts[0]));
-    assert_eq!(all(&learner).len(), 300);
+    assert_eq!(journal_rows(&learner), journal_rows(&hosts[0]));
+    assert_eq!(journal_rows(&learner).len(), 300);
 
     let rows = learner.app.rows();
     learner.member.shutdown().await;
-    let learner = world.start(2).await;
+    let learner = cluster.start(2).await;
     assert_eq!(learner.app.rows(), rows);
     put(&hosts[0], "k0", "last").await.unwrap();
     assert_converged(&[&hosts[0], &learner]).await;
@@ -249,8 +260,8 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_restores_the_applied_state() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(1).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(1).await;
     for value in 0..20 {
         put(&hosts[0], &value.to_string(), "x").await.unwrap();
     }
@@ -258,12 +269,12 @@ async fn restart_restores_the_applied_state() {
     let rows = before.app.rows();
     let applied = before.member.view().last_applied.unwrap();
     before.member.shutdown().await;
-    let after = world.start(1).await;
+    let after = cluster.start(1).await;
     assert_eq!(after.app.rows(), rows);
     wait_until_leader(&after).await;
     put(&after, "more", "y").await.unwrap();
     // The state and `last_applied` are written atomically, so no entry is applied twice.
-    let first = after.app.0.lock().unwrap().seen[0].index;
+    let first = after.app.0.lock().unwrap().applied_entries[0].index;
     assert_eq!(first, applied + 1);
     let backwards = after.member.journal(&[], &[0xff; 9], 1, true).unwrap();
     assert_eq!(backwards.first().unwrap().1, b"more=y");
@@ -271,8 +282,8 @@ async fn restart_restores_the_applied_state() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn membership_changes_one_at_a_time() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     let leader = &hosts[0].member;
     let follower = hosts[1].member.demote(3, SHORT_TIMEOUT).await;
     assert_eq!(follower, Err(MembershipError::NotLeader));
@@ -294,8 +305,8 @@ async fn membership_changes_one_at_a_time() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idle_since_ignores_blank_entries_and_survives_restarts() {
-    let mut world = TestCluster::new();
-    let mut hosts = world.form(1).await;
+    let mut cluster = TestCluster::new();
+    let mut hosts = cluster.form(1).await;
     let reply = put(&hosts[0], "a", "1").await.unwrap();
     let host = hosts.pop().unwrap();
     assert_eq!(host.member.idle_since().unwrap().index, reply.index);
@@ -309,13 +320,13 @@ async fn idle_since_ignores_blank_entries_and_survives_restarts() {
     assert_eq!(opened.index, opening.index);
 
     host.member.shutdown().await;
-    let again = world.start(1).await;
+    let again = cluster.start(1).await;
     // The new term's blank entry does not count.
     wait_until_leader(&again).await;
     assert_eq!(again.member.idle_since().as_ref(), Some(&opened));
 
     again.member.shutdown().await;
-    let last = world.start(1).await;
+    let last = cluster.start(1).await;
     wait_until_leader(&last).await;
     assert_eq!(last.member.idle_since().as_ref(), Some(&opened));
     let evidence = last.member.quorum_evidence();
@@ -324,20 +335,20 @@ async fn idle_since_ignores_blank_entries_and_survives_restarts() {
         3,
         "a majority elected both leaders: {evidence:?}"
     );
-    assert!(evidence.is_sorted_by_key(|sign| sign.index));
+    assert!(evidence.is_sorted_by_key(|append| append.index));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn application_panic_is_fatal() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(1).await;
-    let died = put(&hosts[0], "panic", "1").await;
-    assert_eq!(died, Err(WriteError::OutcomeUnknown));
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(1).await;
+    let result = put(&hosts[0], "panic", "1").await;
+    assert_eq!(result, Err(WriteError::OutcomeUnknown));
     eventually("the fatal hook is called", || {
-        !hosts[0].failures.lock().unwrap().is_empty()
+        !hosts[0].fatal_errors.lock().unwrap().is_empty()
     })
     .await;
-    let reasons = hosts[0].failures.lock().unwrap().clone();
+    let reasons = hosts[0].fatal_errors.lock().unwrap().clone();
     assert!(reasons[0].contains("panicked"), "{reasons:?}");
     assert!(put(&hosts[0], "a", "1").await.is_err());
 }

@@ -19,7 +19,7 @@ use crate::support::{
     CLUSTER, KvApplication, LONG_TIMEOUT, SHORT_TIMEOUT, TIMING, identity, node, payload,
 };
 
-const DIR: &str = "RAFT_CRASH_DIR";
+const STORE_DIR_ENV: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;
 const ROUNDS: usize = 6;
 
@@ -27,14 +27,16 @@ const ROUNDS: usize = 6;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the body of a process that other tests start"]
 async fn child() {
-    let Ok(dir) = std::env::var(DIR) else { return };
+    let Ok(dir) = std::env::var(STORE_DIR_ENV) else {
+        return;
+    };
     let fatal = Fatal::new(|reason| {
         println!("fatal {reason}");
         // The daemon uses the same exit code for a fatal error.
         std::process::exit(70);
     });
-    let (member, register) = start(Path::new(&dir), fatal).await;
-    let first = register.rows().len();
+    let (member, app) = start(Path::new(&dir), fatal).await;
+    let first = app.rows().len();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| tokio::spawn(write(member.clone(), writer, first)))
         .collect();
@@ -67,7 +69,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
         listener,
         credentials: support::credentials(&authority, CLUSTER, 1),
         handler: Arc::new(|_, _| unreachable!("a single member receives no peer requests")),
-        joining: Arc::new(|_| false),
+        join_filter: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
         addresses: BTreeMap::new(),
@@ -78,14 +80,14 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
         log_bytes: u64::MAX,
         keep: 50,
     };
-    let register = KvApplication::default();
+    let app = KvApplication::default();
     let member = Member::start(
         Settings {
             timing: TIMING,
             snapshots,
         },
         store,
-        register.clone(),
+        app.clone(),
         peers,
     )
     .await
@@ -97,7 +99,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
         .wait_for(|now| now.leader == Some(1))
         .await
         .unwrap();
-    (member, register)
+    (member, app)
 }
 
 fn spawn(mut command: Command, dir: &Path) -> Child {
@@ -110,7 +112,7 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
             "--test-threads",
             "1",
         ])
-        .env(DIR, dir)
+        .env(STORE_DIR_ENV, dir)
         .stdout(Stdio::piped())
         .spawn()
         .unwrap()
@@ -118,7 +120,7 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
 
 /// Reads the child's output and kills the child after `enough` acknowledgements. Returns the
 /// acknowledged keys and the child's fatal error, if any.
-fn read_acknowledged(child: &mut Child, enough: usize) -> (Vec<String>, Option<String>) {
+fn read_acknowledged(child: &mut Child, kill_after: usize) -> (Vec<String>, Option<String>) {
     let mut acknowledged = Vec::new();
     for line in BufReader::new(child.stdout.take().unwrap()).lines() {
         let line = line.unwrap();
@@ -129,7 +131,7 @@ fn read_acknowledged(child: &mut Child, enough: usize) -> (Vec<String>, Option<S
             line.split_once("acknowledged ")
                 .map(|(_, key)| key.to_owned()),
         );
-        if acknowledged.len() == enough {
+        if acknowledged.len() == kill_after {
             // Keep reading until the pipe closes. Every key that was printed counts.
             child.kill().unwrap();
         }
@@ -140,9 +142,9 @@ fn read_acknowledged(child: &mut Child, enough: usize) -> (Vec<String>, Option<S
 /// Reopens the store and asserts that it contains every acknowledged key.
 async fn assert_keys_present(dir: &Path, acknowledged: &[String]) {
     let fatal = Fatal::new(|reason| panic!("{reason}"));
-    let (member, register) = start(dir, fatal).await;
+    let (member, app) = start(dir, fatal).await;
     member.read_index(LONG_TIMEOUT).await.unwrap();
-    let rows = register.rows();
+    let rows = app.rows();
     let lost: Vec<_> = acknowledged
         .iter()
         .filter(|key| !rows.contains_key(key.as_bytes()))
@@ -162,12 +164,12 @@ async fn sigkill_loses_no_acknowledged_write() {
     let mut acknowledged = Vec::new();
     for round in 0..ROUNDS {
         // Kill at a different point in each round, across several snapshots and log purges.
-        let enough = 37 + 311 * round;
+        let kill_after = 37 + 311 * round;
         let mut child = spawn(Command::new(std::env::current_exe().unwrap()), dir.path());
-        let (more, fatal) = read_acknowledged(&mut child, enough);
+        let (more, fatal) = read_acknowledged(&mut child, kill_after);
         child.wait().unwrap();
         assert_eq!(fatal, None);
-        assert!(more.len() >= enough);
+        assert!(more.len() >= kill_after);
         acknowledged.extend(more);
         assert_keys_present(dir.path(), &acknowledged).await;
     }

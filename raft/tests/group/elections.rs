@@ -27,22 +27,22 @@ fn isolate_member_3(from: u64, to: u64, _: MessageKind) -> FaultAction {
 async fn election_timeout_grows_after_a_heartbeat_gap() {
     let fixed_timeout_max = Duration::from_millis(2 * TIMING.election_max_ms);
     assert!(fixed_timeout_max < ADAPTIVE_TIMEOUT_MAX);
-    let (_world, cut, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     let contact_age = || hosts[2].member.leader_contact_age().unwrap();
 
     // The timeout is three times the longest recent gap, so this gap raises it to its limit.
     let gap = ADAPTIVE_TIMEOUT_MAX / 3;
-    cut.set(Some(isolate_member_3));
+    faults.set(Some(isolate_member_3));
     eventually("member 3 misses heartbeats", || contact_age() > gap).await;
-    cut.set(None);
+    faults.set(None);
     eventually("member 3 receives a heartbeat", || contact_age() < gap).await;
     put(&hosts[0], "a", "2").await.unwrap();
     assert_converged(&[&hosts[0], &hosts[2]]).await;
 
-    let pre_votes = cut.sent(3, MessageKind::PreVote);
-    cut.set(Some(isolate_member_3));
+    let pre_votes = faults.sent(3, MessageKind::PreVote);
+    faults.set(Some(isolate_member_3));
     eventually("member 3 starts a pre-vote", || {
-        cut.sent(3, MessageKind::PreVote) > pre_votes
+        faults.sent(3, MessageKind::PreVote) > pre_votes
     })
     .await;
     let waited = contact_age();
@@ -79,21 +79,21 @@ async fn released_transfer_flag_overrides_the_leader_lease() {
 /// Requests a vote for the term after `term`, encoded as released daemons encode it. Returns whether it was granted.
 async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transfer: bool) -> bool {
     #[derive(Serialize)]
-    struct Ballot {
+    struct WireVote {
         term: u64,
         node: u64,
         committed: bool,
     }
     #[derive(Serialize)]
-    struct Position {
+    struct WireLogId {
         term: u64,
         leader: u64,
         index: u64,
     }
     #[derive(Serialize)]
     struct VoteRequest {
-        ballot: Ballot,
-        last: Option<Position>,
+        ballot: WireVote,
+        last: Option<WireLogId>,
         leadership_transfer: bool,
     }
     #[derive(Deserialize)]
@@ -101,12 +101,12 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         granted: bool,
     }
     let body = rmp_serde::to_vec_named(&VoteRequest {
-        ballot: Ballot {
+        ballot: WireVote {
             term: term + 1,
             node: candidate.member.id(),
             committed: false,
         },
-        last: Some(Position {
+        last: Some(WireLogId {
             term,
             leader: 1,
             index: candidate.member.view().last_log.unwrap(),

@@ -21,16 +21,16 @@ fn runtime() -> Runtime {
 #[test]
 fn exited_leader_is_replaced_before_its_lease_expires() {
     let (leader_runtime, follower_runtime) = (runtime(), runtime());
-    let mut world = TestCluster::new();
-    world.timing = SLOW_ELECTIONS;
+    let mut cluster = TestCluster::new();
+    cluster.timing = SLOW_ELECTIONS;
     let first = leader_runtime.block_on(async {
-        let first = world.start(1).await;
+        let first = cluster.start(1).await;
         first.member.init(node(1, &first.address)).await.unwrap();
         wait_until_leader(&first).await;
         first
     });
     follower_runtime.block_on(async {
-        let hosts = world.grow(first, 3).await;
+        let hosts = cluster.grow(first, 3).await;
         wait_until_leader(&hosts[0]).await;
         // Retry, because the newly promoted voters may not have acknowledged the leader yet.
         while put(&hosts[0], "before", "it ends").await.is_err() {}

@@ -44,7 +44,7 @@ pub async fn outsider(id: u64, cluster: &str, credentials: Credentials, target: 
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials,
         handler: Arc::new(|_, _| unreachable!("the outsider receives no requests")),
-        joining: Arc::new(|_| false),
+        join_filter: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
         addresses: [(1, target.address.clone())].into(),
@@ -77,8 +77,8 @@ pub async fn get_from_member_1(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_can_call_application_routes() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(2).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(2).await;
     let response = get_from_member_1(&hosts[1].member.peer_client(), "/health")
         .await
         .unwrap();
@@ -96,12 +96,12 @@ async fn members_can_call_application_routes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_of_another_ca_is_refused() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(1).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(1).await;
     let other = Authority::create(CLUSTER, now()).unwrap();
     // The outsider trusts our CA, so the rejection must come from our listener.
     let trusting = Credentials {
-        authority_pem: world.authority.certificate_pem.clone(),
+        authority_pem: cluster.authority.certificate_pem.clone(),
         ..support::credentials(&other, CLUSTER, 2)
     };
     let outsider = outsider(2, CLUSTER, trusting, &hosts[0]).await;
@@ -111,9 +111,9 @@ async fn a_certificate_of_another_ca_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_names_another_cluster_is_refused() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(1).await;
-    let credentials = world.credentials("rock", 2);
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(1).await;
+    let credentials = cluster.credentials("rock", 2);
     let outsider = outsider(2, CLUSTER, credentials, &hosts[0]).await;
     let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
     assert!(refused.is_err(), "{refused:?}");
@@ -121,9 +121,9 @@ async fn a_certificate_that_names_another_cluster_is_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_rejects_a_server_with_the_wrong_member_id() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(2).await;
-    let credentials = world.credentials(CLUSTER, 3);
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(2).await;
+    let credentials = cluster.credentials(CLUSTER, 3);
     let outsider = outsider(3, CLUSTER, credentials, &hosts[1]).await;
     let refused = get_from_member_1(&outsider.member.peer_client(), "/health")
         .await
@@ -139,8 +139,8 @@ async fn client_rejects_a_server_with_the_wrong_member_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_member_is_refused_everywhere() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     // Member 3 can be promoted without its own acknowledgement, so it may not know any addresses
     // yet.
     assert_converged(&[&hosts[0], &hosts[2]]).await;
@@ -163,9 +163,9 @@ async fn a_removed_member_is_refused_everywhere() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unadmitted_member_can_join_but_not_call_the_application() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(1).await;
-    let credentials = world.credentials(CLUSTER, 7);
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(1).await;
+    let credentials = cluster.credentials(CLUSTER, 7);
     let newcomer = outsider(7, CLUSTER, credentials, &hosts[0]).await;
     let client = newcomer.member.peer_client();
     assert_eq!(
@@ -181,21 +181,21 @@ async fn unadmitted_member_can_join_but_not_call_the_application() {
 #[tokio::test(flavor = "multi_thread")]
 async fn vote_request_for_another_member_is_rejected() {
     #[derive(Serialize)]
-    struct Ballot {
+    struct WireVote {
         term: u64,
         node: u64,
         committed: bool,
     }
     #[derive(Serialize)]
     struct VoteRequest {
-        ballot: Ballot,
+        ballot: WireVote,
         last: Option<u64>,
         leadership_transfer: bool,
     }
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     let term = hosts[0].member.view().term;
-    let ballot = Ballot {
+    let ballot = WireVote {
         term: term + 10,
         node: 3,
         committed: false,
@@ -233,10 +233,10 @@ async fn vote_request_for_another_member_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn anonymous_host_can_only_call_join() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(1).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(1).await;
     let address = &hosts[0].address;
-    let ours = fingerprint(&world.authority.certificate_pem).unwrap();
+    let ours = fingerprint(&cluster.authority.certificate_pem).unwrap();
     let response = request_join(address, ours, get(JOIN), SHORT_TIMEOUT)
         .await
         .unwrap();
@@ -292,14 +292,14 @@ impl Faults for FaultInjector {
 }
 
 pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
-    let mut world = TestCluster::new();
+    let mut cluster = TestCluster::new();
     let faults = Arc::new(FaultInjector::default());
-    world.faults = Some(faults.clone());
-    let hosts = world.form(3).await;
+    cluster.faults = Some(faults.clone());
+    let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
     // A member that is isolated before it learns that it is a voter would never campaign.
     assert_converged(&hosts.iter().collect::<Vec<_>>()).await;
-    (world, faults, hosts)
+    (cluster, faults, hosts)
 }
 
 /// Waits until member 2 or 3 is the leader and has a quorum, and returns it.
@@ -317,7 +317,7 @@ async fn successor(hosts: &[Host]) -> &Host {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
-    let (_world, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     faults.set(Some(|from, to, _| {
         if from == 1 || to == 1 {
             FaultAction::Drop
@@ -348,7 +348,7 @@ async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
 /// would never start an election.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_can_send_but_not_receive_is_replaced() {
-    let (_world, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     faults.set(Some(|_, to, _| {
         if to == 1 {
             FaultAction::Drop
@@ -366,7 +366,7 @@ async fn leader_that_can_send_but_not_receive_is_replaced() {
 /// reconnects.
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_follower_does_not_depose_the_leader() {
-    let (_world, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     let term = hosts[0].member.view().term;
     faults.set(Some(|from, to, _| {
         if from == 3 || to == 3 {
@@ -393,7 +393,7 @@ async fn isolated_follower_does_not_depose_the_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dropped_request_times_out() {
-    let (_world, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     faults.set(Some(|_, _, kind| {
         if kind == MessageKind::Application {
             FaultAction::Drop
@@ -418,8 +418,8 @@ async fn dropped_request_times_out() {
 /// If such a member became the leader, every request forwarded to it would be lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_without_inbound_connectivity_is_not_elected() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     // Give the others an address for member 2 that has no listener, as if member 2 had announced
     // it.
@@ -451,8 +451,8 @@ async fn member_without_inbound_connectivity_is_not_elected() {
 /// A removed host may still hold the CA key and issue itself a certificate in a member's name.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_members_name_with_another_key_is_refused() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(2).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(2).await;
     let known = Signing::create().unwrap();
     let node_with_key = |key| support::node_with(2, &hosts[1].address, key);
     let key = public_key_hash(&known.csr_pem).unwrap();
@@ -462,11 +462,11 @@ async fn a_members_name_with_another_key_is_refused() {
     set.await.unwrap();
     let credentials = |request: &Signing| {
         let hosts = ["127.0.0.1".to_owned()];
-        let issued = world
+        let issued = cluster
             .authority
             .issue(&request.csr_pem, CLUSTER, 2, &hosts, now());
         Credentials {
-            authority_pem: world.authority.certificate_pem.clone(),
+            authority_pem: cluster.authority.certificate_pem.clone(),
             certificate_pem: issued.unwrap(),
             key_pem: request.key_pem.clone(),
         }
@@ -486,7 +486,7 @@ async fn a_members_name_with_another_key_is_refused() {
 /// Simulates followers that are distant or have busy disks.
 #[tokio::test(flavor = "multi_thread")]
 async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
-    let (_world, faults, hosts) = cluster_with_faults().await;
+    let (_cluster, faults, hosts) = cluster_with_faults().await;
     faults.set(Some(|_, _, kind| match kind {
         MessageKind::Append => FaultAction::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
         _ => FaultAction::Pass,

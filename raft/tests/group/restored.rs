@@ -36,10 +36,10 @@ fn copy_of(directory: &Path) -> TempDir {
     backup
 }
 
-async fn restore_and_start(world: &mut TestCluster, id: u64, backup: &TempDir) -> Host {
-    fs::remove_dir_all(world.store_dir(id)).unwrap();
-    copy(backup.path(), &world.store_dir(id));
-    world.start(id).await
+async fn restore_and_start(cluster: &mut TestCluster, id: u64, backup: &TempDir) -> Host {
+    fs::remove_dir_all(cluster.store_dir(id)).unwrap();
+    copy(backup.path(), &cluster.store_dir(id));
+    cluster.start(id).await
 }
 
 async fn wait_for_participation(host: &Host, wanted: Participation) {
@@ -69,7 +69,7 @@ async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
 
 async fn shut_down(hosts: &[&Host]) {
     for host in hosts {
-        assert_eq!(*host.failures.lock().unwrap(), Vec::<String>::new());
+        assert_eq!(*host.fatal_errors.lock().unwrap(), Vec::<String>::new());
         host.member.shutdown().await;
     }
 }
@@ -78,27 +78,27 @@ async fn shut_down(hosts: &[&Host]) {
 /// vote, the two could elect a leader without that write. `running` is whether member 3 runs while
 /// it is copied.
 async fn assert_restored_copy_is_outdated(running: bool) {
-    let mut world = TestCluster::new();
-    let [first, second, mut third] = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
+    let mut cluster = TestCluster::new();
+    let [first, second, mut third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
     if !running {
         third.member.shutdown().await;
     }
-    let backup = copy_of(&world.store_dir(3));
+    let backup = copy_of(&cluster.store_dir(3));
     if !running {
-        third = world.start(3).await;
+        third = cluster.start(3).await;
     }
     second.member.shutdown().await;
     put_via_leader(&[&first], "admin", "revoked").await;
     third.member.shutdown().await;
     for _ in 0..2 {
-        let third = restore_and_start(&mut world, 3, &backup).await;
+        let third = restore_and_start(&mut cluster, 3, &backup).await;
         wait_for_participation(&third, Participation::Outdated).await;
         third.member.shutdown().await;
     }
     // The member is still outdated after a plain restart.
-    let third = world.start(3).await;
-    let second = world.start(2).await;
+    let third = cluster.start(3).await;
+    let second = cluster.start(2).await;
     put_via_leader(&[&first, &second], "after", "it").await;
     wait_for_participation(&third, Participation::Outdated).await;
     eventually("members 1 and 2 have the same rows", || {
@@ -123,14 +123,14 @@ async fn a_copy_of_a_running_member_is_not_trusted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_restored_members_do_not_elect_each_other() {
-    let mut world = TestCluster::new();
-    let [first, second, third] = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
+    let mut cluster = TestCluster::new();
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
-    let backup = [2, 3].map(|id| copy_of(&world.store_dir(id)));
+    let backup = [2, 3].map(|id| copy_of(&cluster.store_dir(id)));
     put_via_leader(&[&first], "admin", "revoked").await;
     shut_down(&[&second, &third]).await;
-    let second = restore_and_start(&mut world, 2, &backup[0]).await;
-    let third = restore_and_start(&mut world, 3, &backup[1]).await;
+    let second = restore_and_start(&mut cluster, 2, &backup[0]).await;
+    let third = restore_and_start(&mut cluster, 3, &backup[1]).await;
     for host in [&second, &third] {
         wait_for_participation(host, Participation::Outdated).await;
         assert_ne!(host.member.view().role, Role::Leader);
@@ -159,17 +159,17 @@ impl Faults for ReportBlocker {
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_a_follower_that_lost_unreported_entries() {
     let blocker = Arc::new(ReportBlocker(AtomicBool::new(false)));
-    let mut world = TestCluster::new();
-    world.faults = Some(blocker.clone());
-    let [first, second, third] = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
+    let mut cluster = TestCluster::new();
+    cluster.faults = Some(blocker.clone());
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
     blocker.0.store(true, Ordering::SeqCst);
-    let backup = copy_of(&world.store_dir(3));
+    let backup = copy_of(&cluster.store_dir(3));
     put_via_leader(&[&first], "admin", "revoked").await;
     assert_converged(&[&first, &second, &third]).await;
     third.member.shutdown().await;
     blocker.0.store(false, Ordering::SeqCst);
-    let third = restore_and_start(&mut world, 3, &backup).await;
+    let third = restore_and_start(&mut cluster, 3, &backup).await;
     wait_for_participation(&third, Participation::Outdated).await;
     put_via_leader(&[&first], "after", "it").await;
     shut_down(&[&first, &second, &third]).await;
@@ -178,25 +178,25 @@ async fn leader_survives_a_follower_that_lost_unreported_entries() {
 /// The copy's membership contains no peers, so the startup check has no one to ask.
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_from_a_single_member_cluster_stops_leading() {
-    let mut world = TestCluster::new();
-    let [first] = <[Host; 1]>::try_from(world.form(1).await).ok().unwrap();
+    let mut cluster = TestCluster::new();
+    let [first] = <[Host; 1]>::try_from(cluster.form(1).await).ok().unwrap();
     first.member.shutdown().await;
-    let backup = copy_of(&world.store_dir(1));
-    let first = world.start(1).await;
-    let [first, second, third] = <[Host; 3]>::try_from(world.grow(first, 3).await)
+    let backup = copy_of(&cluster.store_dir(1));
+    let first = cluster.start(1).await;
+    let [first, second, third] = <[Host; 3]>::try_from(cluster.grow(first, 3).await)
         .ok()
         .unwrap();
     put_via_leader(&[&first, &second, &third], "admin", "revoked").await;
     first.member.shutdown().await;
-    let first = restore_and_start(&mut world, 1, &backup).await;
+    let first = restore_and_start(&mut cluster, 1, &backup).await;
     wait_for_participation(&first, Participation::Outdated).await;
     // The member may elect itself before a peer contacts it. It must then stop with a fatal error.
     eventually("member 1 is not the leader or has failed", || {
-        first.member.view().role != Role::Leader || !first.failures.lock().unwrap().is_empty()
+        first.member.view().role != Role::Leader || !first.fatal_errors.lock().unwrap().is_empty()
     })
     .await;
     first.member.shutdown().await;
-    let first = world.start(1).await;
+    let first = cluster.start(1).await;
     wait_for_participation(&first, Participation::Outdated).await;
     assert_ne!(first.member.view().role, Role::Leader);
     put_via_leader(&[&second, &third], "after", "it").await;
@@ -205,14 +205,14 @@ async fn copy_from_a_single_member_cluster_stops_leading() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_cluster_restart_needs_no_operator() {
-    let mut world = TestCluster::new();
-    let hosts = <[Host; 3]>::try_from(world.form(3).await).ok().unwrap();
+    let mut cluster = TestCluster::new();
+    let hosts = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     shut_down(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     let [first, second, third] = [
-        world.start(1).await,
-        world.start(2).await,
-        world.start(3).await,
+        cluster.start(1).await,
+        cluster.start(2).await,
+        cluster.start(3).await,
     ];
     put_via_leader(&[&first, &second, &third], "after", "it").await;
     for host in [&first, &second, &third] {
@@ -225,8 +225,8 @@ async fn full_cluster_restart_needs_no_operator() {
 /// members if they return.
 #[tokio::test(flavor = "multi_thread")]
 async fn recovery_from_one_survivor_excludes_the_old_members() {
-    let mut world = TestCluster::new();
-    let hosts = world.form(3).await;
+    let mut cluster = TestCluster::new();
+    let hosts = cluster.form(3).await;
     put(&hosts[0], "kept", "yes").await.unwrap();
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     shut_down(&[&hosts[0], &hosts[1], &hosts[2]]).await;
@@ -237,7 +237,7 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
             ..identity(3)
         };
         let fatal = Fatal::new(|reason| panic!("{reason}"));
-        Store::open(&world.store_dir(3), owner, Presence::MustExist, fatal)
+        Store::open(&cluster.store_dir(3), owner, Presence::MustExist, fatal)
     };
     open(1).unwrap().recover().unwrap();
     assert!(
@@ -245,9 +245,9 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
         "the store must belong to the new incarnation"
     );
 
-    let lost = [world.start(1).await, world.start(2).await];
-    world.incarnation = 2;
-    let survivor = world.start(3).await;
+    let lost = [cluster.start(1).await, cluster.start(2).await];
+    cluster.incarnation = 2;
+    let survivor = cluster.start(3).await;
     wait_until_leader(&survivor).await;
     assert_eq!(survivor.app.rows()[&b"kept"[..]], b"=yes");
     put(&survivor, "after", "yes").await.unwrap();

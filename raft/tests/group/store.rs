@@ -86,17 +86,17 @@ fn two_processes_do_not_share_a_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn corrupt_snapshot_is_rebuilt_from_the_state() {
-    let mut world = TestCluster::new();
-    world.snapshots = RaftSnapshotPolicy {
+    let mut cluster = TestCluster::new();
+    cluster.snapshots = RaftSnapshotPolicy {
         entries: 40,
         log_bytes: u64::MAX,
         keep: 8,
     };
-    let mut hosts = world.form(1).await;
+    let mut hosts = cluster.form(1).await;
     for value in 0..120 {
         put(&hosts[0], &format!("k{value}"), "x").await.unwrap();
     }
-    let snapshot_dir = world.store_dir(1).join("images");
+    let snapshot_dir = cluster.store_dir(1).join("images");
     let snapshot_name = || {
         files_in(&snapshot_dir)
             .into_iter()
@@ -113,10 +113,10 @@ async fn corrupt_snapshot_is_rebuilt_from_the_state() {
     bytes[middle] ^= 1;
     fs::write(&path, bytes).unwrap();
 
-    let host = world.start(1).await;
+    let host = cluster.start(1).await;
     wait_until_leader(&host).await;
     assert_eq!(host.app.rows(), rows);
-    let learner = world.start(2).await;
+    let learner = cluster.start(2).await;
     host.member
         .add_learner(2, node(2, &learner.address), LONG_TIMEOUT)
         .await

@@ -41,7 +41,7 @@ pub struct KvState {
     /// applied twice.
     pub last_applied: Option<u64>,
     pub rows: BTreeMap<Vec<u8>, Vec<u8>>,
-    pub seen: Vec<EntryContext>,
+    pub applied_entries: Vec<EntryContext>,
     pub restores: usize,
 }
 
@@ -71,7 +71,7 @@ impl Application for KvApplication {
             key: LAST_APPLIED_KEY.to_vec(),
             value: Some(entry.index.to_be_bytes().to_vec()),
         };
-        kv.seen.push(entry.clone());
+        kv.applied_entries.push(entry.clone());
         let EntryKind::Normal { .. } = entry.kind else {
             return Applied {
                 reply: Vec::new(),
@@ -117,7 +117,7 @@ pub struct Host {
     pub member: Member,
     pub app: KvApplication,
     pub address: String,
-    pub failures: Arc<Mutex<Vec<String>>>,
+    pub fatal_errors: Arc<Mutex<Vec<String>>>,
 }
 
 /// The CA, directories and settings from which a test starts its members.
@@ -177,7 +177,7 @@ impl TestCluster {
             listener,
             credentials: self.credentials(&group, id),
             handler: echo(id),
-            joining: Arc::new(|_| false),
+            join_filter: Arc::new(|_| false),
             anonymous_join: true,
             advertised: None,
             addresses: BTreeMap::new(),
@@ -194,7 +194,7 @@ impl TestCluster {
             member,
             app,
             address,
-            failures,
+            fatal_errors: failures,
         }
     }
 

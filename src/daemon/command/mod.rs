@@ -214,7 +214,7 @@ pub async fn serve(args: ServeArgs) -> Exit {
     };
     match daemon::serve(config, options).await {
         Ok(()) => Exit::Reached,
-        Err(error) => fail(exit_of(&error), error),
+        Err(error) => fail(exit_for_error(&error), error),
     }
 }
 
@@ -258,12 +258,13 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
             Err(error) => fail(Exit::Internal, error),
         };
     }
-    let own = path.to_owned();
+    let config_path = path.to_owned();
     let read: supervisor::SettingsLoader = Arc::new(move || {
         // Report only the first line of an error. The others quote the file, which can contain
         // secrets.
         let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
-        let config = load(&own, std::env::vars()).map_err(|error| first(error.to_string()))?;
+        let config =
+            load(&config_path, std::env::vars()).map_err(|error| first(error.to_string()))?;
         let settings = host::supervisor_settings(&config);
         let settings = settings.map_err(|error| error.to_string())?;
         Ok(supervisor::Settings {
@@ -428,7 +429,7 @@ fn report_bootstrap_error(error: bootstrap::Error) -> Exit {
     fail(exit, error)
 }
 
-fn exit_of(error: &Error) -> Exit {
+fn exit_for_error(error: &Error) -> Exit {
     match error.exit_code() {
         aegis_updates_server::daemon::EXIT_CONFIGURATION => Exit::Configuration,
         aegis_updates_server::daemon::EXIT_STORAGE => Exit::Storage,

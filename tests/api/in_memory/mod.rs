@@ -229,12 +229,12 @@ async fn plan_normalizes_input_and_redacts_url_query() {
 async fn plan_suggests_only_valid_next_commands() {
     let server = TestServer::new();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
-    let offered = async || {
+    let suggested_commands = async || {
         let shown = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
         shown.body["plan"]["next"].clone()
     };
     assert_eq!(
-        offered().await,
+        suggested_commands().await,
         json!(["plan execute p-1", "plan cancel p-1"])
     );
     let cancelled = server
@@ -242,7 +242,7 @@ async fn plan_suggests_only_valid_next_commands() {
         .await;
     assert_eq!(cancelled.status, StatusCode::OK, "{}", cancelled.body);
     assert_eq!(
-        offered().await,
+        suggested_commands().await,
         json!([]),
         "no node ran the release, so there is nothing to roll back"
     );
@@ -256,10 +256,10 @@ async fn idempotency_key_replays_write_and_rejects_different_body() {
     let first = server
         .send_with_key(admin, "POST", "/plan", &body, Some("k-1"))
         .await;
-    let again = server
+    let replay = server
         .send_with_key(admin, "POST", "/plan", &body, Some("k-1"))
         .await;
-    assert_eq!(first.body["plan"]["id"], again.body["plan"]["id"]);
+    assert_eq!(first.body["plan"]["id"], replay.body["plan"]["id"]);
     let other = body.replace("1.1.0", "1.2.0");
     let refused = server
         .send_with_key(admin, "POST", "/plan", &other, Some("k-1"))
@@ -523,6 +523,6 @@ fn cli_definition_is_valid() {
     ];
     assert!(Cli::try_parse_from(roll).is_ok());
     assert!(Cli::try_parse_from(["aegis-updates", "roll"]).is_err());
-    let half = ["aegis-updates", "roll", "1.1.0", "--url", "https://a/b"];
-    assert!(Cli::try_parse_from(half).is_ok());
+    let url_only = ["aegis-updates", "roll", "1.1.0", "--url", "https://a/b"];
+    assert!(Cli::try_parse_from(url_only).is_ok());
 }

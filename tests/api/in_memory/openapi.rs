@@ -33,9 +33,11 @@ async fn document_lists_exactly_the_routes() {
                 assert!(response["content"].is_object(), "{method} {path} {status}");
             }
             assert!(operation["security"].is_array(), "{method} {path}");
-            let named = operation["parameters"].as_array().expect("parameters");
-            let named = named.iter().filter(|parameter| parameter["in"] == "path");
-            assert_eq!(named.count(), path.matches('{').count(), "{path}");
+            let parameters = operation["parameters"].as_array().expect("parameters");
+            let parameters = parameters
+                .iter()
+                .filter(|parameter| parameter["in"] == "path");
+            assert_eq!(parameters.count(), path.matches('{').count(), "{path}");
         }
     }
     let routes = ROUTES.iter().map(|route| {
@@ -101,7 +103,7 @@ async fn schema_enums_match_rust_types() {
 #[test]
 fn no_route_bypasses_the_route_table() {
     let source = concat!(env!("CARGO_MANIFEST_DIR"), "/crates/server/src/http");
-    let mut added = Vec::new();
+    let mut registrations = Vec::new();
     let mut pending = vec![std::path::PathBuf::from(source)];
     while let Some(path) = pending.pop() {
         if let Ok(entries) = std::fs::read_dir(&path) {
@@ -116,10 +118,10 @@ fn no_route_bypasses_the_route_table() {
             .sum();
         if count > 0 {
             let name = path.file_name().expect("a name").to_string_lossy();
-            added.push((name.into_owned(), count));
+            registrations.push((name.into_owned(), count));
         }
     }
-    added.sort();
+    registrations.sort();
     let expected = [("probes.rs".to_owned(), 4), ("router.rs".to_owned(), 3)];
-    assert_eq!(added, expected);
+    assert_eq!(registrations, expected);
 }

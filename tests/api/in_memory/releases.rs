@@ -94,7 +94,7 @@ async fn trusted_repository_requires_signed_releases() {
         (200, &json!(null))
     );
     // `InMemoryService` allows unsigned releases only with the second repository.
-    for (url, lax) in [
+    for (url, allows_unsigned) in [
         ("https://ok.example/signed", false),
         ("https://ok.example/lax", true),
     ] {
@@ -105,10 +105,10 @@ async fn trusted_repository_requires_signed_releases() {
         );
 
         let (status, body) = create_plan(&server, json!({ "version": "1.2.0" })).await;
-        let from = json!(format!("{url}/targets/1.2.0"));
+        let expected_url = json!(format!("{url}/targets/1.2.0"));
         assert_eq!(
             (status, &body["plan"]["binary_url"]),
-            (201, &from),
+            (201, &expected_url),
             "{body}"
         );
         assert_eq!(body["plan"]["sha256"], digest("1.2.0"));
@@ -126,7 +126,7 @@ async fn trusted_repository_requires_signed_releases() {
         // An unsigned release is accepted only if the host's own configuration allows it.
         let unsigned = json!({ "version": "1.4.0", "binary_url": URL });
         let (status, _) = create_plan(&server, unsigned).await;
-        assert_eq!(status, if lax { 201 } else { 422 });
+        assert_eq!(status, if allows_unsigned { 201 } else { 422 });
     }
     let listed = read("/releases").await.body;
     assert_eq!(listed["releases"][1]["not_for_us"], json!(null), "{listed}");

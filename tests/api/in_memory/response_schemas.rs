@@ -55,12 +55,12 @@ async fn responses_match_their_schemas() {
         let operation = &document["paths"][format!("{PREFIX}{path}")][method.to_lowercase()];
         let response_spec = &operation["responses"][response.status.as_str()];
         let schema = &response_spec["content"]["application/json"]["schema"];
-        let at = format!("{method} {uri}: {}", response.status);
-        assert!(schema.is_object(), "{at} is not described");
+        let location = format!("{method} {uri}: {}", response.status);
+        assert!(schema.is_object(), "{location} is not described");
         let validator = SchemaValidator {
             document: &document,
         };
-        if let Err(why) = validator.validate(schema, &response.body, &at) {
+        if let Err(why) = validator.validate(schema, &response.body, &location) {
             panic!("{why}\n{}", response.body);
         }
     }
@@ -82,7 +82,7 @@ async fn plan_matches_schema_for_every_node_status() {
         document: &document,
     };
     let mut seen = BTreeSet::new();
-    for status in states() {
+    for status in node_statuses() {
         server.service.set_node_statuses(&status);
         let response = server.send_as_admin("GET", "/plans/p-1", &json!({})).await;
         if let Err(why) = validator.validate(schema, &response.body, "p-1") {
@@ -98,10 +98,10 @@ async fn plan_matches_schema_for_every_node_status() {
 }
 
 /// Returns every status that a node can have in a plan.
-fn states() -> Vec<Status> {
+fn node_statuses() -> Vec<Status> {
     let (class, detail) = (Class::HealthGateFailed, "it answers 503".to_owned());
     let reason = "it is replaced".to_owned();
-    let mut states = vec![
+    let mut node_statuses = vec![
         Status::Pending,
         Status::Staging,
         Status::Staged,
@@ -118,9 +118,9 @@ fn states() -> Vec<Status> {
     ];
     let steps = Step::GRANTED_STEPS.into_iter().chain([Step::Drained]);
     for step in steps.map(Some) {
-        states.extend([Status::Updating { step }, Status::RollingBack { step }]);
+        node_statuses.extend([Status::Updating { step }, Status::RollingBack { step }]);
     }
-    states
+    node_statuses
 }
 
 /// A minimal JSON Schema validator for the keywords that the OpenAPI document uses.
@@ -129,16 +129,16 @@ struct SchemaValidator<'a> {
 }
 
 impl SchemaValidator<'_> {
-    fn validate(&self, schema: &Value, value: &Value, at: &str) -> Result<(), String> {
+    fn validate(&self, schema: &Value, value: &Value, location: &str) -> Result<(), String> {
         if let Some(reference) = schema["$ref"].as_str() {
             let pointer = reference.trim_start_matches('#');
             let schema = self.document.pointer(pointer);
-            return self.validate(schema.ok_or(reference)?, value, at);
+            return self.validate(schema.ok_or(reference)?, value, location);
         }
         if let Some(alternatives) = schema["oneOf"].as_array() {
             let errors: Vec<_> = alternatives
                 .iter()
-                .filter_map(|alternative| self.validate(alternative, value, at).err())
+                .filter_map(|alternative| self.validate(alternative, value, location).err())
                 .collect();
             return if errors.len() < alternatives.len() {
                 Ok(())
@@ -152,18 +152,18 @@ impl SchemaValidator<'_> {
             kind => vec![kind.clone()],
         };
         if !kinds.contains(&json!(kind(value))) {
-            return Err(format!("{at}: {} is no {kinds:?}", kind(value)));
+            return Err(format!("{location}: {} is no {kinds:?}", kind(value)));
         }
         if let Some(choices) = schema["enum"].as_array()
             && !choices.contains(value)
         {
-            return Err(format!("{at}: {value} is none of {choices:?}"));
+            return Err(format!("{location}: {value} is none of {choices:?}"));
         }
         match value {
-            Value::Object(fields) => self.validate_fields(schema, fields, at),
+            Value::Object(fields) => self.validate_fields(schema, fields, location),
             Value::Array(elements) => elements
                 .iter()
-                .try_for_each(|element| self.validate(&schema["items"], element, at)),
+                .try_for_each(|element| self.validate(&schema["items"], element, location)),
             _ => Ok(()),
         }
     }
@@ -174,20 +174,20 @@ impl SchemaValidator<'_> {
         &self,
         schema: &Value,
         fields: &serde_json::Map<String, Value>,
-        at: &str,
+        location: &str,
     ) -> Result<(), String> {
         let Some(properties) = schema["properties"].as_object() else {
-            let each = &schema["additionalProperties"];
+            let value_schema = &schema["additionalProperties"];
             let mut fields = fields.iter();
-            return fields.try_for_each(|(_, field)| self.validate(each, field, at));
+            return fields.try_for_each(|(_, field)| self.validate(value_schema, field, location));
         };
         if let Some(missing) = properties.keys().find(|name| !fields.contains_key(*name)) {
-            return Err(format!("{at}: {missing} is missing"));
+            return Err(format!("{location}: {missing} is missing"));
         }
         fields.iter().try_for_each(|(name, field)| {
             let schema = properties.get(name);
-            let schema = schema.ok_or_else(|| format!("{at}: {name} is not described"))?;
-            self.validate(schema, field, &format!("{at} {name}"))
+            let schema = schema.ok_or_else(|| format!("{location}: {name} is not described"))?;
+            self.validate(schema, field, &format!("{location} {name}"))
         })
     }
 }

@@ -51,15 +51,15 @@ async fn route_can_respond_before_body_ends() {
         arrived: Instant::now(),
         principal: Principal::Host {
             member: MemberId(1),
-            person: None,
+            login: None,
         },
         method: Method::POST,
         uri: Uri::from_static("/parts"),
         params: BTreeMap::new(),
         headers: HeaderMap::new(),
-        query: Query::of("", &route).expect("an empty query is valid"),
+        query: Query::parse("", &route).expect("an empty query is valid"),
         reason: None,
-        request: None,
+        idempotency_key: None,
     };
     let first = Ok::<_, Infallible>(Bytes::from_static(b"first"));
     let endless = stream::iter([first]).chain(stream::pending());

@@ -49,8 +49,8 @@ impl TestServer {
         let token = format!("Bearer {}", secret_of(Role::Operator));
         let headers = [HOST, origin, ("authorization", &token)];
         let response = self.browse("POST", "/session", &headers).await;
-        let given = response.headers()[header::SET_COOKIE].to_str().unwrap();
-        let (cookie, attributes) = given.split_once(';').unwrap();
+        let set_cookie = response.headers()[header::SET_COOKIE].to_str().unwrap();
+        let (cookie, attributes) = set_cookie.split_once(';').unwrap();
         (cookie.to_owned(), attributes.to_owned())
     }
 }
@@ -84,12 +84,12 @@ async fn cookie_writes_require_same_origin() {
     assert_eq!(server.status("GET", "/whoami", &[HOST, cookie]).await, 200);
     assert_eq!(server.status("GET", "/whoami", &[HOST]).await, 401);
     let elsewhere = ("origin", "https://elsewhere.example");
-    let hidden = ("origin", "null");
+    let opaque_origin = ("origin", "null");
     for others in [
         &[SAME_ORIGIN][..],
         &[PAGE_HEADER],
         &[PAGE_HEADER, elsewhere],
-        &[PAGE_HEADER, hidden],
+        &[PAGE_HEADER, opaque_origin],
     ] {
         let headers = [&[HOST, cookie], others].concat();
         let refused = server.status("POST", "/plans/p-1/cancel", &headers).await;

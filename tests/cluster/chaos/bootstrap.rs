@@ -49,14 +49,14 @@ impl ChaosCluster {
         self.clone()
             .start_member(name.clone(), id, address, credentials, authority)
             .await;
-        let seat = RaftNode {
+        let entry = RaftNode {
             name: name.to_string(),
             peer_addr: address.to_string(),
             key: None,
         };
         self.call_with_timeout(WAIT_TIMEOUT, &name, async move |member_service| {
             let replica = member_service.replica();
-            replica.member().init(seat).await.unwrap();
+            replica.member().init(entry).await.unwrap();
             let form = replica.member_request(Command::FormCluster(form_command));
             while replica.state().head.cluster.is_none() {
                 // This fails until the member has elected itself.
@@ -77,7 +77,7 @@ impl ChaosCluster {
             peer: address.to_string(),
             zone: None,
             key: None,
-            watched: false,
+            observe_only: false,
             settings: Settings {
                 quorum_loss_grace_ms: self.config.grace_ms,
                 url_allow: vec!["https://".to_owned()],
@@ -111,10 +111,10 @@ impl ChaosCluster {
                 peer: address.to_string(),
                 zone: None,
                 key: None,
-                watched: false,
+                observe_only: false,
             },
             csr_pem: request.csr_pem,
-            supports: Some(Supported::OURS),
+            supports: Some(Supported::THIS_BUILD),
         };
         let began = Instant::now();
         let admitted = loop {
@@ -151,13 +151,13 @@ impl ChaosCluster {
         join_request: &JoinRequest,
     ) -> Option<Admitted> {
         let address = {
-            let seats = self.members.lock().unwrap();
-            seats.get(contact)?.host.address.to_string()
+            let members = self.members.lock().unwrap();
+            members.get(contact)?.host.address.to_string()
         };
         let body = Bytes::from(wire::encode(join_request).ok()?);
         let request = http::Request::post(JOIN).body(body).ok()?;
-        let ours = fingerprint(&self.authority.certificate_pem).ok()?;
-        let response = request_join(&address, ours, request, REQUEST_TIMEOUT)
+        let ca_fingerprint = fingerprint(&self.authority.certificate_pem).ok()?;
+        let response = request_join(&address, ca_fingerprint, request, REQUEST_TIMEOUT)
             .await
             .ok()?;
         match wire::decode(response.body()).ok()? {
@@ -193,11 +193,11 @@ impl ChaosCluster {
             authority,
         });
         let life = Life::begin(place.clone(), self.clone()).await;
-        let seat = MemberEntry {
+        let entry = MemberEntry {
             host: place,
             daemon: Some(life),
             has_fault: false,
         };
-        self.members.lock().unwrap().insert(name, seat);
+        self.members.lock().unwrap().insert(name, entry);
     }
 }

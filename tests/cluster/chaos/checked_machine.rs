@@ -49,7 +49,7 @@ pub struct CheckedMachine {
 
 /// Checks the entries that the members of one round apply, and collects violations.
 pub struct LogChecker {
-    known: Mutex<CheckerState>,
+    state: Mutex<CheckerState>,
     fleet: Arc<Fleet>,
     coverage: Arc<Coverage>,
     /// The member, log index and time of every applied entry.
@@ -60,11 +60,11 @@ pub struct LogChecker {
 struct CheckerState {
     digests: BTreeMap<u64, Digest>,
     /// The highest log index that has been checked.
-    newest: u64,
+    last_checked_index: u64,
     commit_gaps: CommitGaps,
     generations: BTreeMap<NodeName, Generation>,
     /// The state that the shared rules in `rules` derive from the journal (the audit log).
-    standing: JournalState,
+    journal_state: JournalState,
     violations: Vec<String>,
 }
 
@@ -103,12 +103,12 @@ impl Application for CheckedMachine {
 
 impl LogChecker {
     pub fn new(strategy: Strategy, fleet: Arc<Fleet>, coverage: Arc<Coverage>) -> Self {
-        let known = CheckerState {
-            standing: JournalState::new(strategy),
+        let checker_state = CheckerState {
+            journal_state: JournalState::new(strategy),
             ..CheckerState::default()
         };
         Self {
-            known: Mutex::new(known),
+            state: Mutex::new(checker_state),
             fleet,
             coverage,
             trace: Mutex::default(),
@@ -116,19 +116,23 @@ impl LogChecker {
     }
 
     pub fn report_violation(&self, what: String) {
-        self.known.lock().unwrap().violations.push(what);
+        self.state.lock().unwrap().violations.push(what);
     }
 
     pub fn take_violations(&self) -> Vec<String> {
-        std::mem::take(&mut self.known.lock().unwrap().violations)
+        std::mem::take(&mut self.state.lock().unwrap().violations)
     }
 
     /// Returns a digest of the whole run: when each member applied each entry, the resulting
     /// states, and the client history.
     pub fn trace(&self, history: &History) -> Digest {
         let applied = self.trace.lock().unwrap();
-        let known = self.known.lock().unwrap();
-        let all = format!("{applied:?} {:?} {}", known.digests, history.trace());
+        let checker_state = self.state.lock().unwrap();
+        let all = format!(
+            "{applied:?} {:?} {}",
+            checker_state.digests,
+            history.trace()
+        );
         Digest::of(all.as_bytes())
     }
 
@@ -137,14 +141,14 @@ impl LogChecker {
         if index.is_multiple_of(DIGEST_EVERY) {
             self.compare(me, state);
         }
-        let mut known = self.known.lock().unwrap();
-        if index <= known.newest {
+        let mut checker_state = self.state.lock().unwrap();
+        if index <= checker_state.last_checked_index {
             return;
         }
-        known.newest = index;
-        known.commit_gaps.record_commit(now_ms());
+        checker_state.last_checked_index = index;
+        checker_state.commit_gaps.record_commit(now_ms());
         for violation in check(state) {
-            known
+            checker_state
                 .violations
                 .push(format!("check at {index}: {violation:?}"));
         }
@@ -153,25 +157,25 @@ impl LogChecker {
             .iter()
             .map(|(name, node)| (name, node.generation));
         if let Err(detail) =
-            at_most_once::check_generations_increase(&mut known.generations, generations)
+            at_most_once::check_generations_increase(&mut checker_state.generations, generations)
         {
-            known.violations.push(format!("I8: {detail}"));
+            checker_state.violations.push(format!("I8: {detail}"));
         }
         for record in facts {
             tracing::debug!(index, fact = ?record.fact, "written");
-            if let Some((which, detail)) =
-                rules::first_violation(&known.standing, record.term, &record.fact)
+            if let Some((invariant, detail)) =
+                rules::first_violation(&checker_state.journal_state, record.term, &record.fact)
             {
-                known
+                checker_state
                     .violations
-                    .push(format!("{which}: {detail} (entry {index})"));
+                    .push(format!("{invariant}: {detail} (entry {index})"));
             }
-            known.standing.apply(record.term, &record.fact);
-            self.check_fact(&mut known, state, &record.fact);
+            checker_state.journal_state.apply(record.term, &record.fact);
+            self.check_fact(&mut checker_state, state, &record.fact);
         }
     }
 
-    fn check_fact(&self, known: &mut CheckerState, state: &State, fact: &Fact) {
+    fn check_fact(&self, checker_state: &mut CheckerState, state: &State, fact: &Fact) {
         match fact {
             Fact::PlanStatus { plan, to, .. } => {
                 self.coverage.count(to);
@@ -179,22 +183,26 @@ impl LogChecker {
                 if let Some(Err(detail)) =
                     plan.map(|plan| plan_outcome::check_plan_outcome(state, plan))
                 {
-                    known.violations.push(format!("I10: {detail}"));
+                    checker_state.violations.push(format!("I10: {detail}"));
                 }
             }
             Fact::QuorumLost { cause, .. } if cause.contains("voters") => {
                 let cluster = state.head.cluster.as_ref();
-                let grace = cluster.map_or(0, |known| known.settings.quorum_loss_grace_ms);
+                let grace = cluster.map_or(0, |checker_state| {
+                    checker_state.settings.quorum_loss_grace_ms
+                });
                 self.coverage.count("quorum_lost");
-                if let Err(detail) = known.commit_gaps.check_quorum_loss(grace) {
-                    known.violations.push(format!("I22: {detail}: {cause}"));
+                if let Err(detail) = checker_state.commit_gaps.check_quorum_loss(grace) {
+                    checker_state
+                        .violations
+                        .push(format!("I22: {detail}: {cause}"));
                 }
             }
             Fact::NodeRemoved { node } => self.fleet.with(|hosts| hosts.mark_removed(node)),
-            Fact::Alarm { detail } => known.violations.push(format!("alarm: {detail}")),
+            Fact::Alarm { detail } => checker_state.violations.push(format!("alarm: {detail}")),
             Fact::ActedIsolated { .. } => self.coverage.count("acted_alone"),
             Fact::ExternalChange { detail, .. } => {
-                known
+                checker_state
                     .violations
                     .push(format!("unexpected external change: {detail}"));
             }
@@ -214,11 +222,11 @@ impl LogChecker {
             Ok(digest) => digest,
             Err(error) => return self.report_violation(format!("I14: member {member}: {error}")),
         };
-        let mut known = self.known.lock().unwrap();
-        let first = *known.digests.entry(index).or_insert(digest);
-        let place = usize::try_from(index).unwrap_or(usize::MAX);
-        if let Err(detail) = state_digest::check_digests_match(member, place, first, digest) {
-            known.violations.push(format!("I14: {detail}"));
+        let mut checker_state = self.state.lock().unwrap();
+        let first = *checker_state.digests.entry(index).or_insert(digest);
+        let position = usize::try_from(index).unwrap_or(usize::MAX);
+        if let Err(detail) = state_digest::check_digests_match(member, position, first, digest) {
+            checker_state.violations.push(format!("I14: {detail}"));
         }
     }
 }
@@ -226,13 +234,13 @@ impl LogChecker {
 #[test]
 fn detects_diverging_member_state() {
     let fleet = Arc::new(Fleet::new(Default::default(), Digest::of(b"old"), 1));
-    let watch = LogChecker::new(Strategy::default(), fleet, Arc::default());
+    let checker = LogChecker::new(Strategy::default(), fleet, Arc::default());
     let mut state = State::default();
     state.head.applied = 4;
-    watch.compare(MemberId(1), &state);
-    watch.compare(MemberId(2), &state);
-    assert_eq!(watch.take_violations(), Vec::<String>::new());
-    state.head.next_plan = 9;
-    watch.compare(MemberId(3), &state);
-    assert_eq!(watch.take_violations().len(), 1);
+    checker.compare(MemberId(1), &state);
+    checker.compare(MemberId(2), &state);
+    assert_eq!(checker.take_violations(), Vec::<String>::new());
+    state.head.plans_created = 9;
+    checker.compare(MemberId(3), &state);
+    assert_eq!(checker.take_violations().len(), 1);
 }

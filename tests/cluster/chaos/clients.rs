@@ -33,7 +33,7 @@ pub struct Client {
     /// The percentage of requests that create or control a plan.
     pub plan_command_percent: u64,
     /// The minimum and maximum delay between two requests, in milliseconds.
-    pub pause: (u64, u64),
+    pub pause_ms: (u64, u64),
     /// The number of tokens written so far, which makes their names unique.
     pub tokens_written: u64,
     /// Distinguishes this client's token names from those of other clients.
@@ -44,16 +44,16 @@ impl Client {
     pub async fn run(mut self, stop: watch::Receiver<bool>) {
         let mut known = None;
         while !*stop.borrow() {
-            let (least, most) = self.pause;
-            let pause = self.random.between(least, most);
+            let (min_ms, max_ms) = self.pause_ms;
+            let pause = self.random.between(min_ms, max_ms);
             sleep(Duration::from_millis(pause)).await;
-            let drawn = self.random.between(0, 99);
+            let percentile = self.random.between(0, 99);
             match &known {
-                Some(state) if drawn < self.plan_command_percent => {
+                Some(state) if percentile < self.plan_command_percent => {
                     self.send_plan_command(&Arc::clone(state)).await
                 }
                 // A further 15% of the requests write a token, and the rest are reads.
-                _ if drawn < self.plan_command_percent + 15 => self.write_token().await,
+                _ if percentile < self.plan_command_percent + 15 => self.write_token().await,
                 _ => known = self.read().await.or(known),
             }
         }
@@ -77,15 +77,16 @@ impl Client {
 
     /// Sends a random plan command that suits `state`.
     async fn send_plan_command(&mut self, state: &State) {
-        let drawn = self.random.between(0, 99);
-        if let Some(plan) = state.live_plan() {
-            let steered = match plan.status {
-                Status::Paused { of, quorum_lost } => {
-                    self.command_for_paused(plan, of, quorum_lost, drawn)
-                }
-                _ => self.command_for_running(plan, drawn),
+        let percentile = self.random.between(0, 99);
+        if let Some(plan) = state.active_plan() {
+            let chosen = match plan.status {
+                Status::Paused {
+                    direction: of,
+                    quorum_lost,
+                } => self.command_for_paused(plan, of, quorum_lost, percentile),
+                _ => self.command_for_running(plan, percentile),
             };
-            if let Some((event, command)) = steered {
+            if let Some((event, command)) = chosen {
                 self.submit_plan_command(plan.id, event, command).await;
             }
             return;
@@ -93,14 +94,14 @@ impl Client {
         let pending = |plan: &&Plan| plan.status == Status::Pending;
         if let Some(plan) = state.plans.values().find(pending) {
             let (id, revision) = (plan.id, Some(plan.revision));
-            let (event, command) = match drawn {
+            let (event, command) = match percentile {
                 0..=4 => ("cancel", Command::CancelPlan(CancelPlan { plan: id })),
                 _ => (
                     "execute",
                     Command::ExecutePlan(ExecutePlan {
                         plan: id,
                         revision,
-                        basis: None,
+                        preview_digest: None,
                     }),
                 ),
             };
@@ -108,7 +109,7 @@ impl Client {
         }
         let last = state.plans.values().next_back();
         match last {
-            Some(plan) if drawn < 20 && plan.status.is_final() => {
+            Some(plan) if percentile < 20 && plan.status.is_final() => {
                 let (plan, nodes) = (plan.id, None);
                 let command = Command::RollBackPlan(RollBackPlan {
                     plan,
@@ -117,12 +118,12 @@ impl Client {
                 });
                 self.submit_plan_command(plan, "rollback", command).await;
             }
-            _ if state.plans.len() < PLANS_MAX => self.create().await,
+            _ if state.plans.len() < PLANS_MAX => self.create_plan().await,
             _ => {}
         }
     }
 
-    async fn create(&mut self) {
+    async fn create_plan(&mut self) {
         let (number, bad) = (self.cluster.next_number(), self.random.percent(40));
         let bad = bad && !self.cluster.config.calm;
         let random = &mut self.random;
@@ -148,9 +149,9 @@ impl Client {
         plan: &Plan,
         of: Direction,
         quorum_lost: bool,
-        drawn: u64,
+        percentile: u64,
     ) -> Option<(&'static str, Command)> {
-        match drawn {
+        match percentile {
             0..=49 => {
                 let back = of == Direction::Back || self.random.percent(20);
                 let asked = if back {
@@ -174,9 +175,13 @@ impl Client {
 
     /// Picks a command for a running plan, or usually none. `percentile` is a random number from 0
     /// to 99.
-    fn command_for_running(&mut self, plan: &Plan, drawn: u64) -> Option<(&'static str, Command)> {
+    fn command_for_running(
+        &mut self,
+        plan: &Plan,
+        percentile: u64,
+    ) -> Option<(&'static str, Command)> {
         let id = plan.id;
-        match drawn {
+        match percentile {
             _ if self.cluster.config.calm => None,
             0..=9 => Some(("pause", Command::PausePlan(PausePlan { plan: id }))),
             10 => Some(("cancel", Command::CancelPlan(CancelPlan { plan: id }))),

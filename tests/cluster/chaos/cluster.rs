@@ -43,7 +43,7 @@ pub struct ChaosCluster {
     pub stalled: Mutex<Vec<NodeName>>,
     random: Mutex<Random>,
     pub authority: Authority,
-    numbers: AtomicU64,
+    counter: AtomicU64,
 }
 
 /// A member's host and its daemon, which is `None` while it is dead.
@@ -56,7 +56,7 @@ pub struct MemberEntry {
 
 impl ChaosCluster {
     /// Forms the cluster and waits until every member is a voter.
-    pub async fn form(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
+    pub async fn form(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
         let mut random = Random::new(seed);
         let old = Digest::of(b"1.0.0");
         let release = Release {
@@ -68,10 +68,10 @@ impl ChaosCluster {
             default_behaviour: Behaviour::Good,
             overrides: BTreeMap::new(),
         };
-        let allowed = setting.strategy.max_unavailable as usize;
+        let allowed = config.strategy.max_unavailable as usize;
         let fleet = Arc::new(Fleet::new(Catalog::from([(old, release)]), old, allowed));
-        let watch = LogChecker::new(setting.strategy.clone(), fleet.clone(), coverage.clone());
-        let world = Arc::new(Self {
+        let watch = LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
+        let cluster = Arc::new(Self {
             network: Arc::new(FaultyNetwork::new(random.split(), coverage.clone())),
             checker: Arc::new(watch),
             fleet,
@@ -81,26 +81,26 @@ impl ChaosCluster {
             stalled: Mutex::default(),
             random: Mutex::new(random),
             authority: Authority::create(CLUSTER, wall_now()).unwrap(),
-            numbers: AtomicU64::new(1),
-            config: setting,
+            counter: AtomicU64::new(1),
+            config,
         });
-        world.clone().start_founder().await;
-        for _ in 1..world.config.members {
-            world.clone().join().await;
+        cluster.clone().start_founder().await;
+        for _ in 1..cluster.config.members {
+            cluster.clone().join().await;
         }
-        let members = world.config.members;
+        let members = cluster.config.members;
         eventually("all vote", async || {
-            let seats = world.members.lock().unwrap();
-            seats
+            let entries = cluster.members.lock().unwrap();
+            entries
                 .values()
-                .filter_map(|seat| seat.daemon.as_ref())
-                .all(|life| {
-                    let seen = life.member_service.consensus();
+                .filter_map(|entry| entry.daemon.as_ref())
+                .all(|daemon| {
+                    let seen = daemon.member_service.consensus();
                     seen.voters.len() == members && !seen.changing
                 })
         })
         .await;
-        world
+        cluster
     }
 
     pub fn random(&self) -> Random {
@@ -109,18 +109,18 @@ impl ChaosCluster {
 
     /// Returns a number that is unique within the round.
     pub fn next_number(&self) -> u64 {
-        self.numbers.fetch_add(1, Ordering::Relaxed)
+        self.counter.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Picks a random member, preferring those whose daemon is running.
     pub fn pick_member(&self) -> NodeName {
-        let seats = self.members.lock().unwrap();
-        let living = seats.iter().filter(|(_, seat)| seat.daemon.is_some());
-        let mut names: Vec<NodeName> = living.map(|(name, _)| name.clone()).collect();
+        let entries = self.members.lock().unwrap();
+        let running = entries.iter().filter(|(_, entry)| entry.daemon.is_some());
+        let mut names: Vec<NodeName> = running.map(|(name, _)| name.clone()).collect();
         if names.is_empty() {
-            names.extend(seats.keys().cloned());
+            names.extend(entries.keys().cloned());
         }
-        drop(seats);
+        drop(entries);
         let mut random = self.random.lock().unwrap();
         random
             .pick(&names)
@@ -151,31 +151,33 @@ impl ChaosCluster {
         F: Future<Output = T> + Send + 'static,
     {
         let task = {
-            let seats = self.members.lock().unwrap();
-            let life = seats.get(name)?.daemon.as_ref()?;
-            life.handle().spawn(request(life.member_service.clone()))
+            let entries = self.members.lock().unwrap();
+            let daemon = entries.get(name)?.daemon.as_ref()?;
+            daemon
+                .handle()
+                .spawn(request(daemon.member_service.clone()))
         };
         timeout(within, task).await.ok()?.ok()
     }
 
     /// Returns the applied state of every running member.
     pub fn states(&self) -> Vec<(MemberId, Arc<State>)> {
-        let seats = self.members.lock().unwrap();
-        let lives = seats.values().filter_map(|seat| {
-            let life = seat.daemon.as_ref()?;
-            Some((seat.host.id, life.published.state()))
+        let entries = self.members.lock().unwrap();
+        let lives = entries.values().filter_map(|entry| {
+            let daemon = entry.daemon.as_ref()?;
+            Some((entry.host.id, daemon.published.state()))
         });
         lives.collect()
     }
 
     /// Formats each member's view of the Raft group for a failure message.
     pub fn describe_members(&self) -> String {
-        let seats = self.members.lock().unwrap();
-        let told = seats.values().filter_map(|seat| {
-            let view = seat.daemon.as_ref()?.member_service.replica().consensus();
-            Some(format!("{}: {view:?}", seat.host.id))
+        let entries = self.members.lock().unwrap();
+        let descriptions = entries.values().filter_map(|entry| {
+            let view = entry.daemon.as_ref()?.member_service.replica().consensus();
+            Some(format!("{}: {view:?}", entry.host.id))
         });
-        told.collect::<Vec<_>>().join("\n")
+        descriptions.collect::<Vec<_>>().join("\n")
     }
 
     /// Returns the probe with which the leader checks the database of an unreachable host.
@@ -185,8 +187,8 @@ impl ChaosCluster {
             let serves = fleet.with(|hosts| {
                 let now = aegis_updates_host::boot_clock::now_ms();
                 let mut all = hosts.all.iter();
-                all.any(|(name, one)| {
-                    address == format!("http://{name}:1") && one.host.is_healthy(now)
+                all.any(|(name, tracked)| {
+                    address == format!("http://{name}:1") && tracked.host.is_healthy(now)
                 })
             });
             Box::pin(async move { serves })

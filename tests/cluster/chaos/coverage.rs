@@ -24,7 +24,7 @@ impl Coverage {
     pub fn format_minimums(rounds: u64) -> String {
         let each = FAULTS
             .iter()
-            .map(|(what, least)| format!("{what}={}", least * rounds / 100));
+            .map(|(what, minimum)| format!("{what}={}", minimum * rounds / 100));
         format!("at least: {}", each.collect::<Vec<_>>().join(" "))
     }
 
@@ -32,10 +32,10 @@ impl Coverage {
     pub fn shortfalls(&self, rounds: u64) -> Vec<String> {
         let short = FAULTS
             .iter()
-            .map(|(what, least)| (*what, self.get(what), least * rounds / 100))
-            .filter(|(_, met, least)| met < least);
+            .map(|(what, minimum)| (*what, self.get(what), minimum * rounds / 100))
+            .filter(|(_, observed, minimum)| observed < minimum);
         short
-            .map(|(what, met, least)| format!("{what}: {met}, at least {least}"))
+            .map(|(what, observed, minimum)| format!("{what}: {observed}, at least {minimum}"))
             .collect()
     }
 }
@@ -47,8 +47,8 @@ impl fmt::Display for Coverage {
             write!(f, " {what}={}", self.get(what))?;
         }
         f.write_str(" covered:")?;
-        let met = self.0.lock().unwrap();
-        let others = met
+        let observed = self.0.lock().unwrap();
+        let others = observed
             .iter()
             .filter(|(what, _)| FAULTS.iter().all(|(fault, _)| fault != what));
         for (what, times) in others {
@@ -60,13 +60,13 @@ impl fmt::Display for Coverage {
 
 #[test]
 fn reports_uncovered_fault_kinds() {
-    let met = Coverage::default();
+    let observed = Coverage::default();
     for _ in 0..50 {
-        met.count("kill");
+        observed.count("kill");
     }
-    let lacking = met.shortfalls(100);
-    assert_eq!(lacking.len(), FAULTS.len() - 1, "{lacking:?}");
+    let shortfalls = observed.shortfalls(100);
+    assert_eq!(shortfalls.len(), FAULTS.len() - 1, "{shortfalls:?}");
     let second = FAULTS[1].0;
-    let begins = format!("faults: kill=50 {second}=0 ");
-    assert!(met.to_string().starts_with(&begins));
+    let prefix = format!("faults: kill=50 {second}=0 ");
+    assert!(observed.to_string().starts_with(&prefix));
 }

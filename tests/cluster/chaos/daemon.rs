@@ -69,27 +69,31 @@ pub async fn open(
     world: Arc<ChaosCluster>,
     dying: Arc<AtomicBool>,
 ) -> (Arc<MemberService>, Arc<PublishedState>) {
-    let (around, here) = (world.clone(), member_host.clone());
+    let (hook_cluster, hook_host) = (world.clone(), member_host.clone());
     let fatal = Fatal::new(move |reason| {
         if dying.load(Ordering::SeqCst) {
         } else if reason.starts_with(DISK_STALL_ERROR) {
-            around.coverage.count("disk_stood_still");
-            around.stalled.lock().unwrap().push(here.name.clone());
+            hook_cluster.coverage.count("disk_stood_still");
+            hook_cluster
+                .stalled
+                .lock()
+                .unwrap()
+                .push(hook_host.name.clone());
         } else {
-            let member_id = here.id;
-            around
+            let member_id = hook_host.id;
+            hook_cluster
                 .checker
                 .report_violation(format!("member {member_id} failed: {reason}"));
         }
     });
-    let slot: ServiceCell = Arc::new(OnceLock::new());
-    let (member, published) = start_member(&member_host, &world, fatal, &slot).await;
-    let evidence = Arc::new(SampleStore::default());
+    let service_cell: ServiceCell = Arc::new(OnceLock::new());
+    let (member, published) = start_member(&member_host, &world, fatal, &service_cell).await;
+    let samples = Arc::new(SampleStore::default());
     let clock = Arc::new(platform::clock(member_host.id));
     let replica = Replica::new(
         member,
         published.clone(),
-        evidence.clone(),
+        samples.clone(),
         clock,
         Timeouts::default(),
     );
@@ -107,17 +111,17 @@ pub async fn open(
     };
     let member_service = MemberService::new(replica.clone(), identity, keys, Arc::new(StubHost));
     let member_service = Arc::new(member_service);
-    assert!(slot.set(member_service.clone()).is_ok());
+    assert!(service_cell.set(member_service.clone()).is_ok());
     // These tasks run until the runtime shuts down.
     let (stop, stopped) = watch::channel(false);
     tokio::spawn(reconciler::run(
         replica.clone(),
-        evidence.clone(),
+        samples.clone(),
         stopped.clone(),
     ));
     tokio::spawn(reconciler::probe_unreachable(
         replica.clone(),
-        evidence,
+        samples,
         world.probe(),
         stopped.clone(),
     ));
@@ -139,7 +143,7 @@ async fn start_member(
     member_host: &MemberHost,
     world: &ChaosCluster,
     fatal: Fatal,
-    slot: &ServiceCell,
+    service_cell: &ServiceCell,
 ) -> (Member, Arc<PublishedState>) {
     let owner = store::Identity {
         cluster: CLUSTER.to_owned(),
@@ -159,8 +163,8 @@ async fn start_member(
     let peers = PeerSettings {
         listener,
         credentials: member_host.credentials.clone(),
-        handler: handler(slot.clone()),
-        joining: Arc::new(|_| true),
+        handler: handler(service_cell.clone()),
+        join_filter: Arc::new(|_| true),
         anonymous_join: true,
         advertised: None,
         addresses: BTreeMap::new(),

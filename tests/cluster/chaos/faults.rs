@@ -32,7 +32,7 @@ pub struct FaultInjector {
     /// round.
     pub changes_membership: bool,
     /// The minimum and maximum delay between two faults, in milliseconds.
-    pub pace: (u64, u64),
+    pub interval_ms: (u64, u64),
 }
 
 impl FaultInjector {
@@ -41,8 +41,8 @@ impl FaultInjector {
             self.replace_member().await;
         }
         while !self.is_over() {
-            let (least, most) = self.pace;
-            let pause = self.random.between(least, most);
+            let (min, max) = self.interval_ms;
+            let pause = self.random.between(min, max);
             sleep(Duration::from_millis(pause)).await;
             match self.random.between(0, 99) {
                 0..=21 => self.kill().await,
@@ -64,8 +64,8 @@ impl FaultInjector {
     }
 
     /// Sleeps for a random number of milliseconds in the range, or until the fault phase ends.
-    pub async fn sleep_random(&mut self, least: u64, most: u64) {
-        let ms = self.random.between(least, most);
+    pub async fn sleep_random(&mut self, min: u64, max: u64) {
+        let ms = self.random.between(min, max);
         tokio::select! {
             () = sleep(Duration::from_millis(ms)) => {}
             _ = self.stop.wait_for(|over| *over) => {}
@@ -74,18 +74,18 @@ impl FaultInjector {
 
     /// Picks and reserves a member that no other fault is affecting.
     fn reserve_member(&mut self) -> Option<NodeName> {
-        let mut seats = self.cluster.members.lock().unwrap();
-        let free = seats.iter().filter(|(_, seat)| !seat.has_fault);
+        let mut members = self.cluster.members.lock().unwrap();
+        let free = members.iter().filter(|(_, entry)| !entry.has_fault);
         let free: Vec<NodeName> = free.map(|(name, _)| name.clone()).collect();
         let name = self.random.pick(&free)?.clone();
-        seats.get_mut(&name)?.has_fault = true;
+        members.get_mut(&name)?.has_fault = true;
         Some(name)
     }
 
     pub fn release_member(&self, name: &NodeName) {
-        let mut seats = self.cluster.members.lock().unwrap();
-        if let Some(seat) = seats.get_mut(name) {
-            seat.has_fault = false;
+        let mut members = self.cluster.members.lock().unwrap();
+        if let Some(entry) = members.get_mut(name) {
+            entry.has_fault = false;
         }
     }
 
@@ -93,17 +93,17 @@ impl FaultInjector {
         let Some(name) = self.reserve_member() else {
             return;
         };
-        let world = self.cluster.clone();
-        let dead = async {
-            world.coverage.count("kill");
-            let most = if self.random.percent(20) {
+        let cluster = self.cluster.clone();
+        let downtime = async {
+            cluster.coverage.count("kill");
+            let max = if self.random.percent(20) {
                 6_000
             } else {
                 2_000
             };
-            self.sleep_random(50, most).await;
+            self.sleep_random(50, max).await;
         };
-        restart(&world, &name, dead).await;
+        restart(&cluster, &name, downtime).await;
         self.release_member(&name);
     }
 
@@ -115,58 +115,66 @@ impl FaultInjector {
         self.cluster.coverage.count(platform::STILL);
         // Sometimes freeze for longer than a restart permit (the leader's permission to restart a
         // database) is valid.
-        let (least, most) = if self.random.percent(25) {
+        let (min, max) = if self.random.percent(25) {
             (4_200, 7_000)
         } else {
             (200, 2_500)
         };
-        self.sleep_random(least, most).await;
+        self.sleep_random(min, max).await;
         self.with_daemon(&name, Life::thaw);
         self.release_member(&name);
     }
 
     fn with_daemon(&self, name: &NodeName, act: impl FnOnce(&Life)) {
-        let seats = self.cluster.members.lock().unwrap();
-        if let Some(life) = seats.get(name).and_then(|seat| seat.daemon.as_ref()) {
-            act(life);
+        let members = self.cluster.members.lock().unwrap();
+        if let Some(daemon) = members.get(name).and_then(|entry| entry.daemon.as_ref()) {
+            act(daemon);
         }
     }
 
     async fn partition(&mut self) {
         let ids: Vec<u64> = {
-            let seats = self.cluster.members.lock().unwrap();
-            seats.values().map(|seat| seat.host.id.0).collect()
+            let members = self.cluster.members.lock().unwrap();
+            members.values().map(|entry| entry.host.id.0).collect()
         };
-        let Some(one) = self.random.pick(&ids).copied() else {
+        let Some(victim) = self.random.pick(&ids).copied() else {
             return;
         };
-        let others: Vec<u64> = ids.iter().copied().filter(|id| *id != one).collect();
+        let others: Vec<u64> = ids.iter().copied().filter(|id| *id != victim).collect();
         let Some(other) = self.random.pick(&others).copied() else {
             return;
         };
-        let (what, ways): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
-            0 => ("cut_one_way", others.iter().map(|id| (*id, one)).collect()),
-            1 => ("cut_one_way", others.iter().map(|id| (one, *id)).collect()),
-            2 => ("cut_partial", [(one, other), (other, one)].into()),
+        let (what, directions): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
+            0 => (
+                "cut_one_way",
+                others.iter().map(|id| (*id, victim)).collect(),
+            ),
+            1 => (
+                "cut_one_way",
+                others.iter().map(|id| (victim, *id)).collect(),
+            ),
+            2 => ("cut_partial", [(victim, other), (other, victim)].into()),
             _ => {
-                let there = others.iter().map(|id| (*id, one));
-                let back = others.iter().map(|id| (one, *id));
-                ("cut_two_ways", there.chain(back).collect())
+                let inbound = others.iter().map(|id| (*id, victim));
+                let outbound = others.iter().map(|id| (victim, *id));
+                ("cut_two_ways", inbound.chain(outbound).collect())
             }
         };
         self.cluster.coverage.count(what);
-        self.cluster.network.cut(ways, self.random.percent(30));
-        let most = if self.random.percent(10) {
+        self.cluster
+            .network
+            .cut(directions, self.random.percent(30));
+        let max = if self.random.percent(10) {
             8_000
         } else {
             3_000
         };
-        self.sleep_random(200, most).await;
+        self.sleep_random(200, max).await;
         self.cluster.network.heal();
     }
 
     async fn degrade_network(&mut self) {
-        let upto = |random: &mut Random, most| random.between(0, most);
+        let upto = |random: &mut Random, max| random.between(0, max);
         self.cluster.network.set_rates(FaultRates {
             dropped: upto(&mut self.random, 20),
             delayed: upto(&mut self.random, 30),
@@ -194,11 +202,11 @@ impl FaultInjector {
     }
 
     fn make_database_unhealthy(&mut self) {
-        let (name, lasts) = (self.cluster.pick_member(), self.random.between(300, 4_000));
+        let (name, duration_ms) = (self.cluster.pick_member(), self.random.between(300, 4_000));
         self.cluster.coverage.count("database_sick");
         self.cluster.fleet.with(|hosts| {
             if let Some(process) = &mut hosts.host_mut(&name).host.process {
-                process.unhealthy_until_ms = now_ms() + lasts;
+                process.unhealthy_until_ms = now_ms() + duration_ms;
             }
         });
     }
@@ -207,47 +215,53 @@ impl FaultInjector {
         let name = self.cluster.pick_member();
         self.cluster.coverage.count("database_dies");
         self.cluster.fleet.with(|hosts| {
-            let one = hosts.host_mut(&name);
-            if one.host.process.is_some() {
-                one.ends_at_ms = Some(now_ms());
+            let victim = hosts.host_mut(&name);
+            if victim.host.process.is_some() {
+                victim.exits_at_ms = Some(now_ms());
             }
         });
     }
 
     /// Makes release downloads fail for a while.
     fn take_origin_down(&mut self) {
-        let lasts = self.random.between(500, 3_000);
+        let duration_ms = self.random.between(500, 3_000);
         self.cluster.coverage.count("origin_down");
         self.cluster.fleet.with(|hosts| {
-            hosts.origin_down_until_ms = now_ms() + lasts;
+            hosts.origin_down_until_ms = now_ms() + duration_ms;
         });
     }
 }
 
 /// Restarts daemons that exited because their disk stalled, as a service manager would.
-pub async fn supervise(world: Arc<ChaosCluster>) {
+pub async fn supervise(cluster: Arc<ChaosCluster>) {
     loop {
         sleep(SUPERVISOR_DELAY).await;
-        let stalled = std::mem::take(&mut *world.stalled.lock().unwrap());
+        let stalled = std::mem::take(&mut *cluster.stalled.lock().unwrap());
         for name in stalled {
-            restart(&world, &name, sleep(SUPERVISOR_DELAY)).await;
+            restart(&cluster, &name, sleep(SUPERVISOR_DELAY)).await;
         }
     }
 }
 
 /// Kills a running daemon, awaits `downtime`, and starts the daemon again.
-pub async fn restart(world: &Arc<ChaosCluster>, name: &NodeName, dead: impl Future<Output = ()>) {
+pub async fn restart(
+    cluster: &Arc<ChaosCluster>,
+    name: &NodeName,
+    downtime: impl Future<Output = ()>,
+) {
     let taken = {
-        let mut seats = world.members.lock().unwrap();
-        let seat = seats.get_mut(name);
-        seat.and_then(|seat| Some((seat.host.clone(), seat.daemon.take()?)))
+        let mut members = cluster.members.lock().unwrap();
+        let entry = members.get_mut(name);
+        entry.and_then(|entry| Some((entry.host.clone(), entry.daemon.take()?)))
     };
-    let Some((place, life)) = taken else { return };
-    life.kill().await;
-    dead.await;
-    let life = Life::begin(place, world.clone()).await;
-    let mut seats = world.members.lock().unwrap();
-    if let Some(seat) = seats.get_mut(name) {
-        seat.daemon = Some(life);
+    let Some((member_host, daemon)) = taken else {
+        return;
+    };
+    daemon.kill().await;
+    downtime.await;
+    let daemon = Life::begin(member_host, cluster.clone()).await;
+    let mut members = cluster.members.lock().unwrap();
+    if let Some(entry) = members.get_mut(name) {
+        entry.daemon = Some(daemon);
     }
 }

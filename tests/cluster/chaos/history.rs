@@ -90,19 +90,19 @@ impl History {
     pub fn check(&self, state: &State) -> Vec<String> {
         let records = self.records.lock().unwrap();
         let mut violations = Vec::new();
-        let mut judged = |invariant: &str, judged: Result<(), String>| {
-            if let Err(detail) = judged {
+        let mut check_result = |invariant: &str, check_result: Result<(), String>| {
+            if let Err(detail) = check_result {
                 violations.push(format!("{invariant}: {detail}"));
             }
         };
         let present = state.tokens.keys().cloned().collect();
-        judged("I12", durability::check(&records.tokens, &present));
-        judged("I13 by place", real_time_order::check(&records.requests));
+        check_result("I12", durability::check(&records.tokens, &present));
+        check_result("I13 by place", real_time_order::check(&records.requests));
         for plan in records.plans() {
             let found = linearizability::check(&records.history_of(plan));
-            judged("I13", found.map_err(|detail| format!("{plan}: {detail}")));
+            check_result("I13", found.map_err(|detail| format!("{plan}: {detail}")));
             if !state.plans.contains_key(&plan) {
-                judged("I12", Err(format!("{plan} was seen and is lost")));
+                check_result("I12", Err(format!("{plan} was seen and is lost")));
             }
         }
         violations
@@ -133,13 +133,13 @@ impl Records {
     /// Returns the operations on one plan. A read that lacks the plan is included only if it
     /// started after a client had learned of the plan.
     fn history_of(&self, plan: PlanId) -> Vec<Op> {
-        let writes = self.writes.iter().filter(|(of, _)| *of == plan);
+        let writes = self.writes.iter().filter(|(plan_id, _)| *plan_id == plan);
         let mut ops: Vec<Op> = writes.map(|(_, op)| op.clone()).collect();
-        let saw = self
+        let reads_with_plan = self
             .reads
             .iter()
             .filter(|(_, _, plans)| plans.contains_key(&plan));
-        let first_seen_ns = saw.map(|(_, ended_ns, _)| *ended_ns);
+        let first_seen_ns = reads_with_plan.map(|(_, ended_ns, _)| *ended_ns);
         let first_seen_ns = first_seen_ns.chain(ops.iter().map(|op| op.ended_ns)).min();
         for (began_ns, ended_ns, plans) in &self.reads {
             let seen: ObservedPlan = plans.get(&plan).copied();

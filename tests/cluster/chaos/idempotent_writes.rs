@@ -12,7 +12,7 @@ use super::clients::Client;
 use crate::support::{admin_call, create_token};
 
 /// The maximum number of attempts for a write whose outcome is unknown.
-const TRIES: usize = 3;
+const ATTEMPTS_MAX: usize = 3;
 
 impl Client {
     /// Writes a token, retrying with the same key while the outcome is unknown. Sometimes repeats
@@ -21,31 +21,33 @@ impl Client {
         self.tokens_written += 1;
         let name = format!("trace-{}-{}", self.number, self.tokens_written);
         let began_ns = self.cluster.history.now_ns();
-        let answer = match self.write_with_retries(&name, create_token(&name)).await {
-            Ok(answer) => {
+        let outcome = match self.write_with_retries(&name, create_token(&name)).await {
+            Ok(outcome) => {
                 self.cluster
                     .history
-                    .record_index(&name, began_ns, answer.index);
+                    .record_index(&name, began_ns, outcome.index);
                 if self.random.percent(30) {
-                    self.check_repeat(&name, &answer).await;
+                    self.check_repeat(&name, &outcome).await;
                 }
                 WriteOutcome::Acknowledged
             }
             Err(WriteError::OutcomeUnknown) => WriteOutcome::Unknown,
-            Err(_) => WriteOutcome::Never,
+            Err(_) => WriteOutcome::NotWritten,
         };
-        self.cluster.history.record_token(name, answer);
+        self.cluster.history.record_token(name, outcome);
     }
 
     async fn check_repeat(&self, name: &str, first: &CommittedWrite) {
-        let now = match self.write(Some(name), create_token(name)).await {
-            Ok(again) => Ok(again.reply),
+        let repeated_reply = match self.write(Some(name), create_token(name)).await {
+            Ok(repeated) => Ok(repeated.reply),
             Err(WriteError::Refused(refusal)) => Err(refusal),
             Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown) => return,
         };
-        let then = &first.reply;
-        if now.as_ref() != Ok(then) {
-            let message = format!("{name} was answered {then:?}, and under the same key {now:?}");
+        let first_reply = &first.reply;
+        if repeated_reply.as_ref() != Ok(first_reply) {
+            let message = format!(
+                "{name} was answered {first_reply:?}, and under the same key {repeated_reply:?}"
+            );
             self.cluster.checker.report_violation(message);
         }
     }
@@ -57,20 +59,20 @@ impl Client {
         key: &str,
         command: Command,
     ) -> Result<CommittedWrite, WriteError> {
-        let mut answer = self.write(Some(key), command.clone()).await;
-        for _ in 1..TRIES {
-            if answer != Err(WriteError::OutcomeUnknown) {
+        let mut outcome = self.write(Some(key), command.clone()).await;
+        for _ in 1..ATTEMPTS_MAX {
+            if outcome != Err(WriteError::OutcomeUnknown) {
                 break;
             }
-            let again = self.write(Some(key), command.clone()).await;
-            answer = again.map_err(|error| match error {
+            let repeated = self.write(Some(key), command.clone()).await;
+            outcome = repeated.map_err(|error| match error {
                 WriteError::Refused(_) => error,
                 WriteError::NotWritten(_) | WriteError::OutcomeUnknown => {
                     WriteError::OutcomeUnknown
                 }
             });
         }
-        answer
+        outcome
     }
 
     /// Sends one write to a random member, with `key` as its idempotency key. A missing response
@@ -89,9 +91,9 @@ impl Client {
             ..admin_call(command)
         };
         let target = self.cluster.pick_member();
-        let wrote = self.cluster.call(&target, async move |member_service| {
+        let response = self.cluster.call(&target, async move |member_service| {
             member_service.replica().submit(call).await
         });
-        wrote.await.unwrap_or(Err(WriteError::OutcomeUnknown))
+        response.await.unwrap_or(Err(WriteError::OutcomeUnknown))
     }
 }

@@ -17,15 +17,15 @@ pub struct Life {
     pub member_service: Arc<MemberService>,
     pub published: Arc<PublishedState>,
     runtime: Runtime,
-    gate: Arc<Gate>,
+    gate: Arc<FreezeLatch>,
     dying: Arc<AtomicBool>,
 }
 
 /// Blocks the runtime's only worker thread while the daemon is frozen.
 #[derive(Default)]
-struct Gate {
-    shut: Mutex<bool>,
-    opened: Condvar,
+struct FreezeLatch {
+    frozen: Mutex<bool>,
+    thawed: Condvar,
 }
 
 impl Life {
@@ -54,14 +54,14 @@ impl Life {
 
     /// Suspends all of the daemon's tasks. Work in the kernel or on the disk continues.
     pub fn freeze(&self) {
-        *self.gate.shut.lock().unwrap() = true;
+        *self.gate.frozen.lock().unwrap() = true;
         let gate = self.gate.clone();
-        self.runtime.spawn(async move { gate.hold() });
+        self.runtime.spawn(async move { gate.block_while_frozen() });
     }
 
     pub fn thaw(&self) {
-        *self.gate.shut.lock().unwrap() = false;
-        self.gate.opened.notify_all();
+        *self.gate.frozen.lock().unwrap() = false;
+        self.gate.thawed.notify_all();
     }
 
     /// Stops the daemon at the end of the round.
@@ -86,11 +86,11 @@ impl Life {
     }
 }
 
-impl Gate {
-    fn hold(&self) {
-        let mut shut = self.shut.lock().unwrap();
+impl FreezeLatch {
+    fn block_while_frozen(&self) {
+        let mut shut = self.frozen.lock().unwrap();
         while *shut {
-            shut = self.opened.wait(shut).unwrap();
+            shut = self.thawed.wait(shut).unwrap();
         }
     }
 }

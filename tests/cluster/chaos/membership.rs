@@ -47,22 +47,24 @@ impl FaultInjector {
         // An outdated member (one whose store is older than what it acknowledged) no longer
         // participates, so it must be removed even after the fault phase.
         let outdated = match backup {
-            Some((backup, at)) => {
-                sleep_until(at + BACKUP_AGE_MIN).await;
+            Some((backup, backed_up_at)) => {
+                sleep_until(backed_up_at + BACKUP_AGE_MIN).await;
                 self.restore_member(&leaving, backup).await
             }
             None => false,
         };
         // Retry, because removal is rejected while a node is being updated, and temporarily while a
         // plan depends on the member.
-        let mut over = None;
+        let mut fault_phase_end = None;
         while outdated || !self.is_over() {
             // The command is never sent. It only provides an administrator's identity.
             let actor = admin_call(Command::CloseMembership(CloseMembership { done: true })).actor;
             let (target, named) = (self.cluster.pick_member(), leaving.clone());
             let removed = self.cluster.call(&target, async move |member_service| {
-                let act = MembershipAction::Remove;
-                member_service.change_member(actor, None, named, act).await
+                let action = MembershipAction::Remove;
+                member_service
+                    .change_member(actor, None, named, action)
+                    .await
             });
             let removed = removed.await;
             if removed == Some(Ok(Reply::Done)) || self.has_left(&leaving) {
@@ -71,8 +73,8 @@ impl FaultInjector {
             }
             tracing::warn!(%leaving, ?removed, "not removed yet");
             if self.is_over() {
-                let over = over.get_or_insert_with(Instant::now);
-                if over.elapsed() > SETTLE_TIMEOUT {
+                let fault_phase_end = fault_phase_end.get_or_insert_with(Instant::now);
+                if fault_phase_end.elapsed() > SETTLE_TIMEOUT {
                     let why = format!("{leaving} was never removed: {removed:?}");
                     return self.cluster.checker.report_violation(why);
                 }
@@ -106,12 +108,12 @@ impl FaultInjector {
             cluster: self.cluster.clone(),
             random: self.cluster.random(),
             plan_command_percent: 0,
-            pause: (0, 0),
+            pause_ms: (0, 0),
             tokens_written: 0,
             number: u64::MAX,
         };
         // Ignore failures, because the caller retries.
-        if let Some(plan) = state.live_plan().map(|plan| plan.id) {
+        if let Some(plan) = state.active_plan().map(|plan| plan.id) {
             let node = leaving.clone();
             let skip = Command::SkipNode(SkipNode { plan, node });
             operator.submit_plan_command(plan, "skip", skip).await;
@@ -138,9 +140,9 @@ impl FaultInjector {
     }
 
     fn pick_removable_member(&mut self) -> Option<NodeName> {
-        let seats = self.cluster.members.lock().unwrap();
-        let others = seats.iter();
-        let others = others.filter(|(_, seat)| seat.host.authority.is_none());
+        let members = self.cluster.members.lock().unwrap();
+        let others = members.iter();
+        let others = others.filter(|(_, entry)| entry.host.authority.is_none());
         let names: Vec<NodeName> = others.map(|(name, _)| name.clone()).collect();
         self.random.pick(&names).cloned()
     }
@@ -163,9 +165,9 @@ impl FaultInjector {
         }
         self.cluster.coverage.count("put_back");
         let participation = {
-            let seats = self.cluster.members.lock().unwrap();
-            let life = seats.get(name).and_then(|seat| seat.daemon.as_ref());
-            life.map(|life| life.member_service.replica().member().participation())
+            let members = self.cluster.members.lock().unwrap();
+            let daemon = members.get(name).and_then(|entry| entry.daemon.as_ref());
+            daemon.map(|daemon| daemon.member_service.replica().member().participation())
         };
         let Some(mut participation) = participation else {
             return false;
@@ -181,19 +183,19 @@ impl FaultInjector {
 
     /// Kills the daemon, runs `act` on its directory and restarts it. Returns `None` if another
     /// fault is already affecting the member.
-    async fn while_dead<T>(&self, name: &NodeName, act: impl FnOnce(&Path) -> T) -> Option<T> {
-        let place = {
-            let mut seats = self.cluster.members.lock().unwrap();
-            let seat = seats.get_mut(name).filter(|seat| !seat.has_fault)?;
-            seat.has_fault = true;
-            seat.host.clone()
+    async fn while_dead<T>(&self, name: &NodeName, action: impl FnOnce(&Path) -> T) -> Option<T> {
+        let member_host = {
+            let mut members = self.cluster.members.lock().unwrap();
+            let entry = members.get_mut(name).filter(|entry| !entry.has_fault)?;
+            entry.has_fault = true;
+            entry.host.clone()
         };
         let mut done = None;
-        let acts = async {
-            wait_until_store_closed(place.dir.path()).await;
-            done = Some(act(place.dir.path()));
+        let downtime = async {
+            wait_until_store_closed(member_host.dir.path()).await;
+            done = Some(action(member_host.dir.path()));
         };
-        restart(&self.cluster, name, acts).await;
+        restart(&self.cluster, name, downtime).await;
         self.release_member(name);
         done
     }

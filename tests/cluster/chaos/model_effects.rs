@@ -65,24 +65,24 @@ impl HostEffects for ModelEffects {
 
     fn run<'a>(
         &'a self,
-        act: &'a Effect,
+        effect: &'a Effect,
         _: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
         Box::pin(async move {
             let number = self.action_count.fetch_add(1, Ordering::Relaxed);
             self.fleet
-                .with(|hosts| hosts.record_action_start(&self.name, number, act));
+                .with(|hosts| hosts.record_action_start(&self.name, number, effect));
             let _guard = ActionGuard {
                 effects: self,
                 number,
             };
             self.sleep_random(1, 20).await;
-            let result = match act {
+            let result = match effect {
                 Effect::Stop { timeout, .. } => self.stop(*timeout).await,
                 Effect::Stage { target, .. } => self.stage(target.digest).await,
                 _ => self
                     .fleet
-                    .with(|hosts| apply_effect(hosts, &self.name, act)),
+                    .with(|hosts| apply_effect(hosts, &self.name, effect)),
             };
             self.sleep_random(1, 20).await;
             result
@@ -102,7 +102,7 @@ impl HostEffects for ModelEffects {
                 process,
                 detail: None,
                 serves_alone: false,
-                managed: Default::default(),
+                manager: Default::default(),
             }
         })
     }
@@ -123,7 +123,7 @@ impl HostEffects for ModelEffects {
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 disk_free_bytes: 1 << 40,
-                generation: ledger.newest,
+                generation: ledger.newest_generation,
                 step: ledger.step(),
                 remarks: Default::default(),
             }
@@ -136,8 +136,8 @@ impl HostEffects for ModelEffects {
 }
 
 impl ModelEffects {
-    async fn sleep_random(&self, least: u64, most: u64) {
-        let ms = self.random.lock().unwrap().between(least, most);
+    async fn sleep_random(&self, min_ms: u64, max_ms: u64) {
+        let ms = self.random.lock().unwrap().between(min_ms, max_ms);
         sleep(Duration::from_millis(ms)).await;
     }
 
@@ -157,13 +157,13 @@ impl ModelEffects {
     async fn stop(&self, timeout: Millis) -> Result<EffectOutput, Failure> {
         let duration_ms = self.random.lock().unwrap().between(20, 250);
         self.fleet.with(|hosts| {
-            let one = hosts.host_mut(&self.name);
-            one.host.supervised = false;
-            if let Some(process) = &mut one.host.process
+            let tracked = hosts.host_mut(&self.name);
+            tracked.host.supervised = false;
+            if let Some(process) = &mut tracked.host.process
                 && !process.stopping
             {
                 process.stopping = true;
-                one.ends_at_ms = Some(now_ms() + duration_ms);
+                tracked.exits_at_ms = Some(now_ms() + duration_ms);
                 hosts.record_stop(&self.name);
                 hosts.record_down_by_action(&self.name);
             }
@@ -182,17 +182,21 @@ impl ModelEffects {
     }
 }
 
-fn apply_effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<EffectOutput, Failure> {
+fn apply_effect(
+    hosts: &mut Hosts,
+    name: &NodeName,
+    effect: &Effect,
+) -> Result<EffectOutput, Failure> {
     let host = &mut hosts.host_mut(name).host;
-    match act {
+    match effect {
         Effect::CheckBackup { digest, .. } => {
             require(host.backups.contains(digest), "no such backup")
         }
         Effect::Drain { .. } => {
             // A node that is not ready is already out of rotation.
-            let away = host.ready && !host.drained;
+            let was_in_rotation = host.ready && !host.drained;
             host.drained = true;
-            if away {
+            if was_in_rotation {
                 hosts.record_down_by_action(name);
             }
             Ok(EffectOutput::Nothing)
@@ -213,14 +217,14 @@ fn apply_effect(hosts: &mut Hosts, name: &NodeName, act: &Effect) -> Result<Effe
         Effect::Prepare { digest, from, .. } => {
             let process = host.process.as_ref();
             let kept = host.staged.contains(digest) || host.backups.contains(digest);
-            let there = match from {
+            let available = match from {
                 BinarySource::Staged | BinarySource::Backup => kept,
                 BinarySource::Running => process.is_some_and(|process| process.digest == *digest),
             };
-            if there {
+            if available {
                 host.prepared = Some(*digest);
             }
-            require(there, "nothing to prepare from")
+            require(available, "nothing to prepare from")
         }
         Effect::RemovePrepared => {
             host.prepared = None;
@@ -282,7 +286,7 @@ fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOut
         Some(process) if process.digest == digest => Ok(EffectOutput::Started {
             process: Seen {
                 pid: u32::try_from(process.run).unwrap_or(u32::MAX),
-                started: process.started_ms,
+                start_time: process.started_ms,
                 supervised: true,
             },
             digest,

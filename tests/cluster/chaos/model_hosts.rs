@@ -36,10 +36,10 @@ pub struct Hosts {
     /// The releases that exist, by digest.
     pub releases: Catalog,
     /// The digest of the binary that every host starts with.
-    pub old: Digest,
+    pub initial_digest: Digest,
     pub all: BTreeMap<NodeName, TrackedHost>,
     /// The strategy's `max_unavailable`, which all plans of a round share.
-    pub allowed: usize,
+    pub max_unavailable: usize,
     /// Release downloads fail until this time.
     pub origin_down_until_ms: u64,
     pub violations: Vec<String>,
@@ -50,10 +50,10 @@ pub struct TrackedHost {
     pub host: Host,
     switch: Option<ReadinessSwitch>,
     /// When the database process will exit, if it is due to.
-    pub ends_at_ms: Option<u64>,
+    pub exits_at_ms: Option<u64>,
     restart_at_ms: Option<u64>,
     /// When the database was last healthy.
-    alive_ms: u64,
+    last_healthy_ms: u64,
     healthy_at_last_probe: bool,
     /// Whether the database was healthy at the last probe before the current action started. The
     /// agent based the action on that probe.
@@ -62,9 +62,9 @@ pub struct TrackedHost {
     /// Whether the database has been stopped since it was taken out of rotation.
     was_stopped: bool,
     /// The number of the action in progress.
-    acting: Option<u64>,
+    current_action: Option<u64>,
     /// The highest generation for which an action has started.
-    newest_acting: Generation,
+    last_action_generation: Generation,
     /// From the last saved ledger: the newest generation, and whether the host is in isolated
     /// recovery (rolling back without contact with the cluster).
     ledger: (Generation, bool),
@@ -81,12 +81,12 @@ pub struct TrackedHost {
 }
 
 impl Fleet {
-    pub fn new(shelf: Catalog, old: Digest, allowed: usize) -> Self {
+    pub fn new(catalog: Catalog, old: Digest, allowed: usize) -> Self {
         Self(Mutex::new(Hosts {
-            releases: shelf,
-            old,
+            releases: catalog,
+            initial_digest: old,
             all: BTreeMap::new(),
-            allowed,
+            max_unavailable: allowed,
             origin_down_until_ms: 0,
             violations: Vec::new(),
         }))
@@ -103,18 +103,18 @@ impl Fleet {
 impl Hosts {
     /// Adds a host and starts its database.
     pub fn add(&mut self, name: &NodeName, number: usize) {
-        let one = TrackedHost {
-            host: Host::new(number, self.old),
+        let tracked = TrackedHost {
+            host: Host::new(number, self.initial_digest),
             switch: None,
-            ends_at_ms: None,
+            exits_at_ms: None,
             restart_at_ms: None,
-            alive_ms: 0,
+            last_healthy_ms: 0,
             healthy_at_last_probe: false,
             healthy_before_action: false,
             down_by_plan: false,
             was_stopped: false,
-            acting: None,
-            newest_acting: Generation::default(),
+            current_action: None,
+            last_action_generation: Generation::default(),
             ledger: Default::default(),
             swaps: BTreeMap::new(),
             stops: BTreeMap::new(),
@@ -122,7 +122,7 @@ impl Hosts {
             is_outdated: false,
             restored_ledger: None,
         };
-        self.all.insert(name.clone(), one);
+        self.all.insert(name.clone(), tracked);
         self.start(name);
     }
 
@@ -131,20 +131,20 @@ impl Hosts {
     }
 
     pub fn attach(&mut self, name: &NodeName, switch: ReadinessSwitch) {
-        let one = self.host_mut(name);
-        one.switch = Some(switch);
-        one.restored_ledger = one.restored_ledger.map(|_| true);
-        one.acting = None;
+        let tracked = self.host_mut(name);
+        tracked.switch = Some(switch);
+        tracked.restored_ledger = tracked.restored_ledger.map(|_| true);
+        tracked.current_action = None;
     }
 
     /// Records that the host's ledger was restored from a backup. The host may repeat earlier
     /// actions, but must never stop a serving database.
     pub fn record_restore(&mut self, name: &NodeName) {
-        let one = self.host_mut(name);
-        (one.newest_acting, one.acting) = (Generation::default(), None);
-        one.ledger = Default::default();
-        one.restored_ledger = Some(false);
-        (one.swaps, one.stops) = Default::default();
+        let tracked = self.host_mut(name);
+        (tracked.last_action_generation, tracked.current_action) = (Generation::default(), None);
+        tracked.ledger = Default::default();
+        tracked.restored_ledger = Some(false);
+        (tracked.swaps, tracked.stops) = Default::default();
     }
 
     pub fn mark_outdated(&mut self, name: &NodeName) {
@@ -152,9 +152,9 @@ impl Hosts {
     }
 
     pub fn mark_removed(&mut self, name: &NodeName) {
-        if let Some(one) = self.all.get_mut(name) {
-            one.is_removed = true;
-            one.down_by_plan = false;
+        if let Some(tracked) = self.all.get_mut(name) {
+            tracked.is_removed = true;
+            tracked.down_by_plan = false;
         }
     }
 
@@ -164,33 +164,37 @@ impl Hosts {
         let due: Vec<NodeName> = self
             .all
             .iter_mut()
-            .filter_map(|(name, one)| one.is_due(now).then(|| name.clone()))
+            .filter_map(|(name, tracked)| tracked.is_due(now).then(|| name.clone()))
             .collect();
         for name in due {
             self.start(&name);
         }
         let mut newly_drained = Vec::new();
-        for (name, one) in &mut self.all {
-            if one.host.is_healthy(now) {
-                one.alive_ms = now;
+        for (name, tracked) in &mut self.all {
+            if tracked.host.is_healthy(now) {
+                tracked.last_healthy_ms = now;
             }
-            let Some(switch) = &one.switch else { continue };
+            let Some(switch) = &tracked.switch else {
+                continue;
+            };
             let readiness = switch.current();
             let ready = readiness.state == State::Ready;
-            if one.host.ready
+            if tracked.host.ready
                 && !ready
-                && one.restored_ledger.is_none()
+                && tracked.restored_ledger.is_none()
                 && readiness.reason == "the node is being updated"
             {
                 newly_drained.push(name.clone());
             }
-            one.host.ready = ready;
-            one.restored_ledger = one.restored_ledger.filter(|reads| !(*reads && ready));
+            tracked.host.ready = ready;
+            tracked.restored_ledger = tracked
+                .restored_ledger
+                .filter(|is_loaded| !(*is_loaded && ready));
             // If a plan releases a database that it never stopped, any remaining outage is not the
             // plan's.
-            let released = one.host.ready && !one.host.drained && !one.was_stopped;
-            if one.host.serves(now) || released {
-                one.down_by_plan = false;
+            let released = tracked.host.ready && !tracked.host.drained && !tracked.was_stopped;
+            if tracked.host.serves(now) || released {
+                tracked.down_by_plan = false;
             }
         }
         for name in newly_drained {
@@ -207,97 +211,100 @@ impl Hosts {
 
     /// Counts the database as taken down by a plan if it was serving, and checks I2.
     fn record_down(&mut self, name: &NodeName, served: bool) {
-        let one = self.host_mut(name);
-        if served && !one.is_removed && !one.down_by_plan {
-            (one.down_by_plan, one.was_stopped) = (true, false);
+        let tracked = self.host_mut(name);
+        if served && !tracked.is_removed && !tracked.down_by_plan {
+            (tracked.down_by_plan, tracked.was_stopped) = (true, false);
         }
-        let down = self.all.iter().filter(|(_, one)| one.down_by_plan);
+        let down = self.all.iter().filter(|(_, tracked)| tracked.down_by_plan);
         let down: Vec<&str> = down.map(|(name, _)| name.as_str()).collect();
         tracing::debug!(?down, "taken away");
-        if let Err(detail) = max_unavailable::check_down_count(&down, self.allowed) {
+        if let Err(detail) = max_unavailable::check_down_count(&down, self.max_unavailable) {
             self.violations.push(format!("I2: {detail}"));
         }
     }
 
     pub fn start(&mut self, name: &NodeName) {
-        let shelf = self.releases.clone();
-        let old = self.old;
-        let one = self.host_mut(name);
-        one.restart_at_ms = None;
-        let Some(process) = one.host.start(&shelf, now_ms()) else {
+        let catalog = self.releases.clone();
+        let old = self.initial_digest;
+        let tracked = self.host_mut(name);
+        tracked.restart_at_ms = None;
+        let Some(process) = tracked.host.start(&catalog, now_ms()) else {
             return;
         };
         let digest = process.digest;
-        one.ends_at_ms = process.dies_at_ms();
-        let judged = verified_binaries::check_started_binary(
+        tracked.exits_at_ms = process.dies_at_ms();
+        let result = verified_binaries::check_started_binary(
             digest,
             old,
-            &one.host.staged,
-            &one.host.backups,
+            &tracked.host.staged,
+            &tracked.host.backups,
         );
-        self.record_check("I5", name, judged);
+        self.record_check("I5", name, result);
     }
 
-    pub fn record_check(&mut self, invariant: &str, name: &NodeName, judged: Result<(), String>) {
-        if let Err(detail) = judged {
+    pub fn record_check(&mut self, invariant: &str, name: &NodeName, result: Result<(), String>) {
+        if let Err(detail) = result {
             self.violations
                 .push(format!("{invariant}: {name}: {detail}"));
         }
     }
 
     pub fn record_ledger(&mut self, name: &NodeName, ledger: &Ledger) {
-        self.host_mut(name).ledger = (ledger.newest, ledger.recovery.is_some());
+        self.host_mut(name).ledger = (ledger.newest_generation, ledger.recovery.is_some());
     }
 
-    pub fn record_action_start(&mut self, name: &NodeName, number: u64, act: &Effect) {
-        let one = self.host_mut(name);
-        let (generation, _) = one.ledger;
-        let judged =
-            single_generation::check_action_start(generation, one.newest_acting, one.acting);
-        one.newest_acting = one.newest_acting.max(generation);
-        one.acting = Some(number);
-        one.healthy_before_action = one.healthy_at_last_probe;
-        let judged = judged.map_err(|detail| format!("{detail} ({})", act.name()));
-        self.record_check("I7", name, judged);
+    pub fn record_action_start(&mut self, name: &NodeName, number: u64, effect: &Effect) {
+        let tracked = self.host_mut(name);
+        let (generation, _) = tracked.ledger;
+        let result = single_generation::check_action_start(
+            generation,
+            tracked.last_action_generation,
+            tracked.current_action,
+        );
+        tracked.last_action_generation = tracked.last_action_generation.max(generation);
+        tracked.current_action = Some(number);
+        tracked.healthy_before_action = tracked.healthy_at_last_probe;
+        let result = result.map_err(|detail| format!("{detail} ({})", effect.name()));
+        self.record_check("I7", name, result);
     }
 
     pub fn record_action_end(&mut self, name: &NodeName, number: u64) {
-        let one = self.host_mut(name);
-        one.acting = one.acting.filter(|acting| *acting != number);
+        let tracked = self.host_mut(name);
+        tracked.current_action = tracked.current_action.filter(|acting| *acting != number);
     }
 
     /// Records a swap that changed the installed file, and checks that it happens only once (I8).
     pub fn record_swap(&mut self, name: &NodeName, to: Digest) {
-        let one = self.host_mut(name);
-        let (generation, isolated) = one.ledger;
-        let times = one.swaps.entry((generation, to)).or_default();
+        let tracked = self.host_mut(name);
+        let (generation, isolated) = tracked.ledger;
+        let times = tracked.swaps.entry((generation, to)).or_default();
         *times += 1;
-        let judged = at_most_once::check_effect_count("swap", *times, 1, isolated);
-        self.record_check("I8", name, judged);
+        let result = at_most_once::check_effect_count("swap", *times, 1, isolated);
+        self.record_check("I8", name, result);
     }
 
     /// Records a stop of a running process. I8 allows two, because the strategy permits one retry
     /// of a restart.
     pub fn record_stop(&mut self, name: &NodeName) {
-        let one = self.host_mut(name);
-        if one.is_outdated && one.host.is_healthy(now_ms()) {
+        let tracked = self.host_mut(name);
+        if tracked.is_outdated && tracked.host.is_healthy(now_ms()) {
             let what = format!("{name}: a restored, outdated member stopped a serving database");
             self.violations.push(what);
             return;
         }
-        one.was_stopped = true;
-        let (generation, isolated) = one.ledger;
-        let times = one.stops.entry(generation).or_default();
+        tracked.was_stopped = true;
+        let (generation, isolated) = tracked.ledger;
+        let times = tracked.stops.entry(generation).or_default();
         *times += 1;
-        let judged = at_most_once::check_effect_count("stop", *times, 2, isolated);
-        self.record_check("I8", name, judged);
+        let result = at_most_once::check_effect_count("stop", *times, 2, isolated);
+        self.record_check("I8", name, result);
     }
 
     /// Returns what a health probe sees, and remembers whether the database was healthy.
     pub fn probe(&mut self, name: &NodeName) -> (Database, Option<Seen>) {
         let now = now_ms();
-        let one = self.host_mut(name);
-        let host = &one.host;
+        let tracked = self.host_mut(name);
+        let host = &tracked.host;
         let process = host.process.as_ref();
         let healthy = host.is_healthy(now);
         let database = Database {
@@ -311,22 +318,25 @@ impl Hosts {
         };
         let seen = process.map(|process| Seen {
             pid: u32::try_from(process.run).unwrap_or(u32::MAX),
-            started: process.started_ms,
+            start_time: process.started_ms,
             supervised: true,
         });
-        one.healthy_at_last_probe = healthy && !one.host.is_crash_looping(now);
+        tracked.healthy_at_last_probe = healthy && !tracked.host.is_crash_looping(now);
         (database, seen)
     }
 
     /// Returns the other healthy databases, with the time at which each last saw this one.
     pub fn peers_of(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let now = now_ms();
-        let last_seen_ms =
-            self.all.get(name).map_or(0, |one| one.alive_ms) / HEARTBEAT_MS * HEARTBEAT_MS;
-        let others = self
+        let last_seen_ms = self
             .all
-            .iter()
-            .filter(|(other, one)| *other != name && !one.is_removed && one.host.is_healthy(now));
+            .get(name)
+            .map_or(0, |tracked| tracked.last_healthy_ms)
+            / HEARTBEAT_MS
+            * HEARTBEAT_MS;
+        let others = self.all.iter().filter(|(other, tracked)| {
+            *other != name && !tracked.is_removed && tracked.host.is_healthy(now)
+        });
         others
             .map(|(other, _)| (other.to_string(), Some(last_seen_ms)))
             .collect()
@@ -335,9 +345,9 @@ impl Hosts {
     /// Describes a healthy node that is still in the cluster but out of rotation, if there is one.
     pub fn find_stuck_drain(&self) -> Option<String> {
         let now = now_ms();
-        let mut here = self.all.iter().filter(|(_, one)| !one.is_removed);
-        here.find_map(|(name, one)| {
-            let host = &one.host;
+        let mut remaining = self.all.iter().filter(|(_, tracked)| !tracked.is_removed);
+        remaining.find_map(|(name, tracked)| {
+            let host = &tracked.host;
             let out_of_rotation = host.drained || !host.ready;
             (out_of_rotation && host.is_healthy(now)).then(|| {
                 let (drained, ready) = (host.drained, host.ready);
@@ -351,8 +361,8 @@ impl TrackedHost {
     /// Ends the process if its exit time has passed. Returns true if the supervisor should start it
     /// now.
     fn is_due(&mut self, now: u64) -> bool {
-        if self.ends_at_ms.is_some_and(|at| at <= now) {
-            self.ends_at_ms = None;
+        if self.exits_at_ms.is_some_and(|at| at <= now) {
+            self.exits_at_ms = None;
             self.host.end_process(now);
             self.restart_at_ms = Some(now + BACKOFF_MS);
         }

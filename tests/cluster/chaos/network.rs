@@ -85,25 +85,25 @@ impl Faults for FaultyNetwork {
             duplicated,
             reordered,
         } = state.rates;
-        let drawn = state.random.between(0, 99);
-        let by = Duration::from_millis(state.random.between(5, 400));
-        let (what, verdict) = match drawn {
-            _ if drawn < dropped => ("drop", FaultAction::Drop),
-            _ if drawn < dropped + delayed => ("delay", FaultAction::Delay(by)),
+        let percentile = state.random.between(0, 99);
+        let delay = Duration::from_millis(state.random.between(5, 400));
+        let (what, action) = match percentile {
+            _ if percentile < dropped => ("drop", FaultAction::Drop),
+            _ if percentile < dropped + delayed => ("delay", FaultAction::Delay(delay)),
             // TCP never duplicates data, and only Raft's own messages are safe to repeat.
-            _ if drawn < dropped + delayed + duplicated && is_raft_message(kind) => {
-                ("duplicate", FaultAction::Duplicate(by))
+            _ if percentile < dropped + delayed + duplicated && is_raft_message(kind) => {
+                ("duplicate", FaultAction::Duplicate(delay))
             }
-            _ if drawn < dropped + delayed + duplicated + reordered
+            _ if percentile < dropped + delayed + duplicated + reordered
                 && kind != MessageKind::Response =>
             {
-                ("reorder", FaultAction::Reorder(by))
+                ("reorder", FaultAction::Reorder(delay))
             }
             _ => return FaultAction::Pass,
         };
         drop(state);
         self.coverage.count(what);
-        verdict
+        action
     }
 }
 

@@ -39,7 +39,7 @@ pub const FAULTS: &[(&str, u64)] = &[
 pub const STILL: &str = "freeze";
 
 /// The delay between attempts to bind a port that a killed daemon still holds.
-const FREE_AGAIN: Duration = Duration::from_millis(20);
+const BIND_RETRY_DELAY: Duration = Duration::from_millis(20);
 
 pub fn clock(_: MemberId) -> SystemClock {
     SystemClock::new().unwrap()
@@ -63,7 +63,7 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
             Ok(listener) => return listener,
             Err(error) => assert!(Instant::now() < end, "still in use: {error}"),
         }
-        sleep(FREE_AGAIN).await;
+        sleep(BIND_RETRY_DELAY).await;
     }
 }
 

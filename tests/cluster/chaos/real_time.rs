@@ -46,11 +46,10 @@ async fn rounds() {
         let (counts, semaphore) = (counts.clone(), semaphore.clone());
         running.spawn(async move {
             let _permit = semaphore.acquire_owned().await;
-            let setting = RoundConfig::random(&mut Random::new(seed));
+            let config = RoundConfig::random(&mut Random::new(seed));
             let round = move || {
-                let bounded = async {
-                    timeout(ROUND_TIMEOUT, super::round::run(seed, setting, counts)).await
-                };
+                let bounded =
+                    async { timeout(ROUND_TIMEOUT, super::round::run(seed, config, counts)).await };
                 Handle::current().block_on(bounded)
             };
             (seed, tokio::task::spawn_blocking(round).await)
@@ -68,11 +67,11 @@ async fn rounds() {
             Err(panicked) => vec![panicked.to_string()],
         };
         if !violations_found.is_empty() {
-            let again = format!(
+            let repro_command = format!(
                 "again: ROUNDS=1 FROM={seed} cargo nextest run --test cluster chaos::real_time::rounds"
             );
             failed.push(format!(
-                "seed {seed}:\n{}\n{again}",
+                "seed {seed}:\n{}\n{repro_command}",
                 violations_found.join("\n")
             ));
         }
@@ -82,8 +81,8 @@ async fn rounds() {
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     if count >= COVERAGE_ROUNDS_MIN {
         eprintln!("{}", Coverage::format_minimums(count));
-        let lacking = counts.shortfalls(count);
-        assert!(lacking.is_empty(), "too little was met: {lacking:#?}");
+        let shortfalls = counts.shortfalls(count);
+        assert!(shortfalls.is_empty(), "too little was met: {shortfalls:#?}");
     }
 }
 

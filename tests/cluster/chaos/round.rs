@@ -45,16 +45,16 @@ pub struct RoundResult {
     pub trace: Digest,
 }
 
-pub async fn run(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> RoundResult {
+pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> RoundResult {
     let began = Instant::now();
     let mut random = Random::new(seed ^ 0x5eed);
-    let cluster = ChaosCluster::form(seed, setting, coverage).await;
+    let cluster = ChaosCluster::form(seed, config, coverage).await;
     let formed = began.elapsed();
     let (stop, stopped) = watch::channel(false);
     let mut background = JoinSet::new();
     background.spawn(tick_databases(cluster.clone()));
     background.spawn(supervise(cluster.clone()));
-    let mut busy = clients(&cluster, &mut random, &stopped);
+    let mut tasks = spawn_clients(&cluster, &mut random, &stopped);
     if !cluster.config.calm {
         // Vary the fault rate, so that plans make progress in some rounds and hardly any in others.
         let pace = if random.percent(60) {
@@ -63,20 +63,20 @@ pub async fn run(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> Ro
             (100, 900)
         };
         for number in 0..2 {
-            let trouble = FaultInjector {
+            let injector = FaultInjector {
                 cluster: cluster.clone(),
                 random: random.split(),
                 stop: stopped.clone(),
                 changes_membership: number == 0,
-                pace,
+                interval_ms: pace,
             };
-            busy.spawn(trouble.run());
+            tasks.spawn(injector.run());
         }
     }
     sleep(Duration::from_millis(cluster.config.fault_phase_ms)).await;
     let _ = stop.send(true);
     let mut violations = Vec::new();
-    while let Some(ended) = busy.join_next().await {
+    while let Some(ended) = tasks.join_next().await {
         if let Err(panicked) = ended {
             violations.push(format!("a task of the test: {panicked}"));
         }
@@ -109,25 +109,25 @@ pub async fn run(seed: u64, setting: RoundConfig, coverage: Arc<Coverage>) -> Ro
     }
 }
 
-fn clients(
+fn spawn_clients(
     cluster: &Arc<ChaosCluster>,
     random: &mut Random,
     stopped: &watch::Receiver<bool>,
 ) -> JoinSet<()> {
-    let mut busy = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for number in 0..cluster.config.clients {
         let client = Client {
             cluster: cluster.clone(),
             random: random.split(),
             // Client 0 acts as the main operator, and the others mostly read.
             plan_command_percent: if number == 0 { 40 } else { 3 },
-            pause: cluster.config.pause_ms,
+            pause_ms: cluster.config.pause_ms,
             tokens_written: 0,
             number,
         };
-        busy.spawn(client.run(stopped.clone()));
+        tasks.spawn(client.run(stopped.clone()));
     }
-    busy
+    tasks
 }
 
 /// Advances the model databases periodically, independently of the daemons.
@@ -143,10 +143,10 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
     let Some(state) = read(cluster).await else {
         return;
     };
-    let Some(plan) = state.live_plan() else {
+    let Some(plan) = state.active_plan() else {
         return;
     };
-    let Status::Paused { of, .. } = plan.status else {
+    let Status::Paused { direction: of, .. } = plan.status else {
         return;
     };
     let (plan, direction) = (plan.id, Some(of));
@@ -157,21 +157,21 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
     let response = cluster.call(&target, move |member_service| async move {
         member_service.submit(call).await
     });
-    let steered = |revision| OpKind::Controlled {
+    let resume_op = |revision| OpKind::Controlled {
         event: "resume",
         revision,
     };
     match response.await {
         Some(Ok(Reply::Plan { revision, .. })) => {
             cluster.coverage.count("resumed_in_the_end");
-            let did = steered(Some(revision));
-            cluster.history.record_write(plan, began_ns, true, did);
+            let op = resume_op(Some(revision));
+            cluster.history.record_write(plan, began_ns, true, op);
         }
         Some(Ok(_) | Err(WriteError::Refused(_))) => {}
         Some(Err(WriteError::NotWritten(_) | WriteError::OutcomeUnknown)) | None => {
             cluster
                 .history
-                .record_write(plan, began_ns, false, steered(None));
+                .record_write(plan, began_ns, false, resume_op(None));
         }
     }
 }
@@ -204,15 +204,18 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         ));
     };
     kill_removed_member(cluster, &state).await;
-    let moves = state.plans.values().find_map(|plan| match plan.status {
+    let unfinished_plan = state.plans.values().find_map(|plan| match plan.status {
         Status::InProgress | Status::RollingBack => Some(format!("{} is {}", plan.id, plan.status)),
         Status::Paused { .. } if plan.cancelling => Some(format!("{} is being cancelled", plan.id)),
         _ => None,
     });
-    if let Some(moves) = moves {
-        return Some(format!("{moves}; {}", describe_waits(cluster).await));
+    if let Some(unfinished_plan) = unfinished_plan {
+        return Some(format!(
+            "{unfinished_plan}; {}",
+            describe_waits(cluster).await
+        ));
     }
-    if let Some(change) = &state.head.membership.opened {
+    if let Some(change) = &state.head.membership.open_change {
         return Some(format!("membership changes: {change:?}"));
     }
     if let Some(left_out) = cluster.fleet.with(|hosts| hosts.find_stuck_drain()) {
@@ -225,7 +228,7 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
     let mut states = cluster.states();
     states.retain(|(_, state)| !slot_held || state.head.applied > 0);
     let same = |state: &Arc<State>| state.head.applied == states[0].1.head.applied;
-    let apart: Vec<_> = states
+    let applied_indexes: Vec<_> = states
         .iter()
         .map(|(id, state)| (id, state.head.applied))
         .collect();
@@ -233,7 +236,7 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         return None;
     }
     Some(format!(
-        "members are apart: {apart:?}\n{}",
+        "members are apart: {applied_indexes:?}\n{}",
         cluster.describe_members()
     ))
 }
@@ -251,14 +254,14 @@ async fn read(cluster: &Arc<ChaosCluster>) -> Option<Arc<State>> {
 
 /// Kills the daemon of one member that has been removed from the cluster, if there is one.
 async fn kill_removed_member(cluster: &Arc<ChaosCluster>, state: &State) {
-    let gone = {
-        let mut seats = cluster.members.lock().unwrap();
-        let gone = seats.keys().find(|name| !state.nodes.contains_key(*name));
-        let gone = gone.cloned();
-        gone.and_then(|name| seats.remove(&name))
+    let removed = {
+        let mut members = cluster.members.lock().unwrap();
+        let removed = members.keys().find(|name| !state.nodes.contains_key(*name));
+        let removed = removed.cloned();
+        removed.and_then(|name| members.remove(&name))
     };
-    if let Some(life) = gone.and_then(|seat| seat.daemon) {
-        life.kill().await;
+    if let Some(daemon) = removed.and_then(|entry| entry.daemon) {
+        daemon.kill().await;
     }
 }
 
@@ -305,8 +308,8 @@ async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
 }
 
 async fn stop_members(cluster: &Arc<ChaosCluster>) {
-    let seats = std::mem::take(&mut *cluster.members.lock().unwrap());
-    for life in seats.into_values().filter_map(|seat| seat.daemon) {
-        life.end().await;
+    let members = std::mem::take(&mut *cluster.members.lock().unwrap());
+    for daemon in members.into_values().filter_map(|entry| entry.daemon) {
+        daemon.end().await;
     }
 }

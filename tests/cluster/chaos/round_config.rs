@@ -58,7 +58,7 @@ impl RoundConfig {
 
 fn strategy(random: &mut Random, members: usize) -> Strategy {
     let wide = members >= 5 && random.percent(40);
-    let one_of = |random: &mut Random, first: u64| random.percent(first);
+    let chance = |random: &mut Random, first: u64| random.percent(first);
     Strategy {
         max_unavailable: if wide { 2 } else { 1 },
         on_node_failure: match random.between(0, 3) {
@@ -66,17 +66,17 @@ fn strategy(random: &mut Random, members: usize) -> Strategy {
             1 => OnNodeFailure::Pause,
             _ => OnNodeFailure::RollbackAll,
         },
-        on_unreachable: if one_of(random, 50) {
+        on_unreachable: if chance(random, 50) {
             OnUnreachable::Pause
         } else {
             OnUnreachable::Skip
         },
-        on_quorum_loss: if one_of(random, 75) {
+        on_quorum_loss: if chance(random, 75) {
             OnQuorumLoss::RollbackAll
         } else {
             OnQuorumLoss::Pause
         },
-        on_handoff_failure: if one_of(random, 75) {
+        on_handoff_failure: if chance(random, 75) {
             OnHandoffFailure::Proceed
         } else {
             OnHandoffFailure::Pause
@@ -121,11 +121,11 @@ pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: boo
         ])
         .unwrap();
     let everywhere = random.percent(40);
-    let on_one = BTreeMap::from([(random.between(1, 3) as usize, fault)]);
-    let (usual, on) = match (bad, everywhere) {
+    let one_host_override = BTreeMap::from([(random.between(1, 3) as usize, fault)]);
+    let (default_behaviour, overrides) = match (bad, everywhere) {
         (false, _) => (Behaviour::Good, BTreeMap::new()),
         (true, true) => (fault, BTreeMap::new()),
-        (true, false) => (Behaviour::Good, on_one),
+        (true, false) => (Behaviour::Good, one_host_override),
     };
     let sha256 = Digest::of(version.as_bytes());
     let binary = Binary {
@@ -137,8 +137,8 @@ pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: boo
         host::Release {
             binary,
             data_format: 0,
-            default_behaviour: usual,
-            overrides: on,
+            default_behaviour,
+            overrides,
         },
     );
     Release {

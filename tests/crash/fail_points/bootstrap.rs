@@ -22,14 +22,14 @@ use crate::tally::Tally;
 #[tokio::test(flavor = "multi_thread")]
 async fn init_and_join_recover_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-form");
-    let of = |scene| {
+    let is_bootstrap = |scenario| {
         matches!(
-            scene,
+            scenario,
             Scenario::Init(_) | Scenario::FirstServe | Scenario::Join
         )
     };
-    for (label, scene) in selected_labels(of) {
-        let outcome = match scene {
+    for (label, scenario) in selected_labels(is_bootstrap) {
+        let outcome = match scenario {
             Scenario::Init(nth) => init(label, nth).await,
             Scenario::FirstServe => first_serve(label).await,
             _ => join(label).await,
@@ -41,28 +41,28 @@ async fn init_and_join_recover_from_each_fail_point() {
 }
 
 async fn init(label: &str, nth: u32) -> Result<String, String> {
-    let mut site = SingleHost::new().await;
-    let directory = site.host.directory.clone();
+    let mut single_host = SingleHost::new().await;
+    let directory = single_host.host.directory.clone();
     control::arm(&directory, label, nth);
-    let output = site.init().await;
+    let output = single_host.init().await;
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
         return Err(format!("`cluster init` did not die there: {output:?}"));
     }
-    let token = token(&site.init().await)?;
-    site.serve();
-    site.wait_until_formed(token).await;
+    let token = token(&single_host.init().await)?;
+    single_host.serve();
+    single_host.wait_until_formed(token).await;
     Ok("formed".to_owned())
 }
 
 async fn first_serve(label: &str) -> Result<String, String> {
-    let mut site = SingleHost::new().await;
-    let directory = site.host.directory.clone();
-    let token = token(&site.init().await)?;
+    let mut single_host = SingleHost::new().await;
+    let directory = single_host.host.directory.clone();
+    let token = token(&single_host.init().await)?;
     control::arm(&directory, label, 1);
-    site.serve();
-    control::wait_for_crash(&mut site.host, label, WAIT_TIMEOUT).await?;
-    site.serve();
-    site.wait_until_formed(token).await;
+    single_host.serve();
+    control::wait_for_crash(&mut single_host.host, label, WAIT_TIMEOUT).await?;
+    single_host.serve();
+    single_host.wait_until_formed(token).await;
     Ok("served".to_owned())
 }
 
@@ -85,9 +85,9 @@ async fn join(label: &str) -> Result<String, String> {
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
         return Err(format!("`cluster join` did not die there: {output:?}"));
     }
-    let again = joiner.run_cluster_command("join", &flag).await;
-    let stderr = String::from_utf8_lossy(&again.stderr).into_owned();
-    if !again.status.success() && !stderr.contains("is already a member of cluster") {
+    let retry = joiner.run_cluster_command("join", &flag).await;
+    let stderr = String::from_utf8_lossy(&retry.stderr).into_owned();
+    if !retry.status.success() && !stderr.contains("is already a member of cluster") {
         return Err(format!("the second try: {stderr}"));
     }
     joiner.serve();
@@ -146,11 +146,11 @@ impl SingleHost {
         self.run_cluster_command("init", &[]).await
     }
 
-    async fn run_cluster_command(&self, verb: &str, more: &[String]) -> Output {
+    async fn run_cluster_command(&self, verb: &str, extra_args: &[String]) -> Output {
         let config = self.host.config_path();
         let config = config.to_string_lossy();
         let mut arguments = vec!["cluster", verb, "--config", &config, "-o", "json"];
-        arguments.extend(more.iter().map(String::as_str));
+        arguments.extend(extra_args.iter().map(String::as_str));
         let command = self.tools.command();
         self.host.run(command, &arguments).await.unwrap()
     }

@@ -20,7 +20,7 @@ const TRIES: usize = 5;
 #[tokio::test(flavor = "multi_thread")]
 async fn log_truncation_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-truncate");
-    let labels = selected_labels(|scene| scene == Scenario::Truncated);
+    let labels = selected_labels(|scenario| scenario == Scenario::Truncated);
     if labels.is_empty() {
         return tally.finish();
     }
@@ -55,7 +55,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     let member = cluster.host(&leader).unwrap().ports.api.address();
     let key = format!("lost-{label}-{number}");
     let api = cluster.api.clone();
-    let lost = tokio::spawn(async move {
+    let uncommitted_write = tokio::spawn(async move {
         // This request needs no linearizable read, which would fail without a quorum.
         let body = json!({ "role": "viewer" });
         api.request(&member, "POST", "/tokens", Some(&body), Some(&key))
@@ -63,7 +63,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     });
     // No other member can acknowledge the write, so it times out or reports an unknown outcome.
     // Success would violate invariant I22: nothing is accepted without a quorum.
-    let response = tokio::time::timeout(Duration::from_secs(1), lost).await;
+    let response = tokio::time::timeout(Duration::from_secs(1), uncommitted_write).await;
     if let Ok(Ok(Ok(response))) = response {
         assert!(
             !response.status.is_success(),
@@ -76,8 +76,8 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     }
     let key = format!("kept-{label}-{number}");
     let body = json!({ "role": "viewer" });
-    let kept = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
-    kept.map_err(|error| error.to_string())?;
+    let committed_write = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
+    committed_write.map_err(|error| error.to_string())?;
     let directory = cluster.host(&leader).unwrap().directory.clone();
     control::arm(&directory, label, 1);
     cluster.start_daemon(&leader).unwrap();

@@ -44,13 +44,13 @@ async fn roll_recovers_from_each_fail_point() {
 }
 
 async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
-    let mut present = None;
+    let mut reusable = None;
     // Every attempt uses a higher version.
     let mut number = 0;
     for (label, scenario) in cases {
         let mut outcome = Err(String::new());
         for _ in 0..TRIES_MAX {
-            let mut cluster = match present.take() {
+            let mut cluster = match reusable.take() {
                 Some(cluster) => cluster,
                 None => control::cluster().await,
             };
@@ -58,10 +58,10 @@ async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
             number += 1;
             println!("{label:<24}{outcome:?}");
             match &outcome {
-                Ok(_) => present = Some(cluster),
+                Ok(_) => reusable = Some(cluster),
                 Err(why) if why.starts_with(control::NOT_REACHED) => continue,
                 // After a violation, further results from this cluster would be meaningless.
-                Err(_) => println!("its directory: {}", cluster.keep().display()),
+                Err(_) => println!("its directory: {}", cluster.keep_directory().display()),
             }
             break;
         }
@@ -77,39 +77,51 @@ async fn run_case(
     number: usize,
 ) -> Result<String, String> {
     let observer = stage::observe(cluster).await;
-    let (rolled, dying) = choose_nodes(cluster, scenario, number).await;
+    let (updated_node, crashing_node) = choose_nodes(cluster, scenario, number).await;
     let version = format!("1.0.{}", number + 1);
     let published = cluster.publish(&Recipe::healthy(&version), &version).await;
     let (release, url) = published.map_err(|error| error.to_string())?;
-    let old = digest_of(&host(cluster, &rolled).install_path());
+    let old = digest_of(&host(cluster, &updated_node).install_path());
     let mut journal = Journal::new(cluster.api.clone());
     journal
         .fetch_new()
         .await
         .map_err(|error| error.to_string())?;
-    let begin = journal.records.len();
-    let directory = host(cluster, &dying).directory.clone();
+    let first_record = journal.records.len();
+    let directory = host(cluster, &crashing_node).directory.clone();
     let nth = match scenario {
         Scenario::Roll(nth) => nth,
         _ => 1,
     };
     control::arm(&directory, label, nth);
     if scenario == Scenario::Restart {
-        cluster.host_mut(&dying).unwrap().kill().await.unwrap();
-        cluster.start_daemon(&dying).unwrap();
+        cluster
+            .host_mut(&crashing_node)
+            .unwrap()
+            .kill()
+            .await
+            .unwrap();
+        cluster.start_daemon(&crashing_node).unwrap();
     }
-    let plan = helpers::start_plan(cluster, &release, &url, &rolled).await;
-    control::wait_for_crash(cluster.host_mut(&dying).unwrap(), label, WAIT_TIMEOUT).await?;
+    let plan = helpers::start_plan(cluster, &release, &url, &updated_node).await;
+    control::wait_for_crash(
+        cluster.host_mut(&crashing_node).unwrap(),
+        label,
+        WAIT_TIMEOUT,
+    )
+    .await?;
     let both = [old.as_str(), release.sha256.as_str()];
-    control::check_installed(host(cluster, &rolled), &both)?;
-    cluster.start_daemon(&dying).unwrap();
+    control::check_installed(host(cluster, &updated_node), &both)?;
+    cluster.start_daemon(&crashing_node).unwrap();
     let ends = |fact: &Fact| match fact {
-        Fact::PlanStatus { plan: of, to, .. } if *of == plan => {
+        Fact::PlanStatus {
+            plan: plan_id, to, ..
+        } if *plan_id == plan => {
             ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"].contains(&to.as_str())
         }
         _ => false,
     };
-    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
     let ended =
         ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
     let Fact::PlanStatus { to, detail, .. } = ended.fact else {
@@ -119,20 +131,20 @@ async fn run_case(
     if to != "Completed" {
         return Err(format!("ended {to}: {detail:?}"));
     }
-    control::check_installed(host(cluster, &rolled), &[&release.sha256])?;
+    control::check_installed(host(cluster, &updated_node), &[&release.sha256])?;
     stage::wait_all_healthy(cluster, &observer).await;
-    check_binaries(&observer, &both, &rolled)?;
+    check_binaries(&observer, &both, &updated_node)?;
     control::wait_until_members_agree(cluster).await;
     Ok(to)
 }
 
 /// Checks that every database process of the updated node ran the old or the new binary (invariant
 /// I5).
-fn check_binaries(observer: &Observer, allowed: &[&str], rolled: &str) -> Result<(), String> {
+fn check_binaries(observer: &Observer, allowed: &[&str], updated_node: &str) -> Result<(), String> {
     let record = observer.observations();
     let unknown = record.processes.iter().find(|process| {
         let digest = process.digest.as_deref();
-        process.database == rolled && digest.is_some_and(|digest| !allowed.contains(&digest))
+        process.database == updated_node && digest.is_some_and(|digest| !allowed.contains(&digest))
     });
     match unknown {
         None => Ok(()),

@@ -24,7 +24,7 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(20);
 #[tokio::test(flavor = "multi_thread")]
 async fn snapshot_install_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-image");
-    let labels = selected_labels(|scene| scene == Scenario::Behind);
+    let labels = selected_labels(|scenario| scenario == Scenario::Behind);
     if labels.is_empty() {
         return tally.finish();
     }
@@ -95,7 +95,7 @@ async fn append_entries(cluster: &Cluster) {
     for number in 0..ENTRIES {
         let key = format!("lengthen-{began_ms}-{number}");
         let path = "/cluster/join-tokens";
-        let made = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
-        made.unwrap();
+        let created = cluster.api.post(path, &json!({}), &key, WAIT_TIMEOUT).await;
+        created.unwrap();
     }
 }

@@ -13,7 +13,7 @@ use aegis_updates_testbed::support::wait::wait_until;
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The size of the sparse image. Each roll leaves two binaries behind, and a run may have a hundred
 /// rolls.
-const BYTES: u64 = 8 << 30;
+const IMAGE_BYTES: u64 = 8 << 30;
 /// Simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125, __u32)`, without flushing
 /// the journal.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys
@@ -53,7 +53,10 @@ impl Disks {
         for host in &cluster.hosts {
             let image = root.join(format!("{}.disk", host.name));
             let aside = root.join(format!("{}.before", host.name));
-            fs::File::create(&image).unwrap().set_len(BYTES).unwrap();
+            fs::File::create(&image)
+                .unwrap()
+                .set_len(IMAGE_BYTES)
+                .unwrap();
             run("mkfs.ext4", &["-q", "-F", path_str(&image)]);
             fs::rename(&host.directory, &aside).unwrap();
             fs::create_dir(&host.directory).unwrap();
@@ -69,7 +72,11 @@ impl Disks {
     /// Cuts the power of these hosts together, kills their processes, and remounts their disks.
     pub async fn cut(&self, hosts: &[PathBuf]) {
         for directory in hosts {
-            assert!(self.mounted.iter().any(|(_, at)| at == directory));
+            assert!(
+                self.mounted
+                    .iter()
+                    .any(|(_, mount_point)| mount_point == directory)
+            );
             run("python3", &["-c", SHUTDOWN, path_str(directory)]);
         }
         for directory in hosts {
@@ -90,7 +97,10 @@ impl Disks {
     }
 
     fn mount(&self, directory: &Path) {
-        let found = self.mounted.iter().find(|(_, at)| at == directory);
+        let found = self
+            .mounted
+            .iter()
+            .find(|(_, mount_point)| mount_point == directory);
         let (image, _) = found.unwrap();
         run(
             "mount",

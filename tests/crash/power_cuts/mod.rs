@@ -82,7 +82,7 @@ async fn run_case(
     all: bool,
 ) -> Result<String, String> {
     let observer = stage::observe(cluster).await;
-    let old: Vec<String> = installed(cluster);
+    let old: Vec<String> = installed_digests(cluster);
     let version = format!("1.0.{}", cut + 1);
     let published = cluster.publish(&Recipe::healthy(&version), &version).await;
     let (release, url) = published.map_err(|error| error.to_string())?;
@@ -91,7 +91,7 @@ async fn run_case(
         .fetch_new()
         .await
         .map_err(|error| error.to_string())?;
-    let begin = journal.records.len();
+    let first_record = journal.records.len();
     let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["strategy"]["rollback_notice"] = json!("2s");
     leader(cluster).await;
@@ -124,7 +124,7 @@ async fn run_case(
         .map(|name| host(cluster, name).directory.clone())
         .collect();
     disks.cut(&directories).await;
-    for (found, old) in installed(cluster).iter().zip(&old) {
+    for (found, old) in installed_digests(cluster).iter().zip(&old) {
         if found != old && *found != release.sha256 {
             return Err(format!(
                 "I9: {found} is neither {old} nor {}",
@@ -139,8 +139,8 @@ async fn run_case(
     }
     check_writes_survived(cluster, &before, &plan, &key, &token).await?;
     check_terms_not_regressed(cluster, &terms).await?;
-    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if of.to_string() == plan && END_STATUSES.contains(&to.as_str()));
-    let ended = stage::wait_for_fact(&mut journal, begin, PLAN_TIMEOUT, ends).await;
+    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if plan_id.to_string() == plan && END_STATUSES.contains(&to.as_str()));
+    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
     let ended =
         ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
     let Fact::PlanStatus { to, .. } = ended.fact else {
@@ -158,7 +158,7 @@ async fn run_case(
     Ok(to)
 }
 
-fn installed(cluster: &Cluster) -> Vec<String> {
+fn installed_digests(cluster: &Cluster) -> Vec<String> {
     let hosts = cluster.hosts.iter();
     hosts.map(|host| digest_of(&host.install_path())).collect()
 }
@@ -182,20 +182,20 @@ async fn check_writes_survived(
         (journal.records.len() >= before.len()).then_some(())
     })
     .await;
-    for (was, is) in before.iter().zip(&journal.records) {
-        if (was.position, &was.fact) != (is.position, &is.fact) {
-            return Err(format!("I12: {was:?} has become {is:?}"));
+    for (earlier, current) in before.iter().zip(&journal.records) {
+        if (earlier.position, &earlier.fact) != (current.position, &current.fact) {
+            return Err(format!("I12: {earlier:?} has become {current:?}"));
         }
     }
-    let again = cluster
+    let replayed = cluster
         .api
         .post("/cluster/join-tokens", &json!({}), key, WAIT_TIMEOUT)
         .await;
-    let again = again.map_err(|error| error.to_string())?;
-    if again["id"] == token["id"] {
+    let replayed = replayed.map_err(|error| error.to_string())?;
+    if replayed["id"] == token["id"] {
         Ok(())
     } else {
-        Err(format!("I12: {token} was acknowledged, and now {again}"))
+        Err(format!("I12: {token} was acknowledged, and now {replayed}"))
     }
 }
 

@@ -20,12 +20,12 @@ pub struct SessionOutcomes {
 /// Returns the microseconds between the old release's last response and the first request that the
 /// new one served. Fails if the two overlap.
 pub fn gap_us(responses: &[ResponseRecord], old: &str, new: &str) -> Result<u64, String> {
-    let by = |version| {
+    let served_by = |version| {
         let responses = responses.iter();
         responses.filter(move |entry| entry.version.as_deref() == Some(version))
     };
-    let last = by(old).max_by_key(|entry| entry.received_us);
-    let first = by(new).min_by_key(|entry| entry.sent_us);
+    let last = served_by(old).max_by_key(|entry| entry.received_us);
+    let first = served_by(new).min_by_key(|entry| entry.sent_us);
     let (last, first) = last.zip(first).ok_or("one of them served nobody")?;
     let gap = first.sent_us.checked_sub(last.received_us);
     gap.ok_or_else(|| format!("both served at once: {last:?} after {first:?}"))
@@ -49,7 +49,7 @@ pub fn session_outcomes(
         let mut after = responses[last + 1..].iter();
         // `session_moves` is a temporary rejection while the session is being handed over.
         match after.find(|entry| entry.code.as_deref() != Some("session_moves")) {
-            Some(next) if next.read && next.work == responses[last].work => {
+            Some(next) if next.is_read && next.value == responses[last].value => {
                 session_outcomes.delegated += 1
             }
             Some(next) if next.code.as_deref() == Some("session_aborted") && after.len() == 0 => {
@@ -63,9 +63,10 @@ pub fn session_outcomes(
 
 /// Describes two processes of different releases that ran at the same time, if there are any.
 /// Allows for the observer noticing an exit one scan late.
-pub fn find_overlap(seen: &Observations) -> Option<String> {
+pub fn find_overlap(observations: &Observations) -> Option<String> {
     let all = || {
-        seen.processes
+        observations
+            .processes
             .iter()
             .filter(|process| process.digest.is_some())
     };
@@ -73,7 +74,7 @@ pub fn find_overlap(seen: &Observations) -> Option<String> {
     let mut mixed = pairs.filter(|(earlier, later)| earlier.digest != later.digest);
     let overlap = mixed.find(|(earlier, later)| {
         let ended_ms = earlier.ended_at_ms.unwrap_or(u64::MAX);
-        (earlier.started_at_ms..ended_ms.saturating_sub(seen.scan_gap_ms_max))
+        (earlier.started_at_ms..ended_ms.saturating_sub(observations.scan_gap_ms_max))
             .contains(&later.started_at_ms)
     });
     overlap.map(|pair| format!("{pair:?}"))
@@ -84,9 +85,9 @@ fn detects_overlap_lost_write_and_unknown_session() {
     let served = |at_us, version: &str, work| ResponseRecord {
         sent_us: at_us,
         received_us: at_us + 1,
-        read: version == "new",
+        is_read: version == "new",
         version: Some(version.to_owned()),
-        work: Some(work),
+        value: Some(work),
         ..ResponseRecord::default()
     };
     let refused = |code: &str| ResponseRecord {

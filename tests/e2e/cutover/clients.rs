@@ -32,11 +32,11 @@ pub struct ResponseRecord {
     pub sent_us: u64,
     pub received_us: u64,
     /// Whether the request read the session, which a client does first on a new connection.
-    pub read: bool,
+    pub is_read: bool,
     /// The version that served the request, or `None` if the request was rejected.
     pub version: Option<String>,
     /// The value stored in the session.
-    pub work: Option<u64>,
+    pub value: Option<u64>,
     /// The error code of a rejected request.
     pub code: Option<String>,
 }
@@ -87,7 +87,7 @@ impl Clients {
                 let responses = self.responses.lock().unwrap();
                 let served: std::collections::BTreeSet<usize> = (responses.iter().rev())
                     .take_while(|entry| entry.received_us >= now_us)
-                    .filter(|entry| !entry.read && entry.version.as_deref() == Some(version))
+                    .filter(|entry| !entry.is_read && entry.version.as_deref() == Some(version))
                     .filter(|entry| nodes.contains(&entry.node.as_str()))
                     .map(|entry| entry.client)
                     .collect();
@@ -115,10 +115,10 @@ impl Client {
         loop {
             let ready = http_client::get(&self.probe, "/ready", WAIT_TIMEOUT).await;
             if matches!(ready, Ok((StatusCode::OK, _)))
-                && let Ok(mut link) = Connection::connect(&self.database, WAIT_TIMEOUT).await
+                && let Ok(mut connection) = Connection::connect(&self.database, WAIT_TIMEOUT).await
             {
                 let mut is_new = true;
-                while self.send_next(&mut link, is_new).await.is_some() {
+                while self.send_next(&mut connection, is_new).await.is_some() {
                     is_new = false;
                     sleep(REQUEST_INTERVAL).await;
                 }
@@ -129,7 +129,7 @@ impl Client {
 
     /// Sends the next request and records the response. Returns `None` if the connection has
     /// closed.
-    async fn send_next(&mut self, link: &mut Connection, is_new: bool) -> Option<()> {
+    async fn send_next(&mut self, connection: &mut Connection, is_new: bool) -> Option<()> {
         self.requests += 1;
         let (method, session) = match &self.session {
             None => ("POST", format!("s-{}-{}", self.number, self.requests)),
@@ -146,7 +146,7 @@ impl Client {
             _ => self.requests.to_string().into(),
         };
         let sent_us = self.clock.now_us();
-        let response = link.send(request.body(Full::new(work)).unwrap(), WAIT_TIMEOUT);
+        let response = connection.send(request.body(Full::new(work)).unwrap(), WAIT_TIMEOUT);
         let response = response.await.ok()?;
         match response.status() {
             StatusCode::OK => self.session = Some(session.clone()),
@@ -161,9 +161,9 @@ impl Client {
             session,
             sent_us,
             received_us: self.clock.now_us(),
-            read: method == "GET",
+            is_read: method == "GET",
             version: body["version"].as_str().map(str::to_owned),
-            work: body["work"].as_u64(),
+            value: body["work"].as_u64(),
             code: body["code"].as_str().map(str::to_owned),
         });
         Some(())

@@ -57,11 +57,12 @@ async fn setup() -> FaultCluster {
     };
     let mut test_cluster = FaultCluster::new(timings).await;
     for host in &test_cluster.cluster.hosts {
-        let waits = "test -e $0 || exit 0; echo held >> $0; while test -e $0; do sleep 0.05; done";
+        let hold_script =
+            "test -e $0 || exit 0; echo held >> $0; while test -e $0; do sleep 0.05; done";
         let hook = json!([
             "sh",
             "-c",
-            waits,
+            hold_script,
             hold_file(&test_cluster.cluster, &host.name)
         ]);
         let text = fs::read_to_string(host.config_path()).unwrap();
@@ -69,10 +70,10 @@ async fn setup() -> FaultCluster {
         fs::write(host.config_path(), text).unwrap();
     }
     stage::configure(&mut test_cluster.cluster, "adapter = \"aegis\"", |host| {
-        let at = format!("http://{}", host.ports.database.address());
+        let base_url = format!("http://{}", host.ports.database.address());
         format!(
-            "adapter = \"http\"\nhttp = {{ health = {{ url = \"{at}/health\" }}, \
-             delegate = {{ url = \"{at}/sessions\", method = \"POST\" }} }}"
+            "adapter = \"http\"\nhttp = {{ health = {{ url = \"{base_url}/health\" }}, \
+             delegate = {{ url = \"{base_url}/sessions\", method = \"POST\" }} }}"
         )
     })
     .await;
@@ -107,7 +108,7 @@ fn enters(fact: &Fact, name: &str, wanted: Step) -> bool {
 async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     let mut journal = Journal::new(test_cluster.api().clone());
     journal.fetch_new().await.unwrap();
-    let begin = journal.records.len();
+    let start_index = journal.records.len();
     // In the fork no database stops until all are drained. A rollback does not wait for that.
     let is_rollback = command == "rollback";
     let held = hold_file(&test_cluster.cluster, if is_rollback { "n1" } else { "n3" });
@@ -130,7 +131,8 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     wait_until(WAIT_TIMEOUT, "a host is held in its drain", is_held).await;
     if !is_rollback {
         let is_drained = |fact: &Fact| enters(fact, "n1", Step::Swapping);
-        let drained = stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, is_drained).await;
+        let drained =
+            stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, is_drained).await;
         drained.unwrap();
     }
     let others = ["n2", "n3"].map(str::to_owned);
@@ -143,7 +145,7 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     // A node's `Restarting` step begins by stopping its database.
     for name in &others {
         let stops = |fact: &Fact| enters(fact, name, Step::Restarting);
-        let stops = stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, stops).await;
+        let stops = stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, stops).await;
         stops.unwrap_or_else(|last| panic!("{name} does not stop: {last}"));
         let address = &test_cluster.cluster.databases()[name];
         let is_down = async || request("GET", address, "/health", None).await.is_err();
@@ -151,8 +153,9 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     }
     reboot(&mut test_cluster.cluster, "n2").await;
     test_cluster.refresh_pids();
-    let noted = stage::wait_for_fact(&mut journal, begin, WAIT_TIMEOUT, is_cut_off).await;
-    noted.unwrap();
+    let partition_record =
+        stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, is_cut_off).await;
+    partition_record.unwrap();
     if !is_rollback {
         let shown = run_cli(&test_cluster.cluster, "n3", &["scope", "partitions", "all"]).await;
         let text = String::from_utf8_lossy(&shown.stdout);
@@ -168,7 +171,7 @@ async fn cut_over(
     command: &str,
     [old, new]: [&str; 2],
 ) -> SessionOutcomes {
-    let begin = clients.responses().len();
+    let start_index = clients.responses().len();
     clients.wait_until_served(&NAMES, old).await;
     start_and_partition(test_cluster, command).await;
     if !command.contains("delegate") {
@@ -188,7 +191,7 @@ async fn cut_over(
         _ => Residency::TargetOnly,
     };
     assert_eq!((after.residency, after.failure), (residency, None));
-    let responses = &clients.responses()[begin..];
+    let responses = &clients.responses()[start_index..];
     let gap_ms = checks::gap_us(responses, old, new).unwrap() / 1_000;
     let outcomes = checks::session_outcomes(responses, old).unwrap();
     let answers = responses.len();

@@ -75,7 +75,7 @@ async fn away() {
 /// Returns the daemon's overhead per updated node, sorted. It is the time spent between nodes and
 /// in the steps that wait for neither clients nor the database.
 fn overhead_ms(journal: &Journal) -> Vec<u64> {
-    let (mut all, mut own, mut since) = (Vec::new(), 0, None);
+    let (mut all, mut node_overhead_ms, mut since) = (Vec::new(), 0, None);
     for record in &journal.records {
         let is_overhead = match &record.fact {
             Fact::StepEntered { step, .. } => {
@@ -85,14 +85,18 @@ fn overhead_ms(journal: &Journal) -> Vec<u64> {
             Fact::Answered { .. } => true,
             _ => continue,
         };
-        own += since.map_or(0, |since| record.at_ms - since);
+        node_overhead_ms += since.map_or(0, |since| record.at_ms - since);
         since = is_overhead.then_some(record.at_ms);
         if let Fact::Answered {
             answer: response, ..
         } = &record.fact
         {
-            all.extend(response.eq_ignore_ascii_case("updated").then_some(own));
-            own = 0;
+            all.extend(
+                response
+                    .eq_ignore_ascii_case("updated")
+                    .then_some(node_overhead_ms),
+            );
+            node_overhead_ms = 0;
         }
     }
     all.sort_unstable();
@@ -113,9 +117,9 @@ async fn time_out_of_rotation(host: &Host) -> u64 {
         }
         panic!("{} is not ready={ready}", host.name);
     };
-    let gone = wait_for_readiness(false).await;
-    let back = wait_for_readiness(true).await;
-    (back - gone).as_millis() as u64
+    let drained_at = wait_for_readiness(false).await;
+    let ready_at = wait_for_readiness(true).await;
+    (ready_at - drained_at).as_millis() as u64
 }
 
 /// Runs the manual baseline on separate databases, and returns its duration in milliseconds.
@@ -131,35 +135,35 @@ async fn time_manual_update(version: &str) -> u64 {
         let recipe = Recipe::healthy(version);
         recipe.build(&reference_node(), path).await.unwrap();
     }
-    let places = NodeSetup::cluster(directory.path(), 3);
-    let (place, others) = places.split_first().unwrap();
+    let setups = NodeSetup::cluster(directory.path(), 3);
+    let (setup, others) = setups.split_first().unwrap();
     let _others = others
         .iter()
-        .map(|place| place.start(&new))
+        .map(|setup| setup.start(&new))
         .collect::<Vec<_>>();
-    let mut node = place.start_healthy(&installed).await;
+    let mut node = setup.start_healthy(&installed).await;
     for other in others {
         other.wait_healthy().await;
     }
-    let gone = Instant::now();
+    let drained_at = Instant::now();
     sleep(TIMINGS.drain_grace.as_duration()).await;
-    while count_active_connections(place.port.number).await.unwrap() > 0 {
+    while count_active_connections(setup.port.number).await.unwrap() > 0 {
         sleep(CONNECTIONS_POLL_INTERVAL).await;
     }
     node.signal(Signal::TERM);
-    node.exit(WAIT_TIMEOUT).await;
+    node.wait_for_exit(WAIT_TIMEOUT).await;
     fs::rename(&new, &installed).unwrap();
-    let _node = place.start(&installed);
-    let mut good = 0;
-    while good < health_successes {
-        good = if place.is_healthy().await {
-            good + 1
+    let _node = setup.start(&installed);
+    let mut successes = 0;
+    while successes < health_successes {
+        successes = if setup.is_healthy().await {
+            successes + 1
         } else {
             0
         };
-        if good < health_successes {
+        if successes < health_successes {
             sleep(health_interval.as_duration()).await;
         }
     }
-    gone.elapsed().as_millis() as u64
+    drained_at.elapsed().as_millis() as u64
 }

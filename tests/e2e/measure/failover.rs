@@ -39,7 +39,7 @@ async fn failover() {
     let frozen = env_number("FROZEN", 0) == 1;
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
-    let pressure = DiskLoad::start(cluster.directory());
+    let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let (mut took_ms, mut late, mut gated) = (Vec::new(), 0, 0);
     for iteration in 0..count {
@@ -65,7 +65,7 @@ async fn failover() {
         percentile(&took_ms, 0.99),
         percentile(&took_ms, 1.0),
         outcome.calls,
-        pressure.syncs()
+        disk_load.syncs()
     );
 }
 
@@ -96,16 +96,16 @@ async fn measure_once(
     let pid = cluster.host(&leader).unwrap().daemon_pid().unwrap();
     let names = cluster.names();
     let node = names.iter().find(|name| **name != leader).unwrap();
-    let (plan, mut journal, term) = begin(cluster, iteration, &leader, node).await;
-    let enters = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: of, step: at, .. } if *of == plan && *at == step);
+    let (plan, mut journal, term) = start_plan(cluster, iteration, &leader, node).await;
+    let enters = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: plan_id, step: entered_step, .. } if *plan_id == plan && *entered_step == step);
     wait_for_record(&mut journal, enters).await;
     let from_ms = clock.now_ms();
     stage::signal(pid, if frozen { Signal::STOP } else { Signal::KILL });
-    let ended = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: of, to, .. } if *of == plan && to == "Completed");
+    let ended = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");
     let progresses = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
     let next = wait_for_record(&mut journal, |record| progresses(record) || ended(record)).await;
-    let counts = |record: &&Record| record.term > term && record.at_ms >= from_ms;
-    let took = next.as_ref().filter(counts);
+    let is_after_failover = |record: &&Record| record.term > term && record.at_ms >= from_ms;
+    let took = next.as_ref().filter(is_after_failover);
     let took = took.map(|record| record.at_ms - from_ms);
     if took.is_none_or(|ms| ms > SLOW_MS) {
         eprintln!("late or slow at {step}: term {term}, at {from_ms}, then {next:?}");
@@ -132,7 +132,7 @@ async fn measure_once(
 
 /// Starts a plan for `node`. Returns it with the current term, and with a journal reader that
 /// avoids the leader.
-async fn begin(
+async fn start_plan(
     cluster: &Cluster,
     iteration: u64,
     leader: &str,
@@ -160,11 +160,14 @@ async fn begin(
 }
 
 /// Waits for the first matching record. Returns `None` on a timeout.
-async fn wait_for_record(journal: &mut Journal, is: impl Fn(&Record) -> bool) -> Option<Record> {
+async fn wait_for_record(
+    journal: &mut Journal,
+    predicate: impl Fn(&Record) -> bool,
+) -> Option<Record> {
     let end = Instant::now() + WAIT_TIMEOUT;
     while Instant::now() < end {
         let _ = journal.fetch_new().await;
-        if let Some(found) = journal.records.iter().find(|record| is(record)) {
+        if let Some(found) = journal.records.iter().find(|record| predicate(record)) {
             return Some(found.clone());
         }
         sleep(POLL_INTERVAL).await;

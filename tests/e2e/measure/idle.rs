@@ -24,15 +24,15 @@ async fn idle() {
         .map(|pid| (pid, cpu_time(pid), Instant::now()))
         .collect();
     sleep(Duration::from_secs(seconds)).await;
-    for (host, (pid, cpu_before, at)) in cluster.hosts.iter().zip(before) {
-        let share = (cpu_time(pid) - cpu_before).as_secs_f64() / at.elapsed().as_secs_f64();
+    for (host, (pid, cpu_before, sampled_at)) in cluster.hosts.iter().zip(before) {
+        let share = (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();
         println!(
             "measure idle: {} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
             host.name,
             host.name == leader,
             share * 100.0,
-            memory(pid, "VmRSS"),
-            memory(pid, "RssAnon"),
+            memory_kib(pid, "VmRSS"),
+            memory_kib(pid, "RssAnon"),
         );
     }
 }
@@ -49,8 +49,8 @@ fn cpu_time(pid: u32) -> Duration {
 }
 
 /// Returns a field of `/proc/PID/status`, in KiB.
-fn memory(pid: u32, what: &str) -> u64 {
+fn memory_kib(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with(what)).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }

@@ -28,14 +28,14 @@ async fn handoff() {
     let count = env_number("N", 100);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
-    let pressure = DiskLoad::start(cluster.directory());
+    let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let (mut took_ms, mut refused) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let leader = cluster.leader().await.unwrap();
         let names = cluster.names();
-        let at = names.iter().position(|name| *name == leader).unwrap();
-        let to = &names[(at + 1) % names.len()];
+        let leader_index = names.iter().position(|name| *name == leader).unwrap();
+        let to = &names[(leader_index + 1) % names.len()];
         let member = cluster.host(&leader).unwrap().ports.api.address();
         let start = Instant::now();
         let body = json!({ "to": to });
@@ -62,7 +62,7 @@ async fn handoff() {
         outcome.calls,
         outcome.failed.len(),
         outcome.slowest.as_millis(),
-        pressure.syncs()
+        disk_load.syncs()
     );
     for line in refused.iter().chain(&outcome.failed).take(10) {
         println!("  {line}");
@@ -80,21 +80,21 @@ async fn calm() {
     let minutes = env_number("MINUTES", 30);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let principals = principals(&cluster.api).await;
-    let before = terms(&cluster).await;
-    let pressure = DiskLoad::start(cluster.directory());
+    let before = count_terms(&cluster).await;
+    let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let threads = env_number("BUSY", 0);
     let busy = CpuLoad::start(threads);
     sleep(Duration::from_secs(60 * minutes)).await;
     drop(busy);
     let (outcome, rate) = writers.finish().await;
-    let elections = terms(&cluster).await - before;
+    let elections = count_terms(&cluster).await - before;
     println!(
         "measure calm: minutes={minutes} busy={threads} elections={elections} calls={} rate={rate:.0}/s failed={} slowest_ms={} syncs={}",
         outcome.calls,
         outcome.failed.len(),
         outcome.slowest.as_millis(),
-        pressure.syncs()
+        disk_load.syncs()
     );
     for line in outcome.failed.iter().take(10) {
         println!("  {line}");
@@ -108,7 +108,7 @@ async fn calm() {
 }
 
 /// Returns the number of terms opened so far.
-async fn terms(cluster: &Cluster) -> usize {
+async fn count_terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
     let end = Instant::now() + WAIT_TIMEOUT;
     while journal.fetch_new().await.is_err() {

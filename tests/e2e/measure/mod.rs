@@ -93,10 +93,10 @@ impl Drop for CpuLoad {
     }
 }
 
-fn env_number(variable: &str, otherwise: u64) -> u64 {
+fn env_number(variable: &str, default: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().unwrap(),
-        Err(_) => otherwise,
+        Err(_) => default,
     }
 }
 

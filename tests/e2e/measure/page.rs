@@ -24,9 +24,9 @@ async fn page() {
         .sign_in(&cluster.hosts[0].ports.api.address(), &alice)
         .await;
 
-    let slowly = by_alice(&["--soak", "12s", "--detach"]);
+    let long_soak = by_alice(&["--soak", "12s", "--detach"]);
     assert_eq!(
-        roll(&cluster, &Recipe::healthy("1.1.0"), &slowly).await,
+        roll(&cluster, &Recipe::healthy("1.1.0"), &long_soak).await,
         Some(0)
     );
     browser.wait_for_text("1 of 3").await;
@@ -37,8 +37,8 @@ async fn page() {
     browser.screenshot("quiet").await;
 
     let bad = Recipe::faulty("1.2.0", "never-healthy");
-    let soon = by_alice(&["--verify-deadline", "8s"]);
-    assert_eq!(roll(&cluster, &bad, &soon).await, Some(11));
+    let short_deadline = by_alice(&["--verify-deadline", "8s"]);
+    assert_eq!(roll(&cluster, &bad, &short_deadline).await, Some(11));
     stage::wait_all_healthy(&cluster, &observer).await;
     browser
         .wait_for_text("The update to 1.2.0 was rolled back")

@@ -60,21 +60,21 @@ async fn sharing() {
     ];
     let began = Instant::now();
     let rolling = run_cli(&cluster, "n1", &words);
-    let held = async {
-        let places = cluster.hosts.iter().map(|host| {
+    let all_staged = async {
+        let staged_paths = cluster.hosts.iter().map(|host| {
             host.directory
                 .join("updater/artifacts")
                 .join(&release.sha256)
         });
-        let places: Vec<_> = places.collect();
+        let staged_paths: Vec<_> = staged_paths.collect();
         wait_until(WAIT_TIMEOUT, "all hold it", async || {
-            places.iter().all(|place| place.exists())
+            staged_paths.iter().all(|staged_path| staged_path.exists())
         })
         .await;
         began.elapsed()
     };
     let shared = tokio::select! {
-        shared = held => shared,
+        shared = all_staged => shared,
         done = rolling => panic!("{done:?}"),
     };
     let sent = (origin.sent() - before) as f64 / size as f64;

@@ -24,7 +24,7 @@ pub struct Outcome {
 pub struct Writers {
     stop: CancellationToken,
     clients: JoinSet<Outcome>,
-    began: Instant,
+    started_at: Instant,
 }
 
 impl Writers {
@@ -43,19 +43,19 @@ impl Writers {
         Self {
             stop,
             clients,
-            began: Instant::now(),
+            started_at: Instant::now(),
         }
     }
 
     /// Stops the clients, and returns their combined outcome and the calls per second.
     pub async fn finish(self) -> (Outcome, f64) {
         self.stop.cancel();
-        let took = self.began.elapsed();
+        let took = self.started_at.elapsed();
         let mut all = Outcome::default();
-        for one in self.clients.join_all().await {
-            all.calls += one.calls;
-            all.failed.extend(one.failed);
-            all.slowest = all.slowest.max(one.slowest);
+        for client_outcome in self.clients.join_all().await {
+            all.calls += client_outcome.calls;
+            all.failed.extend(client_outcome.failed);
+            all.slowest = all.slowest.max(client_outcome.slowest);
         }
         let rate = all.calls as f64 / took.as_secs_f64();
         (all, rate)

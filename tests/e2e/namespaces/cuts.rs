@@ -23,7 +23,7 @@ const PARTITION_DURATION: Duration = Duration::from_millis(4_000);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cut {
     /// Isolates the leader's host from everything, including clients.
-    Off,
+    Isolate,
     /// Drops the packets from the leader's host to one follower.
     OneWay,
     /// Separates the two followers. The leader reaches both.
@@ -32,12 +32,12 @@ pub enum Cut {
     Minority,
 }
 
-pub const CUTS: [Cut; 4] = [Cut::Off, Cut::OneWay, Cut::Pair, Cut::Minority];
+pub const CUTS: [Cut; 4] = [Cut::Isolate, Cut::OneWay, Cut::Pair, Cut::Minority];
 
 impl Cut {
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Off => "off",
+            Self::Isolate => "off",
             Self::OneWay => "one_way",
             Self::Pair => "pair",
             Self::Minority => "minority",
@@ -45,7 +45,7 @@ impl Cut {
     }
 
     const fn isolates_leader(self) -> bool {
-        matches!(self, Self::Off | Self::Minority)
+        matches!(self, Self::Isolate | Self::Minority)
     }
 
     /// Applies the partition, waits, and heals it. Returns the fault's trace entry, which names the
@@ -53,23 +53,23 @@ impl Cut {
     /// expected effect.
     pub async fn inject(
         self,
-        ground: &FaultCluster,
+        test_cluster: &FaultCluster,
         net: &Network,
         leader: &str,
     ) -> Result<Fault, String> {
-        let clock = ground.cluster.tools.clock;
-        let mut others = ground.cluster.names();
+        let clock = test_cluster.cluster.tools.clock;
+        let mut others = test_cluster.cluster.names();
         others.retain(|name| name != leader);
         let [first, second] = others.as_slice() else {
             panic!("there are not three hosts: {leader}, {others:?}");
         };
         let (from, to) = match self {
             Self::Pair => (first.as_str(), second),
-            Self::Off | Self::OneWay | Self::Minority => (leader, first),
+            Self::Isolate | Self::OneWay | Self::Minority => (leader, first),
         };
         let (from_ms, healed) = (clock.now_ms(), Instant::now() + PARTITION_DURATION);
         match self {
-            Self::Off => net.cut_off(leader),
+            Self::Isolate => net.cut_off(leader),
             Self::OneWay => net.block_direction(leader, first),
             Self::Pair => both_ways(net, first, second),
             Self::Minority => {
@@ -78,20 +78,24 @@ impl Cut {
             }
         }
         sleep_until(healed).await;
-        let followed = reported_leader(ground, first).await;
+        let followed = reported_leader(test_cluster, first).await;
         let dropped = is_dropped(net, from, to).await;
         net.heal();
         println!("  {leader} led; then {first} followed {followed:?}");
         let only = |name: &str| BTreeSet::from([name.to_owned()]);
-        let when = |yes: bool| {
-            if yes { only(leader) } else { BTreeSet::new() }
+        let leader_if = |condition: bool| {
+            if condition {
+                only(leader)
+            } else {
+                BTreeSet::new()
+            }
         };
         let fault = Fault {
             kind: self.name().to_owned(),
             from_ms,
             until_ms: clock.now_ms(),
-            daemons: when(self.isolates_leader()),
-            databases: when(self == Self::Off),
+            daemons: leader_if(self.isolates_leader()),
+            databases: leader_if(self == Self::Isolate),
             may_fail_plan: false,
         };
         if !dropped {
@@ -113,22 +117,25 @@ fn both_ways(net: &Network, one: &str, other: &str) {
 }
 
 /// Waits until every member names the same leader.
-pub async fn wait_for_agreed_leader(ground: &FaultCluster) -> Result<(), Error> {
+pub async fn wait_for_agreed_leader(test_cluster: &FaultCluster) -> Result<(), Error> {
     wait_until(WAIT_TIMEOUT, "all members name one leader", async || {
-        let mut named = BTreeSet::new();
-        for name in ground.cluster.names() {
-            named.insert(reported_leader(ground, &name).await);
+        let mut leaders = BTreeSet::new();
+        for name in test_cluster.cluster.names() {
+            leaders.insert(reported_leader(test_cluster, &name).await);
         }
-        named.len() == 1 && !named.contains(&None)
+        leaders.len() == 1 && !leaders.contains(&None)
     })
     .await
 }
 
 /// Returns the leader according to this member's local state.
-async fn reported_leader(ground: &FaultCluster, name: &str) -> Option<String> {
-    let member = ground.cluster.host(name).unwrap().ports.api.address();
+async fn reported_leader(test_cluster: &FaultCluster, name: &str) -> Option<String> {
+    let member = test_cluster.cluster.host(name).unwrap().ports.api.address();
     let path = "/cluster?consistency=local";
-    let response = ground.api().request(&member, "GET", path, None, None).await;
+    let response = test_cluster
+        .api()
+        .request(&member, "GET", path, None, None)
+        .await;
     let body = response.ok()?.body;
     body.get("leader")
         .and_then(Value::as_str)

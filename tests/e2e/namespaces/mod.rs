@@ -66,13 +66,13 @@ impl NamespacedCluster {
 /// Derives a round from its number. Consecutive numbers cover every pair of partition and step,
 /// because 4 partitions and 9 steps are coprime.
 fn round_for(number: u64) -> (Cut, Script) {
-    let script = Script::of(number);
+    let script = Script::from_seed(number);
     let script = Script {
         release: ReleaseKind::Sound,
         fault: FaultKind::CutOff,
         target: FaultTarget::Leader,
         // All nodes stage at the same time.
-        passed: match script.step {
+        nodes_before_fault: match script.step {
             Step::Staging => 0,
             _ => Random::new(number).below(NAMES.len() as u64),
         },
@@ -95,35 +95,35 @@ async fn cuts() {
         None => DEFAULT_ROUNDS.to_vec(),
     };
     let mut tally = Tally::default();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut reusable = None;
     for number in numbers {
         let available = match reusable.take() {
-            Some(place) => Some(place),
+            Some(fixture) => Some(fixture),
             None => NamespacedCluster::new().await,
         };
-        let Some(mut place) = available else {
+        let Some(mut fixture) = available else {
             return;
         };
-        let bad = run_and_check_round(&mut place, number, &mut tally).await;
-        if bad.is_empty() {
-            reusable = Some(place);
+        let found_violations = run_and_check_round(&mut fixture, number, &mut tally).await;
+        if found_violations.is_empty() {
+            reusable = Some(fixture);
         } else {
-            let directory = place.test_cluster.cluster.keep().display();
+            let directory = fixture.test_cluster.cluster.keep_directory().display();
             println!(
                 "  kept: {directory}\n  again: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
             );
         }
-        tally.violations.extend(bad);
+        tally.violations.extend(found_violations);
     }
-    tally.print(begun.elapsed().as_secs());
+    tally.print(started_at.elapsed().as_secs());
     assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
     assert!(tally.runs > 0);
 }
 
 /// Runs one round and returns its violations.
 async fn run_and_check_round(
-    place: &mut NamespacedCluster,
+    fixture: &mut NamespacedCluster,
     number: u64,
     tally: &mut Tally,
 ) -> Vec<String> {
@@ -131,27 +131,33 @@ async fn run_and_check_round(
     let (name, step) = (cut.name(), script.step);
     println!(
         "cut {number}: {name} at {step} of node {}",
-        script.passed + 1
+        script.nodes_before_fault + 1
     );
-    let net = &place.net;
-    let strike = async |test_cluster: &mut FaultCluster, _: &_, leader: &str, _: &str| {
+    let net = &fixture.net;
+    let inject_cut = async |test_cluster: &mut FaultCluster, _: &_, leader: &str, _: &str| {
         cut.inject(test_cluster, net, leader).await
     };
-    let result = run_round_with(&mut place.test_cluster, &script, strike).await;
-    let led = wait_for_agreed_leader(&place.test_cluster).await;
+    let result = run_round_with(&mut fixture.test_cluster, &script, inject_cut).await;
+    let leader_agreed = wait_for_agreed_leader(&fixture.test_cluster).await;
     let path = trace_path(number);
-    result.tape.write(&path).unwrap();
-    let mut bad = rules::violations(&result.tape);
-    if check_trace_file(&path) != bad {
-        bad.push(format!(
+    result.trace.write(&path).unwrap();
+    let mut found_violations = rules::violations(&result.trace);
+    if check_trace_file(&path) != found_violations {
+        found_violations.push(format!(
             "{} is judged otherwise from its file",
             path.display()
         ));
     }
-    bad.extend(extra_violations(&result));
-    bad.extend(led.err().map(|why| why.to_string()));
-    println!("  {:?}, {} violations", result.statuses, bad.len());
-    bad.iter().for_each(|violation| println!("  {violation}"));
+    found_violations.extend(extra_violations(&result));
+    found_violations.extend(leader_agreed.err().map(|why| why.to_string()));
+    println!(
+        "  {:?}, {} violations",
+        result.statuses,
+        found_violations.len()
+    );
+    found_violations
+        .iter()
+        .for_each(|violation| println!("  {violation}"));
     tally.runs += 1;
     let fault_name = if result.injected { name } else { "not_reached" };
     *tally.faults.entry(fault_name).or_default() += 1;
@@ -159,7 +165,7 @@ async fn run_and_check_round(
     for status in result.statuses {
         *tally.covered.entry(status).or_default() += 1;
     }
-    let named = bad.into_iter();
+    let named = found_violations.into_iter();
     named
         .map(|violation| format!("cut {number}: {violation}"))
         .collect()
@@ -168,29 +174,30 @@ async fn run_and_check_round(
 /// Checks what the trace rules do not: with a good release and a short outage, each database starts
 /// once and nothing is rolled back.
 fn extra_violations(result: &RoundResult) -> Vec<String> {
-    let mut bad = result.errors.clone();
+    let mut found_violations = result.errors.clone();
     if !result.injected {
-        bad.push("nothing was cut".to_owned());
+        found_violations.push("nothing was cut".to_owned());
     }
     if result.statuses != ["Completed"] {
-        bad.push(format!("the plan ended {:?}", result.statuses));
+        found_violations.push(format!("the plan ended {:?}", result.statuses));
     }
-    bad.extend(rollback_violations(&result.tape));
-    for name in &result.tape.header.nodes {
-        let from_ms = result.tape.header.from_ms;
-        let processes = result.tape.processes();
-        let started = processes.filter(|of| of.database == *name && of.started_ms >= from_ms);
+    found_violations.extend(rollback_violations(&result.trace));
+    for name in &result.trace.header.nodes {
+        let from_ms = result.trace.header.from_ms;
+        let processes = result.trace.processes();
+        let started =
+            processes.filter(|process| process.database == *name && process.started_ms >= from_ms);
         let count = started.count();
         if count != 1 {
-            bad.push(format!("{name} was started {count} times"));
+            found_violations.push(format!("{name} was started {count} times"));
         }
     }
-    bad
+    found_violations
 }
 
 /// Returns a violation for each journal fact that shows a quorum loss or a rollback.
-fn rollback_violations(tape: &Trace) -> Vec<String> {
-    let backward = tape.facts().filter(|written| match &written.fact {
+fn rollback_violations(trace: &Trace) -> Vec<String> {
+    let backward = trace.facts().filter(|record| match &record.fact {
         Fact::QuorumLost { .. } => true,
         Fact::Granted { goal, .. } => goal != "update",
         Fact::PlanStatus { from, to, .. } | Fact::NodeStatus { from, to, .. } => {
@@ -198,7 +205,7 @@ fn rollback_violations(tape: &Trace) -> Vec<String> {
         }
         _ => false,
     });
-    let messages = backward.map(|written| format!("went back: {:?}", written.fact));
+    let messages = backward.map(|record| format!("went back: {:?}", record.fact));
     messages.collect()
 }
 

@@ -66,9 +66,9 @@ impl Network {
     }
 
     pub fn address(&self, host: &str) -> Ipv4Addr {
-        let place = self.hosts.iter().position(|name| name == host);
-        let place = u8::try_from(place.unwrap() + 1).unwrap();
-        Ipv4Addr::new(198, 18, self.number, place)
+        let host_number = self.hosts.iter().position(|name| name == host);
+        let host_number = u8::try_from(host_number.unwrap() + 1).unwrap();
+        Ipv4Addr::new(198, 18, self.number, host_number)
     }
 
     /// Returns the command prefix that executes a program in a host's network namespace. Files,
@@ -130,9 +130,9 @@ impl Network {
 
     fn set_up(&self) -> Result<(), String> {
         let bridge = device(self.number, "");
-        let here = format!("{}/24", self.own_address());
+        let bridge_address = format!("{}/24", self.own_address());
         ip(&["link", "add", &bridge, "type", "bridge"])?;
-        ip(&["address", "add", &here, "dev", &bridge])?;
+        ip(&["address", "add", &bridge_address, "dev", &bridge])?;
         ip(&["link", "set", &bridge, "up"])?;
         for host in &self.hosts {
             let (namespace, outer) = (namespace(self.number, host), device(self.number, host));
@@ -181,13 +181,13 @@ fn locked(number: u8) -> Option<File> {
 
 /// Deletes the namespaces and devices of this network number.
 fn remove(number: u8) {
-    let listed = |arguments: &[&str], begin: &str| -> Vec<String> {
+    let listed = |arguments: &[&str], prefix: &str| -> Vec<String> {
         let text = ip(arguments).unwrap_or_default();
         let words = text
             .lines()
             .filter_map(|line| line.split([' ', '@']).next());
-        let ours = words.filter(|name| name.starts_with(begin));
-        ours.map(str::to_owned).collect()
+        let matching = words.filter(|name| name.starts_with(prefix));
+        matching.map(str::to_owned).collect()
     };
     for name in listed(&["netns", "list"], &namespace(number, "")) {
         kill_all_in(&name);

@@ -31,9 +31,9 @@ async fn partition_drops_only_the_blocked_paths() {
     net.heal();
     assert_reachable(&net, "a", "b").await;
     let names = net.names();
-    assert_eq!(present(&names).len(), names.len());
+    assert_eq!(existing_names(&names).len(), names.len());
     drop(net);
-    assert_eq!(present(&names), Vec::<String>::new());
+    assert_eq!(existing_names(&names), Vec::<String>::new());
 }
 
 async fn assert_reachable(net: &Network, from: &str, to: &str) {
@@ -51,9 +51,9 @@ async fn assert_reachable(net: &Network, from: &str, to: &str) {
 pub async fn is_dropped(net: &Network, from: &str, to: &str) -> bool {
     let before = received_count(net, to);
     send(net, from, to);
-    let own = UdpSocket::bind((net.own_address(), 0)).unwrap();
+    let socket = UdpSocket::bind((net.own_address(), 0)).unwrap();
     for count in 1..=2 {
-        own.send_to(b"x", (net.address(to), PORT)).unwrap();
+        socket.send_to(b"x", (net.address(to), PORT)).unwrap();
         let what = format!("a datagram reaches {to}");
         wait_until(WAIT_TIMEOUT, &what, async || {
             received_count(net, to) >= before + count
@@ -77,16 +77,18 @@ fn send(net: &Network, from: &str, to: &str) {
 }
 
 /// Returns those of `names` that exist as a namespace or device.
-fn present(names: &[String]) -> Vec<String> {
+fn existing_names(names: &[String]) -> Vec<String> {
     let output = |arguments: &[&str]| {
         let output = Command::new("ip").args(arguments).output();
         String::from_utf8(output.unwrap().stdout).unwrap()
     };
-    let there = output(&["netns", "list"]) + &output(&["-brief", "link"]);
-    let there: Vec<&str> = there
+    let existing = output(&["netns", "list"]) + &output(&["-brief", "link"]);
+    let existing: Vec<&str> = existing
         .lines()
         .filter_map(|line| line.split([' ', '@']).next())
         .collect();
-    let found = names.iter().filter(|name| there.contains(&name.as_str()));
+    let found = names
+        .iter()
+        .filter(|name| existing.contains(&name.as_str()));
     found.cloned().collect()
 }

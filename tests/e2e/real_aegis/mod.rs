@@ -26,7 +26,7 @@ use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::json;
 
-use self::traffic::{Client, Model, Traffic, Written};
+use self::traffic::{AcknowledgedIds, Client, Model, Traffic};
 
 const OLD: &str = "0.2.6";
 const NEW: &str = "0.3.0";
@@ -46,12 +46,12 @@ struct AegisCluster {
     nodes: Vec<Client>,
     /// The new release and its URL.
     new: (Release, String),
-    written: Written,
+    written: AcknowledgedIds,
 }
 
 /// Returns the prebuilt server of this version. If a prerequisite is missing, panics in CI and
 /// otherwise returns `None`.
-fn server(version: &str) -> Option<Release> {
+fn prebuilt_server(version: &str) -> Option<Release> {
     let root = std::env::var_os("TESTED_AEGIS").filter(|_| rustix::process::geteuid().is_root());
     let Some(root) = root.filter(|_| Haproxy::is_installed()) else {
         let why = "needs root, HAProxy and the builds that `cargo xtask test` makes";
@@ -73,7 +73,7 @@ fn server(version: &str) -> Option<Release> {
 
 /// Creates the table, collection and metric, and writes 20 records per node and model. Returns
 /// their IDs.
-async fn seed(nodes: &[Client], models: &[Model]) -> Written {
+async fn seed(nodes: &[Client], models: &[Model]) -> AcknowledgedIds {
     nodes[0]
         .post(
             "query",
@@ -81,7 +81,7 @@ async fn seed(nodes: &[Client], models: &[Model]) -> Written {
         )
         .await
         .unwrap();
-    let mut written = Written::new();
+    let mut written = AcknowledgedIds::new();
     for (node, first_id) in nodes.iter().zip([0, 100, 200]) {
         node.post("documents/collections", json!({ "name": "items" }))
             .await
@@ -105,22 +105,22 @@ async fn seed(nodes: &[Client], models: &[Model]) -> Written {
 
 /// Asserts that every acknowledged SQL row is on every node, and every other record on some node.
 /// Vault secrets are skipped, because they do not survive a restart.
-async fn assert_nothing_missing(nodes: &[Client], written: &Written, stage: &str) {
+async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, stage: &str) {
     for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
-        let mut held = Vec::new();
+        let mut stored_ids = Vec::new();
         for node in nodes {
-            held.push(node.read(*model).await);
+            stored_ids.push(node.read(*model).await);
         }
-        let counts: Vec<_> = held.iter().map(BTreeSet::len).collect();
+        let counts: Vec<_> = stored_ids.iter().map(BTreeSet::len).collect();
         println!(
             "{stage}: {model:?}: {} required, nodes hold {counts:?}",
             ids.len()
         );
         if *model != Model::Sql {
-            held = vec![held.into_iter().flatten().collect()];
+            stored_ids = vec![stored_ids.into_iter().flatten().collect()];
         }
-        for held in held {
-            let missing: Vec<_> = ids.difference(&held).collect();
+        for stored_ids in stored_ids {
+            let missing: Vec<_> = ids.difference(&stored_ids).collect();
             assert!(missing.is_empty(), "{stage}: {model:?} lacks {missing:?}");
         }
     }
@@ -130,7 +130,7 @@ impl AegisCluster {
     /// Starts three nodes on the old version, each with 20 records in these models. Returns `None`
     /// if a prerequisite is missing.
     async fn new(models: &[Model]) -> Option<Self> {
-        let (old, new) = (server(OLD)?, server(NEW)?);
+        let (old, new) = (prebuilt_server(OLD)?, prebuilt_server(NEW)?);
         let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), &old)
             .await
             .unwrap();
@@ -149,7 +149,7 @@ impl AegisCluster {
         })
         .await;
         let written = seed(&nodes, models).await;
-        let new = cluster.serve(&new).await.unwrap();
+        let new = cluster.publish_existing(&new).await.unwrap();
         Some(Self {
             cluster,
             balancer,

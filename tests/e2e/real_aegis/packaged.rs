@@ -15,13 +15,13 @@ use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
 use super::traffic::{Client, Model, STORED_MODELS, Traffic};
-use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, seed, server};
+use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed};
 use crate::data_loss::{FAILED, NEEDS_OPERATOR, assert_output};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
 
 /// Runs a shell command on a host.
-async fn on(lab: &Path, host: usize, command: &str) -> Output {
+async fn run_on_host(lab: &Path, host: usize, command: &str) -> Output {
     let mut bash = Command::new("bash");
     bash.args([
         "-c",
@@ -51,7 +51,7 @@ async fn kill_daemon_at(lab: &Path, file: &str) {
         .await
         .expect(file);
     assert!(
-        on(lab, host, "pkill -KILL -f '^/usr/bin/aegis-updates serve'")
+        run_on_host(lab, host, "pkill -KILL -f '^/usr/bin/aegis-updates serve'")
             .await
             .status
             .success()
@@ -82,7 +82,7 @@ async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
 async fn roll_and_rollback() {
-    let (old, new) = (server(OLD).unwrap(), server(NEW).unwrap());
+    let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
     let directory = tempfile::tempdir().unwrap();
     let lab = &directory.path().join("lab");
     let mut setup = start_hosts(lab, [&old, &new]).await;
@@ -109,12 +109,12 @@ async fn roll_and_rollback() {
 
     let running = traffic(1000);
     assert_output(
-        &on(lab, 1, &roll).await,
+        &run_on_host(lab, 1, &roll).await,
         FAILED,
         &["add --accept-loss vault"],
     );
     assert_output(
-        &on(lab, 1, &format!("{roll} --accept-loss vault --detach")).await,
+        &run_on_host(lab, 1, &format!("{roll} --accept-loss vault --detach")).await,
         0,
         &[],
     );
@@ -125,15 +125,15 @@ async fn roll_and_rollback() {
         kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
     }
     kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
-    let rolled = on(lab, 1, "sleep 5; aegis-updates watch p-2").await;
+    let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-2").await;
     running.finish(&mut written).await;
     assert_output(&rolled, 0, &["stored and replayed"]);
     assert_nothing_missing(&nodes, &written, "after the roll").await;
 
     let running = traffic(2000);
-    let refused = on(lab, 1, "aegis-updates --yes rollback").await;
+    let refused = run_on_host(lab, 1, "aegis-updates --yes rollback").await;
     assert_output(&refused, NEEDS_OPERATOR, &["add --accept-loss documents"]);
-    let rolled_back = on(
+    let rolled_back = run_on_host(
         lab,
         1,
         "aegis-updates --yes rollback --accept-loss documents",

@@ -17,7 +17,7 @@ use serde_json::json;
 use tokio::process::Command;
 use tokio::time::Instant;
 
-use super::{AegisCluster, NEW, OLD, server};
+use super::{AegisCluster, NEW, OLD, prebuilt_server};
 use crate::data_loss::assert_output;
 
 const PREVIEW_FLAGS: [&str; 4] = ["--nodes", "n1", "--verify-deadline", "10m"];
@@ -31,7 +31,7 @@ async fn measure() {
     for megabytes in [100, 1000] {
         let source = aegis.cluster.directory().join("generated");
         generate(&source, megabytes);
-        let reference = reference_time(&source, &aegis.cluster.directory().join("reference")).await;
+        let reference = baseline_time(&source, &aegis.cluster.directory().join("reference")).await;
         load_into(&aegis, host, &source).await;
 
         let (release, url) = &aegis.new;
@@ -52,7 +52,7 @@ async fn measure() {
         let output = loop {
             tokio::select! {
                 output = &mut running => break output,
-                () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(size(&copies)),
+                () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(disk_usage(&copies)),
             }
         };
         let (took, reference) = (started.elapsed().as_secs_f64(), reference.as_secs_f64());
@@ -108,7 +108,7 @@ async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
 }
 
 /// Returns the baseline duration: one copy of the data, then a start and a stop of each version.
-async fn reference_time(source: &Path, copy: &Path) -> Duration {
+async fn baseline_time(source: &Path, copy: &Path) -> Duration {
     let (port, started) = (Port::lease().unwrap(), Instant::now());
     assert!(
         Command::new("cp")
@@ -121,7 +121,7 @@ async fn reference_time(source: &Path, copy: &Path) -> Duration {
             .success()
     );
     for version in [NEW, OLD] {
-        let mut command = Command::new(server(version).unwrap().path);
+        let mut command = Command::new(prebuilt_server(version).unwrap().path);
         command
             .args(["--port", &port.number.to_string(), "--data-dir"])
             .arg(copy);
@@ -154,9 +154,12 @@ async fn await_healthy(address: &str) {
     .await;
 }
 
-fn size(path: &Path) -> u64 {
+fn disk_usage(path: &Path) -> u64 {
     match fs::read_dir(path) {
-        Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+        Ok(entries) => entries
+            .flatten()
+            .map(|entry| disk_usage(&entry.path()))
+            .sum(),
         Err(_) => fs::metadata(path).map_or(0, |file| file.len()),
     }
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The delay between two rounds of writes. Aegis accepts 100 replicated statements a minute, and
 /// each node receives two of every three statements as replicas.
-const PERIOD: Duration = Duration::from_millis(550);
+const WRITE_INTERVAL: Duration = Duration::from_millis(550);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Model {
@@ -35,7 +35,7 @@ pub const STORED_MODELS: [Model; 5] = [
 ];
 
 /// The ids of the acknowledged writes.
-pub type Written = BTreeMap<Model, BTreeSet<u64>>;
+pub type AcknowledgedIds = BTreeMap<Model, BTreeSet<u64>>;
 
 #[derive(Clone)]
 pub struct Client {
@@ -185,14 +185,17 @@ fn text(id: u64) -> String {
 
 /// A background task that writes to the given models until `finish` is called.
 pub struct Traffic {
-    written: Arc<Mutex<Written>>,
+    written: Arc<Mutex<AcknowledgedIds>>,
     stop: CancellationToken,
     task: JoinHandle<Vec<String>>,
 }
 
 impl Traffic {
     pub fn start(client: Client, models: &[Model], first_id: u64) -> Self {
-        let (written, stop) = (Arc::<Mutex<Written>>::default(), CancellationToken::new());
+        let (written, stop) = (
+            Arc::<Mutex<AcknowledgedIds>>::default(),
+            CancellationToken::new(),
+        );
         let (record, stopped, models) = (written.clone(), stop.clone(), models.to_vec());
         let task = tokio::spawn(async move {
             let mut failures = Vec::new();
@@ -209,7 +212,7 @@ impl Traffic {
                         Err(error) => failures.push(format!("{model:?} {id}: {error}")),
                     }
                 }
-                tokio::time::sleep(PERIOD).await;
+                tokio::time::sleep(WRITE_INTERVAL).await;
             }
             failures
         });
@@ -221,7 +224,7 @@ impl Traffic {
     }
 
     /// Adds the acknowledged writes to `written`. Panics if a request failed.
-    pub async fn finish(self, written: &mut Written) {
+    pub async fn finish(self, written: &mut AcknowledgedIds) {
         self.stop.cancel();
         assert_eq!(
             self.task.await.unwrap(),

@@ -11,12 +11,17 @@ use serde_json::{Value, json};
 use crate::approvals::Approver;
 
 /// Creates the plan, approves and starts it. `key` is the idempotency key of its creation.
-pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str) -> PlanId {
+pub async fn start_approved_plan(
+    cluster: &Cluster,
+    release: &Release,
+    body: &Value,
+    key: &str,
+) -> PlanId {
     let api = &cluster.api;
     let created = api.post("/plan", body, key, WAIT_TIMEOUT).await.unwrap();
     let plan = created["plan"]["id"].as_str().unwrap();
     let names = ["anna", "ben"].map(|name| format!("{name}-{plan}"));
-    let people = [
+    let signers = [
         Approver::new(cluster, &names[0]).await,
         Approver::new(cluster, &names[1]).await,
     ];
@@ -35,12 +40,12 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
         json!({ "plan_id": plan }),
         format!("/plans/{plan}/approvals"),
     );
-    for (person, name) in people.iter().zip(&names) {
+    for (signer, name) in signers.iter().zip(&names) {
         // The results of these two requests are checked through the journal.
         let _ = api.post("/execute", &execute, name, WAIT_TIMEOUT).await;
         // A new plan is at revision 1.
-        let approval = person.sign_approval(cluster, plan, 1, release).await;
-        let _ = person
+        let approval = signer.sign_approval(cluster, plan, 1, release).await;
+        let _ = signer
             .api(cluster)
             .post(&path, &approval, name, WAIT_TIMEOUT)
             .await;
@@ -49,6 +54,6 @@ pub async fn begin(cluster: &Cluster, release: &Release, body: &Value, key: &str
 }
 
 /// Removes the scope, so that later commands and rounds need no approval.
-pub async fn end(cluster: &Cluster) {
+pub async fn remove_scope(cluster: &Cluster) {
     run_cli_ok(cluster, "n1", &["--yes", "scope", "remove", "shop"]).await;
 }

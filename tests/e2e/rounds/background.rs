@@ -46,22 +46,22 @@ impl BackgroundActivity {
     /// responses and the result of a search for leaked secrets.
     pub async fn finish(self, cluster: &Cluster) -> Vec<TraceEvent> {
         drop(self.stop);
-        let mut lines = self.snapshots.await.unwrap();
-        lines.extend(self.cache.await.unwrap());
-        super::approvals::end(cluster).await;
-        lines.extend(Secrets::collect(cluster).search(cluster).await.unwrap());
-        lines
+        let mut events = self.snapshots.await.unwrap();
+        events.extend(self.cache.await.unwrap());
+        super::approvals::remove_scope(cluster).await;
+        events.extend(Secrets::collect(cluster).search(cluster).await.unwrap());
+        events
     }
 }
 
 /// Returns the name under which a trace event is counted in the coverage table.
-pub fn coverage_name(line: &TraceEvent) -> Option<&'static str> {
-    match line {
+pub fn coverage_name(event: &TraceEvent) -> Option<&'static str> {
+    match event {
         TraceEvent::Fence { .. } => Some("fences"),
-        TraceEvent::Write { status: 423, .. } => Some("fenced_writes"),
+        TraceEvent::TokenRequested { status: 423, .. } => Some("fenced_writes"),
         TraceEvent::CacheInvalidated { .. } => Some("invalidations"),
-        TraceEvent::Served { .. } => Some("cached_values"),
-        TraceEvent::Searched { .. } => Some("searches_for_secrets"),
+        TraceEvent::CacheServed { .. } => Some("cached_values"),
+        TraceEvent::SecretSearch { .. } => Some("searches_for_secrets"),
         _ => None,
     }
 }
@@ -84,19 +84,19 @@ async fn try_request(
 /// Proposes snapshots at each member in turn while writing to all of them. Leaves no snapshot open,
 /// unless a write fence is stuck.
 async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<TraceEvent> {
-    let (mut lines, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
+    let (mut events, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
     for (iteration, member) in api.members.iter().cycle().enumerate() {
         let listed = try_request(&api, member, "GET", "/snapshots", None).await;
         let listed = listed.map(|listed| api::parse::<Snapshots>(listed).unwrap());
         let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
-        for one in listed.into_iter().flat_map(|listed| listed.snapshots) {
-            fences.extend(one.index.map(|index| (one.id, index)));
-            if stop.is_cancelled() && one.status == SnapshotStatus::Waiting {
+        for open_snapshot in listed.into_iter().flat_map(|listed| listed.snapshots) {
+            fences.extend(open_snapshot.index.map(|index| (open_snapshot.id, index)));
+            if stop.is_cancelled() && open_snapshot.status == SnapshotStatus::Waiting {
                 try_request(
                     &api,
                     member,
                     "DELETE",
-                    &format!("/snapshots/{}", one.id),
+                    &format!("/snapshots/{}", open_snapshot.id),
                     None,
                 )
                 .await;
@@ -109,10 +109,11 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
                 }
             };
             let each = api.members.iter().enumerate();
-            let writes =
-                each.map(|(host, at)| write(&api, at, format!("w-{plan}-{iteration}-{host}")));
+            let writes = each.map(|(host, address)| {
+                write(&api, address, format!("w-{plan}-{iteration}-{host}"))
+            });
             let ((), written) = tokio::join!(proposes, join_all(writes));
-            lines.extend(written.into_iter().flatten());
+            events.extend(written.into_iter().flatten());
         } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > WAIT_TIMEOUT {
             break;
         }
@@ -120,21 +121,21 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
         sleep(INTERVAL / 10).await;
     }
     let fences = fences.into_iter();
-    lines.extend(fences.map(|(snapshot, index)| TraceEvent::Fence { snapshot, index }));
-    lines
+    events.extend(fences.map(|(snapshot, index)| TraceEvent::Fence { snapshot, index }));
+    events
 }
 
 /// Repeatedly caches a value on every member, invalidates it through one, and reads it before and
 /// after.
 async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<TraceEvent> {
-    let (key, mut lines) = (format!("row-{plan}"), Vec::new());
+    let (key, mut events) = (format!("row-{plan}"), Vec::new());
     let path = format!("/cache/{key}");
-    let served = async |member: &String| {
+    let read_cached = async |member: &String| {
         let asked_us = clock.now_us();
         let cached = try_request(&api, member, "GET", &path, None).await?;
         let (member, key, epoch) = (member.clone(), key.clone(), cached["epoch"].as_u64()?);
-        Some(TraceEvent::Served {
-            asked_us,
+        Some(TraceEvent::CacheServed {
+            requested_us: asked_us,
             member,
             key,
             epoch,
@@ -144,21 +145,22 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
         // The value is `old` in Base64. Its cache epoch precedes that of the invalidation below.
         let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
         let each = api.members.iter();
-        join_all(each.map(|at| try_request(&api, at, "PUT", &path, Some(value.clone())))).await;
-        lines.extend(served(member).await);
+        join_all(each.map(|address| try_request(&api, address, "PUT", &path, Some(value.clone()))))
+            .await;
+        events.extend(read_cached(member).await);
         let changed = Some(json!({ "keys": [key], "epoch": epoch }));
         if try_request(&api, member, "POST", "/cache/invalidations", changed)
             .await
             .is_some()
         {
             let (at_us, key) = (clock.now_us(), key.clone());
-            lines.push(TraceEvent::CacheInvalidated { at_us, key, epoch });
+            events.push(TraceEvent::CacheInvalidated { at_us, key, epoch });
         }
-        let after = join_all(api.members.iter().map(&served)).await;
-        lines.extend(after.into_iter().flatten());
+        let after = join_all(api.members.iter().map(&read_cached)).await;
+        events.extend(after.into_iter().flatten());
         if stop.run_until_cancelled(sleep(INTERVAL)).await.is_none() {
             break;
         }
     }
-    lines
+    events
 }

@@ -23,20 +23,20 @@ use super::{host_faults, membership};
 
 /// How long one daemon is frozen, or the links are delayed. Longer than the longest election and
 /// than the validity of a permit to drain or restart a node.
-const FROZEN: Duration = Duration::from_millis(5_000);
+const FREEZE_TIME: Duration = Duration::from_millis(5_000);
 /// Shorter than the quorum-loss grace period, including the election that follows.
-const TWO_FROZEN: Duration = Duration::from_millis(2_500);
+const FREEZE_TWO_TIME: Duration = Duration::from_millis(2_500);
 /// Longer than the quorum-loss grace period.
-const QUORUM_LOST: Duration = Duration::from_millis(8_500);
+const QUORUM_LOSS_TIME: Duration = Duration::from_millis(8_500);
 /// How long a partition or a lowered file descriptor limit lasts.
-const CUT: Duration = Duration::from_millis(4_000);
+const CUT_TIME: Duration = Duration::from_millis(4_000);
 /// How long a killed daemon stays down.
-const DOWN: Duration = Duration::from_millis(1_500);
+const DOWN_TIME: Duration = Duration::from_millis(1_500);
 const UNHEALTHY_TIME: Duration = Duration::from_millis(2_500);
-const DELAY: Duration = Duration::from_millis(40);
+const LINK_DELAY: Duration = Duration::from_millis(40);
 /// `FaultKind::Loss` closes all connections `DISCONNECT_COUNT` times, at this interval.
-const BREAK_EVERY: Duration = Duration::from_millis(700);
-const BREAKS: u32 = 5;
+const DISCONNECT_INTERVAL: Duration = Duration::from_millis(700);
+const DISCONNECT_COUNT: u32 = 5;
 /// How many more file descriptors the daemon may open under the lowered limit.
 const DESCRIPTORS_LEFT: u64 = 3;
 
@@ -114,7 +114,7 @@ async fn apply_fault(
             if fault == FaultKind::KillAllOfOurs {
                 kill_supervisor(test_cluster, observer, target);
             }
-            sleep(DOWN).await;
+            sleep(DOWN_TIME).await;
             test_cluster.start(target).await;
             wait_for_api(test_cluster, target).await?;
         }
@@ -125,11 +125,11 @@ async fn apply_fault(
             }
             stage::wait_all_healthy(&test_cluster.cluster, observer).await;
         }
-        FaultKind::Freeze => freeze(test_cluster, &[target.to_owned()], FROZEN).await,
+        FaultKind::Freeze => freeze(test_cluster, &[target.to_owned()], FREEZE_TIME).await,
         FaultKind::FreezeTwo | FaultKind::LoseQuorum => {
             let time = match fault {
-                FaultKind::LoseQuorum => QUORUM_LOST,
-                _ => TWO_FROZEN,
+                FaultKind::LoseQuorum => QUORUM_LOSS_TIME,
+                _ => FREEZE_TWO_TIME,
             };
             freeze(test_cluster, &[target.to_owned(), others[0].clone()], time).await;
         }
@@ -146,7 +146,7 @@ async fn apply_fault(
         FaultKind::Descriptors => limit_descriptors(test_cluster, target).await?,
         FaultKind::Wiped => start_without_data(test_cluster, target).await?,
         FaultKind::Stall => host_faults::stall_syncs(test_cluster, target).await,
-        FaultKind::ReadOnly => host_faults::read_only(test_cluster, target).await?,
+        FaultKind::ReadOnly => host_faults::make_read_only(test_cluster, target).await?,
         FaultKind::Clock => host_faults::jump_clock(test_cluster, target).await?,
         FaultKind::Added => membership::add_extra_host(test_cluster).await?,
         FaultKind::OldId => {
@@ -211,15 +211,15 @@ async fn inject_network_fault(
         FaultKind::CutOneWay => cut(test_cluster, one_way(target, others)).await,
         FaultKind::CutPair => cut(test_cluster, both_ways(target, &others[..1])).await,
         FaultKind::Delay => {
-            test_cluster.links.delay(DELAY);
-            sleep(FROZEN).await;
+            test_cluster.links.delay(LINK_DELAY);
+            sleep(FREEZE_TIME).await;
             test_cluster.links.heal();
         }
         // `FaultKind::Loss`.
         _ => {
-            for _ in 0..BREAKS {
+            for _ in 0..DISCONNECT_COUNT {
                 test_cluster.links.break_all();
-                sleep(BREAK_EVERY).await;
+                sleep(DISCONNECT_INTERVAL).await;
             }
         }
     }
@@ -227,7 +227,7 @@ async fn inject_network_fault(
 
 async fn cut(test_cluster: &FaultCluster, pairs: Vec<(String, String)>) {
     test_cluster.links.cut(pairs);
-    sleep(CUT).await;
+    sleep(CUT_TIME).await;
     test_cluster.links.heal();
 }
 
@@ -270,12 +270,12 @@ async fn limit_descriptors(test_cluster: &mut FaultCluster, name: &str) -> Resul
     };
     let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
     let process = Pid::from_raw(i32::try_from(pid).unwrap());
-    let few = Rlimit {
+    let low_limit = Rlimit {
         current: Some(open + DESCRIPTORS_LEFT),
         maximum: rustix::process::getrlimit(Resource::Nofile).maximum,
     };
-    let before = prlimit(process, Resource::Nofile, few).map_err(|why| why.to_string())?;
-    sleep(CUT).await;
+    let before = prlimit(process, Resource::Nofile, low_limit).map_err(|why| why.to_string())?;
+    sleep(CUT_TIME).await;
     // If the daemon exited, it is restarted with the limit inherited from this process.
     let _ = prlimit(process, Resource::Nofile, before);
     test_cluster.restart_exited().await;
@@ -293,15 +293,15 @@ async fn start_without_data(test_cluster: &mut FaultCluster, name: &str) -> Resu
         .directory
         .join("updater");
     let aside = data.with_extension("aside");
-    let moved = |from: &std::path::Path, to: &std::path::Path| {
+    let move_directory = |from: &std::path::Path, to: &std::path::Path| {
         fs::rename(from, to).map_err(|why| format!("{}: {why}", from.display()))
     };
-    moved(&data, &aside)?;
+    move_directory(&data, &aside)?;
     test_cluster.start(name).await;
     let refused = wait_for_exit(test_cluster, name).await;
     test_cluster.kill(name).await;
     let _ = fs::remove_dir_all(&data);
-    moved(&aside, &data)?;
+    move_directory(&aside, &data)?;
     test_cluster.start(name).await;
     wait_for_api(test_cluster, name).await?;
     refused

@@ -16,9 +16,9 @@ use super::script::FaultKind;
 
 /// The strace option that delays each sync, in microseconds.
 const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
-const STALLED: Duration = Duration::from_millis(7_000);
-const MOUNTS_MAX: u32 = 50;
-const READ_ONLY: Duration = Duration::from_millis(4_000);
+const STALL_TIME: Duration = Duration::from_millis(7_000);
+const MOUNT_TRIES_MAX: u32 = 50;
+const READ_ONLY_TIME: Duration = Duration::from_millis(4_000);
 /// Clock offsets in seconds: an hour and ten years in both directions. The last restores the real
 /// time.
 const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
@@ -46,7 +46,7 @@ pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
     let Some(strace) = Strace::attach(pid, &arguments, &log).await else {
         return;
     };
-    sleep(STALLED).await;
+    sleep(STALL_TIME).await;
     strace.detach().await;
 }
 
@@ -65,7 +65,7 @@ impl ReadOnlyMount {
             tries += 1;
             match mount(&["-o", "remount,ro,bind", path]) {
                 Ok(()) => return Ok(guard),
-                Err(why) if tries == MOUNTS_MAX => return Err(why),
+                Err(why) if tries == MOUNT_TRIES_MAX => return Err(why),
                 Err(_) => {}
             }
         }
@@ -92,7 +92,7 @@ fn mount(arguments: &[&str]) -> Result<(), String> {
 /// Makes the daemon's data directory read-only for a while. The daemon can still write to files
 /// that are already open. If it exits on a failed write, it is restarted once the directory is
 /// writable again.
-pub async fn read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+pub async fn make_read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
     let data = test_cluster
         .cluster
         .host(name)
@@ -100,7 +100,7 @@ pub async fn read_only(test_cluster: &mut FaultCluster, name: &str) -> Result<()
         .directory
         .join("updater");
     let guard = ReadOnlyMount::mount(&data)?;
-    sleep(READ_ONLY).await;
+    sleep(READ_ONLY_TIME).await;
     drop(guard);
     test_cluster.restart_exited().await;
     wait_for_api(test_cluster, name).await

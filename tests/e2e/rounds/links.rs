@@ -27,7 +27,7 @@ struct Rules {
     cut: BTreeSet<(String, String)>,
     delay: Duration,
     /// Incremented to close all current connections.
-    broken: u64,
+    disconnects: u64,
     /// The daemon PID of each node.
     pids: BTreeMap<String, u32>,
 }
@@ -53,7 +53,7 @@ impl Drop for Proxy {
 
 impl Links {
     /// Starts a proxy for the member `to`, which listens at `upstream`.
-    pub fn start_proxy(&self, to: &str, behind: SocketAddr) -> Proxy {
+    pub fn start_proxy(&self, to: &str, upstream: SocketAddr) -> Proxy {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         listener.set_nonblocking(true).unwrap();
         let address = listener.local_addr().unwrap();
@@ -61,7 +61,7 @@ impl Links {
         let (links, to) = (self.clone(), to.to_owned());
         let task = tokio::spawn(async move {
             // Aborting the task drops this set, which closes the connections.
-            let mut links_through = JoinSet::new();
+            let mut relays = JoinSet::new();
             while let Ok((stream, from)) = listener.accept().await {
                 let link = Link {
                     links: links.clone(),
@@ -69,8 +69,8 @@ impl Links {
                     from: Arc::default(),
                     peer: from,
                 };
-                links_through.spawn(link.relay(stream, behind));
-                while links_through.try_join_next().is_some() {}
+                relays.spawn(link.relay(stream, upstream));
+                while relays.try_join_next().is_some() {}
             }
         });
         Proxy { address, task }
@@ -91,7 +91,7 @@ impl Links {
 
     /// Closes all current connections.
     pub fn break_all(&self) {
-        self.rules().broken += 1;
+        self.rules().disconnects += 1;
     }
 
     /// Removes all blocks and delays.
@@ -117,22 +117,22 @@ struct Link {
 }
 
 impl Link {
-    async fn relay(self, near: TcpStream, behind: SocketAddr) {
-        let broken = self.links.rules().broken;
-        let Ok(far) = TcpStream::connect(behind).await else {
+    async fn relay(self, client: TcpStream, upstream: SocketAddr) {
+        let disconnects = self.links.rules().disconnects;
+        let Ok(server) = TcpStream::connect(upstream).await else {
             return;
         };
-        for stream in [&near, &far] {
+        for stream in [&client, &server] {
             // Ignore errors: without TCP_NODELAY the link is only slower.
             let _ = stream.set_nodelay(true);
         }
-        let (near_in, near_out) = near.into_split();
-        let (far_in, far_out) = far.into_split();
+        let (near_in, near_out) = client.into_split();
+        let (far_in, far_out) = server.into_split();
         // The last argument of `forward` is `inward`.
         tokio::select! {
             () = self.forward(near_in, far_out, true) => {}
             () = self.forward(far_in, near_out, false) => {}
-            () = self.until_broken(broken) => {}
+            () = self.until_broken(disconnects) => {}
         }
     }
 
@@ -157,9 +157,9 @@ impl Link {
     }
 
     /// Returns once `break_all` has been called, which changes the count from `disconnects`.
-    async fn until_broken(&self, broken: u64) {
+    async fn until_broken(&self, disconnects: u64) {
         let (mut searched_pids, since) = (BTreeMap::new(), Instant::now());
-        while self.links.rules().broken == broken {
+        while self.links.rules().disconnects == disconnects {
             // Identify the sender in advance. Doing it during a partition would delay responses on
             // links that are not blocked.
             let pids = self.links.rules().pids.clone();
@@ -189,12 +189,12 @@ impl Link {
         let Some(from) = self.sender().await else {
             return false;
         };
-        let way = if inward {
+        let direction = if inward {
             (from.clone(), self.to.clone())
         } else {
             (self.to.clone(), from.clone())
         };
-        self.links.rules().cut.contains(&way)
+        self.links.rules().cut.contains(&direction)
     }
 }
 
@@ -223,23 +223,23 @@ fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn one_way_cut_blocks_one_direction_until_healed() {
-    let behind = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let upstream = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let links = Links::default();
-    let proxy = links.start_proxy("b", behind.local_addr().unwrap());
+    let proxy = links.start_proxy("b", upstream.local_addr().unwrap());
     links.set_pids(BTreeMap::from([("a".to_owned(), std::process::id())]));
-    let mut near = TcpStream::connect(proxy.address).await.unwrap();
-    let (mut far, _) = behind.accept().await.unwrap();
+    let mut client = TcpStream::connect(proxy.address).await.unwrap();
+    let (mut server, _) = upstream.accept().await.unwrap();
     let mut byte = [0];
     links.cut([("a".to_owned(), "b".to_owned())]);
-    far.write_all(b"x").await.unwrap();
-    near.read_exact(&mut byte).await.unwrap();
+    server.write_all(b"x").await.unwrap();
+    client.read_exact(&mut byte).await.unwrap();
     assert_eq!(byte, *b"x");
-    near.write_all(b"y").await.unwrap();
-    let silent = tokio::time::timeout(Duration::from_millis(200), far.read_exact(&mut byte));
+    client.write_all(b"y").await.unwrap();
+    let silent = tokio::time::timeout(Duration::from_millis(200), server.read_exact(&mut byte));
     assert!(silent.await.is_err(), "a cut link carried {byte:?}");
     links.heal();
-    far.read_exact(&mut byte).await.unwrap();
+    server.read_exact(&mut byte).await.unwrap();
     assert_eq!(byte, *b"y");
     links.break_all();
-    assert_eq!(far.read(&mut byte).await.unwrap_or(0), 0);
+    assert_eq!(server.read(&mut byte).await.unwrap_or(0), 0);
 }

@@ -29,8 +29,8 @@ const STORAGE_EXIT: &str = "exit status: 70";
 /// Joins the extra host, and waits until its daemon responds. The cluster adds it later, when no
 /// node is being updated.
 pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
-    let guest = test_cluster.extra_host.take().ok_or("nobody was invited")?;
-    test_cluster.cluster.hosts.push(guest);
+    let extra_host = test_cluster.extra_host.take().ok_or("nobody was invited")?;
+    test_cluster.cluster.hosts.push(extra_host);
     join(test_cluster, EXTRA_HOST).await?;
     test_cluster.start(EXTRA_HOST).await;
     wait_for_api(test_cluster, EXTRA_HOST).await
@@ -38,12 +38,12 @@ pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), Strin
 
 /// Waits until the extra host is a learner, then removes it and kills its processes.
 pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
-    let taken_in = retry_until_ok(async || {
-        let learners = count(test_cluster, "learners").await?;
+    let became_learner = retry_until_ok(async || {
+        let learners = count_members(test_cluster, "learners").await?;
         let message = format!("{EXTRA_HOST} was not taken in: {learners} learners");
         (learners == 1).then_some(()).ok_or(message)
     });
-    taken_in.await?;
+    became_learner.await?;
     remove(test_cluster, EXTRA_HOST).await?;
     test_cluster.kill(EXTRA_HOST).await;
     let host = test_cluster
@@ -65,16 +65,16 @@ pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), St
 pub fn choose_node_to_remove(
     test_cluster: &FaultCluster,
     updating: &str,
-    leads: Option<&str>,
+    leader: Option<&str>,
 ) -> String {
     let names = test_cluster.cluster.names();
-    let mut free: Vec<String> = names
+    let mut candidates: Vec<String> = names
         .into_iter()
         .skip(1)
         .filter(|name| name != updating)
         .collect();
-    free.sort_by_key(|name| Some(name.as_str()) == leads);
-    free.swap_remove(0)
+    candidates.sort_by_key(|name| Some(name.as_str()) == leader);
+    candidates.swap_remove(0)
 }
 
 /// Removes a running member as soon as the cluster allows it, and rejoins it. Returns the time of
@@ -112,7 +112,7 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     let log_offset = fs::read_to_string(&log).unwrap_or_default().len();
     let mut journal = Journal::new(test_cluster.api().clone());
     journal.fetch_new().await.map_err(|why| why.to_string())?;
-    let begin = journal.records.len();
+    let first_record = journal.records.len();
     let before = members(test_cluster).await?;
     test_cluster.start(name).await;
     sleep(OLD_ID_RUN_TIME).await;
@@ -146,7 +146,7 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     }
     retry_until_ok(async || {
         journal.fetch_new().await.map_err(|why| why.to_string())?;
-        unexpected_election(&journal, begin).map_or(Ok(()), Err)
+        unexpected_election(&journal, first_record).map_or(Ok(()), Err)
     })
     .await
     .map_err(|why| format!("{name} under its old id: {why}"))
@@ -154,17 +154,19 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
 
 /// Describes a term opened since `begin` for any reason other than a leadership transfer before the
 /// leader's own update.
-fn unexpected_election(journal: &Journal, begin: usize) -> Option<String> {
-    let since = || journal.records[begin..].iter();
+fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String> {
+    let since = || journal.records[first_record..].iter();
     let opened = since().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
     opened
         .filter(|opened| {
             let terms = journal.records.iter().map(|record| record.term);
             let before = terms.filter(|term| *term < opened.term).max();
-            let led = before.and_then(|term| journal.leader_of(term));
+            let previous_leader = before.and_then(|term| journal.leader_of(term));
             // After such a transfer, the new leader grants the previous leader's node its update.
             !since().any(|record| match &record.fact {
-                Fact::Granted { node, .. } => record.term == opened.term && Some(node) == led,
+                Fact::Granted { node, .. } => {
+                    record.term == opened.term && Some(node) == previous_leader
+                }
                 _ => false,
             })
         })
@@ -187,14 +189,14 @@ async fn rejoin(
     join(test_cluster, name).await?;
     test_cluster.start(name).await;
     wait_for_api(test_cluster, name).await?;
-    let votes = retry_until_ok(async || {
-        let voters = count(test_cluster, "voters").await?;
+    let became_voter = retry_until_ok(async || {
+        let voters = count_members(test_cluster, "voters").await?;
         let message = format!("{name} joined anew, and {voters} vote");
         (voters == test_cluster.cluster.hosts.len())
             .then_some(())
             .ok_or(message)
     });
-    votes.await?;
+    became_voter.await?;
     stage::wait_all_healthy(&test_cluster.cluster, observer).await;
     Ok(())
 }
@@ -245,7 +247,7 @@ async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
     let other = others.find(|host| host.name != name).unwrap();
     let member = other.ports.api.address();
     let path = format!("/cluster/members/{name}");
-    let mut answers = BTreeSet::new();
+    let mut rejections = BTreeSet::new();
     let done = retry_until_ok(async || {
         // An earlier request may have succeeded even though its response was lost.
         if !members(test_cluster).await?.contains(name) {
@@ -258,12 +260,14 @@ async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
         let response = request.map_err(|why| why.to_string())?;
         let retry_until_ok = response.into_success(&format!("DELETE {path}"));
         retry_until_ok.map(drop).map_err(|why| {
-            answers.insert(why.to_string());
+            rejections.insert(why.to_string());
             why.to_string()
         })
     })
     .await;
-    answers.iter().for_each(|response| println!("  {response}"));
+    rejections
+        .iter()
+        .for_each(|response| println!("  {response}"));
     done
 }
 
@@ -278,7 +282,7 @@ async fn members(test_cluster: &FaultCluster) -> Result<BTreeSet<String>, String
     Ok(names.map(str::to_owned).collect())
 }
 
-async fn count(test_cluster: &FaultCluster, role: &str) -> Result<usize, String> {
+async fn count_members(test_cluster: &FaultCluster, role: &str) -> Result<usize, String> {
     let response = test_cluster.api().get("/cluster", WAIT_TIMEOUT).await;
     let response = response.map_err(|why| why.to_string())?;
     Ok(response[role].as_array().map_or(0, Vec::len))
@@ -286,10 +290,12 @@ async fn count(test_cluster: &FaultCluster, role: &str) -> Result<usize, String>
 
 /// Retries until `attempt` succeeds, and returns the last error on a timeout. The timeout is that
 /// of a whole plan, because a membership change waits for any node that is being updated.
-async fn retry_until_ok(mut ask: impl AsyncFnMut() -> Result<(), String>) -> Result<(), String> {
+async fn retry_until_ok(
+    mut attempt: impl AsyncFnMut() -> Result<(), String>,
+) -> Result<(), String> {
     let end = Instant::now() + SETTLE_TIMEOUT;
     loop {
-        match ask().await {
+        match attempt().await {
             Ok(()) => return Ok(()),
             Err(why) if Instant::now() >= end => return Err(why),
             Err(_) => sleep(RETRY_INTERVAL).await,

@@ -55,10 +55,10 @@ async fn rounds() {
     };
     let haproxy = Haproxy::is_installed();
     let mut tally = Tally::default();
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut reusable: Option<(FaultCluster, bool)> = None;
     for seed in seeds {
-        let mut script = Script::of(seed);
+        let mut script = Script::from_seed(seed);
         println!("{script}");
         if let Some(tool) = host_faults::missing_requirement(script.fault) {
             println!("  left out: needs {tool}");
@@ -71,27 +71,27 @@ async fn rounds() {
         }
         // Daemons that HAProxy has polled warn when it is gone, so a round without it needs a new
         // cluster.
-        let mut ground =
+        let mut test_cluster =
             match reusable.take_if(|(_, used_haproxy)| script.haproxy || !*used_haproxy) {
-                Some((ground, _)) => ground,
+                Some((test_cluster, _)) => test_cluster,
                 None => FaultCluster::new(TIMINGS).await,
             };
-        let bad = run_and_check_round(&mut ground, &script, &mut tally).await;
+        let found_violations = run_and_check_round(&mut test_cluster, &script, &mut tally).await;
         // A database that ignores SIGTERM would block every later round.
-        let stubborn = script.release == ReleaseKind::IgnoreTerm;
+        let ignores_sigterm = script.release == ReleaseKind::IgnoreTerm;
         // The plan skipped the node that rejoined as a new member, so it runs a different release.
-        let uneven = script.fault == FaultKind::OldId;
-        if bad.is_empty() && !stubborn && !uneven {
-            reusable = Some((ground, script.haproxy));
-        } else if !bad.is_empty() {
-            let directory = ground.cluster.keep().display();
+        let has_mixed_releases = script.fault == FaultKind::OldId;
+        if found_violations.is_empty() && !ignores_sigterm && !has_mixed_releases {
+            reusable = Some((test_cluster, script.haproxy));
+        } else if !found_violations.is_empty() {
+            let directory = test_cluster.cluster.keep_directory().display();
             println!(
                 "  kept: {directory}\n  again: ROUNDS=1 FROM={seed} cargo nextest run --test e2e rounds::rounds --no-capture"
             );
         }
-        tally.violations.extend(bad);
+        tally.violations.extend(found_violations);
     }
-    tally.print(begun.elapsed().as_secs());
+    tally.print(started_at.elapsed().as_secs());
     let lacking = tally.lacking();
     assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
     assert!(tally.runs > 0);
@@ -103,27 +103,31 @@ async fn rounds() {
 
 /// Runs one round and returns its violations.
 async fn run_and_check_round(
-    ground: &mut FaultCluster,
+    test_cluster: &mut FaultCluster,
     script: &Script,
     tally: &mut Tally,
 ) -> Vec<String> {
-    let result = run_round(ground, script).await;
+    let result = run_round(test_cluster, script).await;
     let path = trace_path(script.seed);
-    result.tape.write(&path).unwrap();
-    let mut bad = result.errors;
-    bad.extend(rules::violations(&result.tape));
-    if check_trace_file(&path) != rules::violations(&result.tape) {
-        bad.push(format!(
+    result.trace.write(&path).unwrap();
+    let mut found_violations = result.errors;
+    found_violations.extend(rules::violations(&result.trace));
+    if check_trace_file(&path) != rules::violations(&result.trace) {
+        found_violations.push(format!(
             "{} is judged otherwise from its file",
             path.display()
         ));
     }
-    let bad: Vec<String> = bad
+    let found_violations: Vec<String> = found_violations
         .into_iter()
         .map(|violation| format!("round {}: {violation}", script.seed))
         .collect();
-    println!("  {:?}, {} violations", result.statuses, bad.len());
-    let shown = bad.iter().take(VIOLATIONS_SHOWN);
+    println!(
+        "  {:?}, {} violations",
+        result.statuses,
+        found_violations.len()
+    );
+    let shown = found_violations.iter().take(VIOLATIONS_SHOWN);
     shown.for_each(|violation| println!("  {violation}"));
     tally.runs += 1;
     if result.injected {
@@ -145,7 +149,7 @@ async fn run_and_check_round(
         *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
     }
     for what in result
-        .tape
+        .trace
         .events
         .iter()
         .filter_map(background::coverage_name)
@@ -155,7 +159,7 @@ async fn run_and_check_round(
     for status in result.statuses {
         *tally.covered.entry(status.replace(' ', "_")).or_default() += 1;
     }
-    bad
+    found_violations
 }
 
 /// Returns the violations in a saved trace, as `cargo xtask demo --check` would.
@@ -222,16 +226,20 @@ impl Tally {
 #[test]
 fn rounds_cover_every_fault_and_step() {
     let count = FAULT_KINDS.len() * Step::UPDATE_STEPS.len();
-    let rounds: Vec<Script> = (0..count as u64).map(Script::of).collect();
+    let rounds: Vec<Script> = (0..count as u64).map(Script::from_seed).collect();
     let pairs: BTreeSet<_> = rounds
         .iter()
         .map(|round| (round.fault, round.step.name()))
         .collect();
     assert_eq!(pairs.len(), count);
-    let back = rounds.iter().filter(|round| round.roll_back).count();
-    assert!(back * 2 > count, "{back} of {count}");
-    assert!(DEFAULT_ROUNDS.iter().all(|seed| !Script::of(*seed).haproxy));
-    assert!(Script::of(DEFAULT_ROUNDS[0]).with_background_activity);
+    let rollbacks = rounds.iter().filter(|round| round.roll_back).count();
+    assert!(rollbacks * 2 > count, "{rollbacks} of {count}");
+    assert!(
+        DEFAULT_ROUNDS
+            .iter()
+            .all(|seed| !Script::from_seed(*seed).haproxy)
+    );
+    assert!(Script::from_seed(DEFAULT_ROUNDS[0]).with_background_activity);
     assert!(rounds.iter().any(|round| round.irreversible));
     for kind in FAULTY_RELEASES {
         assert!(rounds.iter().any(|round| round.release == kind), "{kind:?}");

@@ -23,7 +23,7 @@ pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
         id: plan.to_string(),
         sha256: release.sha256.clone(),
         version: release.version.clone(),
-        sound: script.release.is_sound(),
+        release_works: script.release.is_sound(),
         harms_clients: script.release.harms_clients(),
     }
 }
@@ -32,12 +32,14 @@ pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
 /// if the script says so. Returns the release and the plan's request body.
 pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
     // The plan number only grows, so no round is a downgrade of an earlier one.
-    let count = test_cluster
+    let newest_plans = test_cluster
         .cluster
         .api
         .get("/plans?limit=1", WAIT_TIMEOUT)
         .await;
-    let last = count.unwrap()["plans"][0]["id"].as_str().map(str::to_owned);
+    let last = newest_plans.unwrap()["plans"][0]["id"]
+        .as_str()
+        .map(str::to_owned);
     let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
     let version = format!("1.{}.{}", number + 1, script.seed);
     let recipe = match script.release.fault() {
@@ -91,7 +93,7 @@ pub async fn execute(
 ) -> PlanId {
     let key = format!("round-{}-{}", script.seed, body["version"]);
     if script.with_background_activity {
-        approvals::begin(&test_cluster.cluster, release, body, &key).await
+        approvals::start_approved_plan(&test_cluster.cluster, release, body, &key).await
     } else {
         test_cluster.api().start_plan(body, &key).await.unwrap()
     }
@@ -109,7 +111,7 @@ pub async fn request_rollback(
         tries += 1;
         let key = format!("round-{}-{plan}-back-{tries}", script.seed);
         match test_cluster.api().start_rollback(plan, &key).await {
-            Ok(back) => Some(Ok(back)),
+            Ok(rollback_plan) => Some(Ok(rollback_plan)),
             // An irreversible release is past its point of no return, so this rejection is final.
             Err(why) if why.0.ends_with("(past_no_return)") => {
                 Some(Err("past_no_return".to_owned()))

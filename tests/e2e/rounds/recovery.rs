@@ -22,15 +22,15 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
             let version = node.and_then(|node| node.version.clone());
             return version.ok_or_else(|| "no node says its version".to_owned());
         }
-        let pressing = summary.waits.iter();
-        let mut pressing = pressing.filter(|wait| wait.kind == WaitKind::NeedsPerson);
-        let command = pressing.find_map(|wait| {
+        let operator_waits = summary.waits.iter();
+        let mut operator_waits = operator_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
+        let command = operator_waits.find_map(|wait| {
             let mut help = wait.help.iter();
             // Skip suggestions that must run on a particular host, or that apply only if something
             // is lost.
-            let here =
+            let applicable =
                 help.find(|help| !help.when.starts_with("on ") && !help.when.contains("lost"));
-            here.map(|help| help.command.clone())
+            applicable.map(|help| help.command.clone())
         });
         let Some(command) = command.filter(|_| attempted.len() < COMMANDS_MAX) else {
             return Err(format!(

@@ -41,16 +41,16 @@ pub struct Monitors {
     pub front: Box<dyn LoadBalancer>,
     pub load: Load,
     pub observer: Observer,
-    pub install: InstallWatcher,
+    pub install_watcher: InstallWatcher,
     pub journal: Journal,
     /// The number of journal records that precede the round.
-    pub begin: usize,
+    pub first_record: usize,
     pub from_ms: u64,
 }
 
 /// The result of a round.
 pub struct RoundResult {
-    pub tape: Trace,
+    pub trace: Trace,
     /// The final status of each plan, in order.
     pub statuses: Vec<String>,
     /// Failures that the round itself detected, apart from the trace rules.
@@ -73,13 +73,13 @@ pub async fn run_round(test_cluster: &mut FaultCluster, script: &Script) -> Roun
 
 /// Runs a round in which `inject` injects the fault. It receives the target node and the release's
 /// digest.
-pub async fn run_round_with<Strike>(
+pub async fn run_round_with<Inject>(
     test_cluster: &mut FaultCluster,
     script: &Script,
-    strike: Strike,
+    inject: Inject,
 ) -> RoundResult
 where
-    Strike: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
+    Inject: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
 {
     let before = test_cluster.cluster.installed.clone();
     if script.fault == FaultKind::Added {
@@ -96,25 +96,25 @@ where
         plan.to_string(),
         test_cluster.cluster.tools.clock,
     );
-    let mut lines = vec![TraceEvent::Plan(trace_plan(plan, &release, script))];
+    let mut events = vec![TraceEvent::Plan(trace_plan(plan, &release, script))];
     let mut errors = Vec::new();
     let target = wait_for_target(test_cluster, &mut monitors, script, plan).await;
     let injected = match target {
         Some(target) => {
             let observer = &monitors.observer;
-            Some(strike(test_cluster, observer, &target, &release.sha256).await)
+            Some(inject(test_cluster, observer, &target, &release.sha256).await)
         }
         None => None,
     };
     match injected {
-        Some(Ok(ref fault)) => lines.push(TraceEvent::Fault(fault.clone())),
+        Some(Ok(ref fault)) => events.push(TraceEvent::Fault(fault.clone())),
         Some(Err(ref why)) => errors.push(why.clone()),
         None => {}
     }
-    let rest = wait_until_settled(test_cluster, &mut monitors, plan).await;
-    let mut statuses = vec![rest.status.clone()];
-    lines.push(TraceEvent::FinalState(rest));
-    lines.extend(sampler.finish());
+    let settled = wait_until_settled(test_cluster, &mut monitors, plan).await;
+    let mut statuses = vec![settled.status.clone()];
+    events.push(TraceEvent::FinalState(settled));
+    events.extend(sampler.finish());
     if statuses == ["Completed"] {
         test_cluster.cluster.installed = release.clone();
     }
@@ -126,25 +126,25 @@ where
                 script,
                 plan,
                 &before,
-                &mut lines,
+                &mut events,
             )
             .await,
         );
     }
     if let Some(activity) = activity {
-        lines.extend(activity.finish(&test_cluster.cluster).await);
+        events.extend(activity.finish(&test_cluster.cluster).await);
     }
     if script.fault == FaultKind::Added {
         errors.extend(clean_up_extra_host(test_cluster).await);
         errors.extend(monitors.unexpected_grant(EXTRA_HOST).await);
     }
-    let tape = trace::gather(test_cluster, monitors, lines, &before).await;
+    let trace = trace::build_trace(test_cluster, monitors, events, &before).await;
     // A database that ignores SIGTERM blocks every release, so no command can recover it.
     if script.release != ReleaseKind::IgnoreTerm {
         errors.extend(run_suggested_commands(test_cluster, release, before).await);
     }
     RoundResult {
-        tape,
+        trace,
         statuses,
         errors,
         injected: matches!(injected, Some(Ok(_))),
@@ -158,26 +158,29 @@ async fn roll_back(
     script: &Script,
     plan: PlanId,
     before: &Release,
-    lines: &mut Vec<TraceEvent>,
+    events: &mut Vec<TraceEvent>,
 ) -> String {
-    let back = request_rollback(test_cluster, script, plan).await;
-    let refused = back.clone().err();
-    lines.push(TraceEvent::RollbackRequested { plan, refused });
-    let Ok(back) = back else {
+    let rollback = request_rollback(test_cluster, script, plan).await;
+    let refused = rollback.clone().err();
+    events.push(TraceEvent::RollbackRequested {
+        plan,
+        error_code: refused,
+    });
+    let Ok(rollback) = rollback else {
         return "back refused".to_owned();
     };
-    lines.push(TraceEvent::Plan(Plan {
+    events.push(TraceEvent::Plan(Plan {
         // A database that ignores SIGTERM also blocks the rollback.
-        sound: script.release != ReleaseKind::IgnoreTerm,
+        release_works: script.release != ReleaseKind::IgnoreTerm,
         harms_clients: false,
-        ..trace_plan(back, before, script)
+        ..trace_plan(rollback, before, script)
     }));
-    let rest = wait_until_settled(test_cluster, monitors, back).await;
-    if rest.status == "Completed" {
+    let settled = wait_until_settled(test_cluster, monitors, rollback).await;
+    if settled.status == "Completed" {
         test_cluster.cluster.installed = before.clone();
     }
-    let status = format!("back {}", rest.status);
-    lines.push(TraceEvent::FinalState(rest));
+    let status = format!("back {}", settled.status);
+    events.push(TraceEvent::FinalState(settled));
     status
 }
 
@@ -232,12 +235,12 @@ impl Monitors {
         let mut journal = Journal::new(cluster.api.clone());
         journal.fetch_new().await.unwrap();
         Self {
-            begin: journal.records.len(),
+            first_record: journal.records.len(),
             from_ms: clock.now_ms(),
             front,
             load,
             observer,
-            install,
+            install_watcher: install,
             journal,
         }
     }
@@ -254,7 +257,7 @@ impl Monitors {
     /// Returns the facts since the round started. After a failed read, the next call catches up.
     async fn facts(&mut self) -> Vec<Fact> {
         let _ = self.journal.fetch_new().await;
-        let records = self.journal.records[self.begin..].iter();
+        let records = self.journal.records[self.first_record..].iter();
         records.map(|record| record.fact.clone()).collect()
     }
 }
@@ -294,24 +297,24 @@ async fn wait_for_target(
             }
             _ => None,
         });
-        if let Some(node) = entered.nth(script.passed as usize) {
+        if let Some(node) = entered.nth(script.nodes_before_fault as usize) {
             break node;
         }
-        if ended(&facts, plan).is_some() || Instant::now() >= end {
+        if settled_status(&facts, plan).is_some() || Instant::now() >= end {
             return None;
         }
         sleep(POLL_INTERVAL).await;
     };
-    let leads = monitors.journal.leader().map(ToString::to_string);
+    let known_leader = monitors.journal.leader().map(ToString::to_string);
     Some(match script.target {
         _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
         // These are the faults that remove a member.
         _ if !script.fault.keeps_backups() => {
-            membership::choose_node_to_remove(test_cluster, &updating, leads.as_deref())
+            membership::choose_node_to_remove(test_cluster, &updating, known_leader.as_deref())
         }
-        FaultTarget::InHand => updating,
-        FaultTarget::Leader => match leads {
-            Some(leads) => leads,
+        FaultTarget::Updating => updating,
+        FaultTarget::Leader => match known_leader {
+            Some(known_leader) => known_leader,
             None => leader(test_cluster).await,
         },
         FaultTarget::Other => {
@@ -323,13 +326,15 @@ async fn wait_for_target(
 }
 
 /// Returns the plan's latest status if the plan has ended or paused.
-fn ended(facts: &[Fact], plan: PlanId) -> Option<String> {
+fn settled_status(facts: &[Fact], plan: PlanId) -> Option<String> {
     let last = facts.iter().rev().find_map(|fact| match fact {
-        Fact::PlanStatus { plan: of, to, .. } if *of == plan => Some(to.clone()),
+        Fact::PlanStatus {
+            plan: plan_id, to, ..
+        } if *plan_id == plan => Some(to.clone()),
         _ => None,
     })?;
-    let rests = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
-    rests.contains(&last.as_str()).then_some(last)
+    let settled_statuses = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
+    settled_statuses.contains(&last.as_str()).then_some(last)
 }
 
 /// Waits until the plan has ended or paused, and every host that can be ready is.
@@ -342,7 +347,7 @@ async fn wait_until_settled(
     let mut ended_status = None;
     while Instant::now() < end {
         test_cluster.restart_exited().await;
-        ended_status = ended(&monitors.facts().await, plan);
+        ended_status = settled_status(&monitors.facts().await, plan);
         if ended_status.is_some() {
             break;
         }
@@ -366,7 +371,7 @@ async fn wait_until_settled(
             .unwrap_or_default(),
         mixed: view["mixed"].as_bool().unwrap_or_default(),
         // The number of next commands that the plan suggests.
-        next: view["next"].as_array().map_or(0, Vec::len),
+        next_steps: view["next"].as_array().map_or(0, Vec::len),
         ready,
     }
 }

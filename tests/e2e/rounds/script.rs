@@ -95,7 +95,7 @@ pub enum FaultKind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultTarget {
     /// The node being updated.
-    InHand,
+    Updating,
     Leader,
     /// A node other than the one being updated.
     Other,
@@ -109,7 +109,7 @@ pub struct Script {
     pub fault: FaultKind,
     pub step: Step,
     /// How many nodes pass the step before the fault is injected.
-    pub passed: u64,
+    pub nodes_before_fault: u64,
     pub target: FaultTarget,
     /// Whether to roll back the plan after it completes.
     pub roll_back: bool,
@@ -164,7 +164,7 @@ pub const FAULT_KINDS: [FaultKind; 22] = [
 impl Script {
     /// Consecutive seeds cover every pair of fault and step, because 22 faults and 9 steps are
     /// coprime.
-    pub fn of(seed: u64) -> Self {
+    pub fn from_seed(seed: u64) -> Self {
         let fault_count = FAULT_KINDS.len() as u64;
         let steps = Step::UPDATE_STEPS.len() as u64;
         let fault = FAULT_KINDS[(seed % fault_count) as usize];
@@ -176,13 +176,13 @@ impl Script {
             FAULTY_RELEASES[random.below(FAULTY_RELEASES.len() as u64) as usize]
         };
         let target = match random.below(3) {
-            0 => FaultTarget::InHand,
+            0 => FaultTarget::Updating,
             1 => FaultTarget::Leader,
             _ => FaultTarget::Other,
         };
         // A bad release gets no further than the first node, and all nodes stage at the same time.
-        let passed = match random.below(3) {
-            passed if release.is_sound() && step != Step::Staging => passed,
+        let nodes_before_fault = match random.below(3) {
+            nodes_before_fault if release.is_sound() && step != Step::Staging => nodes_before_fault,
             _ => 0,
         };
         let roll_back = random.below(100) < 70;
@@ -198,7 +198,7 @@ impl Script {
             release,
             fault,
             step,
-            passed,
+            nodes_before_fault,
             target,
             roll_back,
             haproxy: seed % 5 == 4,
@@ -294,7 +294,7 @@ impl fmt::Display for Script {
             self.fault.name(),
             self.target,
             self.step,
-            self.passed + 1,
+            self.nodes_before_fault + 1,
             if self.with_background_activity {
                 ", maintained"
             } else {

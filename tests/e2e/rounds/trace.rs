@@ -11,10 +11,10 @@ use super::fault_cluster::{FaultCluster, TIMINGS};
 use super::runner::{Monitors, SETTLE_TIMEOUT};
 
 /// Stops the monitors, reads back the acknowledged writes, and builds the trace.
-pub async fn gather(
+pub async fn build_trace(
     test_cluster: &FaultCluster,
     monitors: Monitors,
-    lines: Vec<TraceEvent>,
+    events: Vec<TraceEvent>,
     installed: &Release,
 ) -> Trace {
     let sent = monitors.load.sent();
@@ -22,30 +22,34 @@ pub async fn gather(
     wait_until(WAIT_TIMEOUT, "the load went on", more).await;
     let log = monitors.load.finish().await;
     drop(monitors.front);
-    let back = read_back(&log.acknowledged, &test_cluster.cluster.databases()).await;
-    let traffic = Traffic::summarize(&log, &back);
+    let read_result = read_back(&log.acknowledged, &test_cluster.cluster.databases()).await;
+    let traffic = Traffic::summarize(&log, &read_result);
     let mut journal = monitors.journal;
     // If this read fails, the records read earlier are still used.
     let _ = journal.fetch_new().await;
-    let seen = monitors.observer.finish().await;
-    let mut tape = Trace {
+    let observations = monitors.observer.finish().await;
+    let mut trace = Trace {
         header: Header {
             format: FORMAT,
             cluster: "three daemons beside reference nodes".to_owned(),
             nodes: test_cluster.cluster.names(),
             max_unavailable: 1,
             quorum_loss_grace_ms: TIMINGS.quorum_loss_grace.0,
-            rest_within_ms: u64::try_from(SETTLE_TIMEOUT.as_millis()).unwrap(),
-            installed: installed.sha256.clone(),
+            settle_within_ms: u64::try_from(SETTLE_TIMEOUT.as_millis()).unwrap(),
+            initial_sha256: installed.sha256.clone(),
             from_ms: monitors.from_ms,
             to_ms: test_cluster.cluster.tools.clock.now_ms(),
         },
-        events: lines,
+        events,
     };
-    tape.add_facts(&journal.records);
-    tape.add_observations(&seen);
-    let paths = monitors.install.finish().into_iter().map(TraceEvent::Path);
-    tape.events.extend(paths);
-    tape.events.push(TraceEvent::Traffic(traffic));
-    tape
+    trace.add_facts(&journal.records);
+    trace.add_observations(&observations);
+    let paths = monitors
+        .install_watcher
+        .finish()
+        .into_iter()
+        .map(TraceEvent::Path);
+    trace.events.extend(paths);
+    trace.events.push(TraceEvent::Traffic(traffic));
+    trace
 }

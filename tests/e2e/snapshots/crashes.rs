@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-use super::{check_fences, clients, fence, wait_for_end, write};
+use super::{check_fences, clients, fence_event, wait_for_end, write};
 use crate::quorum_loss::{StopMode, resume_daemons, stop_daemons};
 use crate::roll_tracker::NAMES;
 use crate::rounds::fault_cluster::FaultCluster;
@@ -41,7 +41,7 @@ enum Step {
     /// The write fence is up, and no member has reported its digest.
     Fenced,
     /// One member has reported its digest, which is not a majority.
-    Approved,
+    OneDigest,
     Committed,
 }
 
@@ -52,11 +52,11 @@ enum Victim {
 }
 
 impl Step {
-    fn of(snapshot: &Snapshot) -> Self {
+    fn from_snapshot(snapshot: &Snapshot) -> Self {
         match snapshot.status {
             SnapshotStatus::Waiting => Self::Proposed,
             SnapshotStatus::Fenced if snapshot.members.is_empty() => Self::Fenced,
-            SnapshotStatus::Fenced => Self::Approved,
+            SnapshotStatus::Fenced => Self::OneDigest,
             SnapshotStatus::Committed => Self::Committed,
             SnapshotStatus::Aborted => panic!("{snapshot:?}"),
         }
@@ -82,11 +82,11 @@ impl Fixture {
     /// Takes one snapshot, and stops the victim as soon as it shows `step`. Returns `false` if the
     /// step was missed.
     async fn interrupt_snapshot(&mut self, victim: Victim, mode: StopMode, step: Step) -> bool {
-        let leads = leader(&self.test_cluster).await;
-        let leads = NAMES.iter().position(|name| *name == leads).unwrap();
-        let (proposer, third) = ((leads + 1) % 3, (leads + 2) % 3);
+        let leader_index = leader(&self.test_cluster).await;
+        let leader_index = NAMES.iter().position(|name| *name == leader_index).unwrap();
+        let (proposer, third) = ((leader_index + 1) % 3, (leader_index + 2) % 3);
         let victim_index = match victim {
-            Victim::Leader => leads,
+            Victim::Leader => leader_index,
             Victim::Proposer => proposer,
         };
         let id = SnapshotId(self.fences.len() as u64 + 1);
@@ -104,7 +104,7 @@ impl Fixture {
         });
         let seen = wait_for(WAIT_TIMEOUT, "the step is reached", async || {
             let newest = newest_at(&self.readers[victim_index]).await;
-            let seen = Step::of(&newest.filter(|newest| newest.id == id)?);
+            let seen = Step::from_snapshot(&newest.filter(|newest| newest.id == id)?);
             [step, Step::Committed].contains(&seen).then_some(seen)
         })
         .await;
@@ -117,12 +117,12 @@ impl Fixture {
         self.test_cluster.refresh_pids();
         let response = proposal.await.unwrap().unwrap();
         assert_eq!(response["snapshot"]["id"], json!(id));
-        let taken = wait_for_end(&self.readers[victim_index], id).await;
+        let finished = wait_for_end(&self.readers[victim_index], id).await;
         assert_eq!(
-            (taken.status, taken.differ.len()),
+            (finished.status, finished.differ.len()),
             (SnapshotStatus::Committed, 0)
         );
-        self.fences.push(fence(&taken));
+        self.fences.push(fence_event(&finished));
         is_hit
     }
 
@@ -141,20 +141,23 @@ impl Fixture {
         wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
             tries += 1;
             let written = write(api, &api.members[0], format!("after-{id}-{tries}")).await;
-            matches!(written, Some(TraceEvent::Write { status: 201, .. }))
+            matches!(
+                written,
+                Some(TraceEvent::TokenRequested { status: 201, .. })
+            )
         })
         .await;
     }
 }
 
-async fn writes(api: Api, host: usize, over: CancellationToken) -> Vec<TraceEvent> {
-    let (mut lines, mut number) = (Vec::new(), 0);
-    while !over.is_cancelled() {
+async fn write_until_stopped(api: Api, host: usize, stop: CancellationToken) -> Vec<TraceEvent> {
+    let (mut events, mut number) = (Vec::new(), 0);
+    while !stop.is_cancelled() {
         number += 1;
-        lines.extend(write(&api, &api.members[0], format!("w-{host}-{number}")).await);
+        events.extend(write(&api, &api.members[0], format!("w-{host}-{number}")).await);
         sleep(WRITE_INTERVAL).await;
     }
-    lines
+    events
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -165,12 +168,13 @@ async fn fence_is_lifted_after_crash_at_any_step() {
     };
     let test_cluster = FaultCluster::new(timings).await;
     stage::observe(&test_cluster.cluster).await;
-    let over = CancellationToken::new();
+    let stop = CancellationToken::new();
     let writers = clients(&test_cluster.cluster, "writer")
         .await
         .into_iter()
         .zip(0..);
-    let writers = writers.map(|(api, host)| tokio::spawn(writes(api, host, over.clone())));
+    let writers =
+        writers.map(|(api, host)| tokio::spawn(write_until_stopped(api, host, stop.clone())));
     let mut fixture = Fixture {
         readers: clients(&test_cluster.cluster, "looker").await,
         test_cluster,
@@ -182,7 +186,7 @@ async fn fence_is_lifted_after_crash_at_any_step() {
             for step in [
                 Step::Proposed,
                 Step::Fenced,
-                Step::Approved,
+                Step::OneDigest,
                 Step::Committed,
             ] {
                 let mut tries = 1;
@@ -194,7 +198,7 @@ async fn fence_is_lifted_after_crash_at_any_step() {
             }
         }
     }
-    over.cancel();
+    stop.cancel();
     let written = join_all(writers).await.into_iter().flat_map(Result::unwrap);
     check_fences(
         &fixture.test_cluster.cluster,

@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 use rocksdb::{DB, Options};
 use tokio::time::sleep;
 
-use super::{check_fences, clients, fence, propose, wait_for_end, write};
+use super::{check_fences, clients, fence_event, propose, wait_for_end, write};
 
 /// Each member receives `BATCHES` times `AT_ONCE` writes, which is exactly one token's burst limit.
 const BATCHES: usize = 10;
@@ -35,8 +35,8 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
         let store = DB::open_cf(&options, &path, DB::list_cf(&options, &path).unwrap()).unwrap();
         let state = store.cf_handle("state").unwrap();
         let mut row = store.get_cf(&state, "scope/shop").unwrap().unwrap();
-        let at = row.windows(2).position(|name| name == b"n2").unwrap();
-        row[at + 1] ^= bit;
+        let offset = row.windows(2).position(|name| name == b"n2").unwrap();
+        row[offset + 1] ^= bit;
         store.put_cf(&state, "scope/shop", row).unwrap();
     }
     cluster.start_daemon(name).unwrap();
@@ -47,25 +47,25 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
 /// Sends a hundred writes that must all be fenced, then keeps writing until one is acknowledged.
 async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
     let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
-    let mut lines = Vec::new();
+    let mut events = Vec::new();
     for batch in 0..BATCHES {
         let at_once = (0..AT_ONCE).map(|number| nth(batch * AT_ONCE + number));
-        lines.extend(join_all(at_once).await.into_iter().flatten());
+        events.extend(join_all(at_once).await.into_iter().flatten());
     }
-    let is = |line: &TraceEvent, wanted| matches!(line, TraceEvent::Write { status, .. } if *status == wanted);
-    let fenced = lines.iter().filter(|line| is(line, 423)).count();
-    assert_eq!(fenced, BATCHES * AT_ONCE, "{lines:?}");
-    let mut number = lines.len();
+    let has_status = |event: &TraceEvent, wanted| matches!(event, TraceEvent::TokenRequested { status, .. } if *status == wanted);
+    let fenced = events.iter().filter(|event| has_status(event, 423)).count();
+    assert_eq!(fenced, BATCHES * AT_ONCE, "{events:?}");
+    let mut number = events.len();
     wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
         sleep(RETRY_INTERVAL).await;
         number += 1;
-        lines.extend(nth(number).await);
-        lines.iter().any(|line| is(line, 201))
+        events.extend(nth(number).await);
+        events.iter().any(|event| has_status(event, 201))
     })
     .await;
-    let fenced = lines.iter().filter(|line| is(line, 423)).count();
+    let fenced = events.iter().filter(|event| has_status(event, 423)).count();
     println!("n{}: {fenced} writes were answered 423", host + 1);
-    lines
+    events
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -92,9 +92,9 @@ async fn divergence_is_reported_and_write_fence_times_out() {
     let second = propose(&cluster.api, "second").await;
     let each = writers.iter().zip(0..);
     let each = each.map(|(api, host)| writes_through_the_fence(api, host));
-    let mut lines = join_all(each).await.concat();
-    lines.extend([fence(&first), fence(&second)]);
+    let mut events = join_all(each).await.concat();
+    events.extend([fence_event(&first), fence_event(&second)]);
     let second = wait_for_end(&cluster.api, second.id).await;
     assert_eq!(second.status, SnapshotStatus::Aborted);
-    assert!(check_fences(&cluster, lines).await >= FENCE_MAX.0);
+    assert!(check_fences(&cluster, events).await >= FENCE_MAX.0);
 }

@@ -45,7 +45,7 @@ pub async fn write(api: &Api, member: &str, token: String) -> Option<TraceEvent>
     let response = response.ok()?;
     let status = response.status.as_u16();
     assert_eq!(status == 423, response.body["code"] == "writer_fenced");
-    Some(TraceEvent::Write { token, status })
+    Some(TraceEvent::TokenRequested { token, status })
 }
 
 async fn propose(api: &Api, key: &str) -> Snapshot {
@@ -63,7 +63,7 @@ async fn wait_for_end(api: &Api, id: SnapshotId) -> Snapshot {
     .await
 }
 
-fn fence(of: &Snapshot) -> TraceEvent {
+fn fence_event(of: &Snapshot) -> TraceEvent {
     TraceEvent::Fence {
         snapshot: of.id,
         index: of.index.unwrap(),
@@ -72,27 +72,28 @@ fn fence(of: &Snapshot) -> TraceEvent {
 
 /// Checks the recorded writes and fences against the journal. Returns the longest fence's duration
 /// in milliseconds.
-async fn check_fences(cluster: &Cluster, lines: Vec<TraceEvent>) -> u64 {
+async fn check_fences(cluster: &Cluster, events: Vec<TraceEvent>) -> u64 {
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
-    let mut tape = Trace {
-        events: lines,
+    let mut trace = Trace {
+        events,
         ..Trace::default()
     };
-    tape.add_facts(&journal.records);
-    assert_eq!(write_fence::check(&tape), Vec::<String>::new());
-    let answered = |wanted| {
-        tape.token_requests()
+    trace.add_facts(&journal.records);
+    assert_eq!(write_fence::check(&trace), Vec::<String>::new());
+    let count_status = |wanted| {
+        trace
+            .token_requests()
             .filter(|(_, status)| *status == wanted)
             .count()
     };
-    let longest = write_fence::longest_fence_ms(&tape);
+    let longest = write_fence::longest_fence_ms(&trace);
     println!(
         "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
          cluster's time, and one is due to come down after {FENCE_MAX}",
-        answered(201),
-        answered(423),
+        count_status(201),
+        count_status(423),
     );
-    assert!(answered(201) > 0 && answered(423) > 0);
+    assert!(count_status(201) > 0 && count_status(423) > 0);
     longest
 }

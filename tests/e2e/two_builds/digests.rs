@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
-pub const STATE: &str = "/cluster?consistency=local&digest=true";
+pub const STATE_PATH: &str = "/cluster?consistency=local&digest=true";
 /// A principal is limited to 50 requests per second on each member.
 const POLL_INTERVAL: Duration = Duration::from_millis(120);
 
@@ -37,7 +37,7 @@ pub struct Comparison {
     /// The number of indexes at which at least two members were sampled.
     pub indexes: usize,
     /// How many of those had samples from both builds.
-    pub across: usize,
+    pub across_builds: usize,
     /// The samples of each index at which the digests differ.
     pub mismatches: Vec<Vec<DigestSample>>,
 }
@@ -50,10 +50,11 @@ impl DigestPoller {
             let mut sampled = Vec::new();
             while !stopped.is_cancelled() {
                 let members = api.members.iter();
-                let requests = members.map(|member| api.request(member, "GET", STATE, None, None));
+                let requests =
+                    members.map(|member| api.request(member, "GET", STATE_PATH, None, None));
                 // A member does not respond while its daemon is being replaced.
                 let answers = join_all(requests).await.into_iter().flatten();
-                sampled.extend(answers.filter_map(|answer| read(&answer.body)));
+                sampled.extend(answers.filter_map(|answer| parse_sample(&answer.body)));
                 sleep(POLL_INTERVAL).await;
             }
             sampled
@@ -68,7 +69,7 @@ impl DigestPoller {
 }
 
 /// Parses a response, in which `asked` describes the responding member.
-fn read(body: &Value) -> Option<DigestSample> {
+fn parse_sample(body: &Value) -> Option<DigestSample> {
     Some(DigestSample {
         index: body["state"]["index"].as_u64()?,
         digest: body["state"]["digest"].as_str()?.to_owned(),
@@ -79,17 +80,18 @@ fn read(body: &Value) -> Option<DigestSample> {
 
 pub fn compare(sampled: Vec<DigestSample>) -> Comparison {
     let mut by_index: BTreeMap<u64, BTreeSet<DigestSample>> = BTreeMap::new();
-    for one in sampled {
-        by_index.entry(one.index).or_default().insert(one);
+    for sample in sampled {
+        by_index.entry(sample.index).or_default().insert(sample);
     }
-    let count = |of: &BTreeSet<DigestSample>, part: fn(&DigestSample) -> String| {
-        of.iter().map(part).collect::<BTreeSet<_>>().len()
+    let count = |samples: &BTreeSet<DigestSample>, part: fn(&DigestSample) -> String| {
+        samples.iter().map(part).collect::<BTreeSet<_>>().len()
     };
     let mut compared = Comparison::default();
     for sampled in by_index.into_values() {
-        let digests = count(&sampled, |one| one.digest.clone());
-        compared.indexes += usize::from(count(&sampled, |one| one.member.clone()) > 1);
-        compared.across += usize::from(count(&sampled, |one| one.build.to_string()) > 1);
+        let digests = count(&sampled, |sample| sample.digest.clone());
+        compared.indexes += usize::from(count(&sampled, |sample| sample.member.clone()) > 1);
+        compared.across_builds +=
+            usize::from(count(&sampled, |sample| sample.build.to_string()) > 1);
         if digests > 1 {
             compared.mismatches.push(sampled.into_iter().collect());
         }
@@ -101,12 +103,12 @@ impl fmt::Display for Comparison {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             indexes,
-            across,
+            across_builds,
             mismatches,
         } = self;
         write!(
             f,
-            "indexes={indexes} across-builds={across} apart={}",
+            "indexes={indexes} across-builds={across_builds} apart={}",
             mismatches.len()
         )
     }
@@ -126,7 +128,11 @@ fn detects_digest_mismatch_at_same_index() {
         sampled("n2", 8, "bb", 2),
     ];
     let compared = compare(good.clone());
-    let found = (compared.indexes, compared.across, compared.mismatches.len());
+    let found = (
+        compared.indexes,
+        compared.across_builds,
+        compared.mismatches.len(),
+    );
     assert_eq!(found, (1, 1, 0));
     let bad = [good, vec![sampled("n3", 8, "cc", 2)]].concat();
     assert_eq!(compare(bad).mismatches.len(), 1);

@@ -15,7 +15,7 @@ use aegis_updates_testbed::{scenarios, stage};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::digests::STATE;
+use super::digests::STATE_PATH;
 
 /// Time for a plan over all nodes on a busy machine, during which every daemon is replaced once.
 const PLAN_TIMEOUT: Duration = Duration::from_secs(240);
@@ -30,7 +30,7 @@ pub struct MixedCluster {
     /// that the database supervisors switch to it too.
     installed: tempfile::TempDir,
     /// How many daemons have been replaced so far.
-    pub exchanged: usize,
+    pub replaced_daemons: usize,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,7 +71,7 @@ impl MixedCluster {
         Self {
             cluster,
             installed,
-            exchanged: 0,
+            replaced_daemons: 0,
         }
     }
 
@@ -82,7 +82,7 @@ impl MixedCluster {
         self.ensure(ended == "exit status: 0", &format!("{name} ended: {ended}"))
             .await;
         self.start(name, build).await;
-        self.exchanged += 1;
+        self.replaced_daemons += 1;
     }
 
     /// Installs and starts `build` on a host. Returns once both the member and the leader report
@@ -90,9 +90,9 @@ impl MixedCluster {
     pub async fn start(&mut self, name: &str, build: Build) {
         build.install(self.installed.path());
         self.cluster.start_daemon(name).unwrap();
-        let answers = self.cluster.wait_for_api(name).await;
-        let is_up = answers.is_ok();
-        self.ensure(is_up, &format!("{name} as {build:?}: {answers:?}"))
+        let api_result = self.cluster.wait_for_api(name).await;
+        let is_up = api_result.is_ok();
+        self.ensure(is_up, &format!("{name} as {build:?}: {api_result:?}"))
             .await;
         // The newest cluster version that each build supports identifies it.
         let newest = match build {
@@ -101,8 +101,8 @@ impl MixedCluster {
         };
         let member = self.address(name);
         let what = format!("{name} is a member again, as {build:?}");
-        self.until(WAIT_TIMEOUT, &what, async |mixed| {
-            let local = mixed.request(&member, "GET", STATE, None).await?;
+        self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
+            let local = mixed.request(&member, "GET", STATE_PATH, None).await?;
             let members = mixed
                 .request(&member, "GET", "/cluster/members", None)
                 .await?;
@@ -110,7 +110,7 @@ impl MixedCluster {
             // supported.
             let mut members = members.body["members"].as_array()?.iter();
             let leader_knows =
-                members.any(|one| one["node"] == name && one["supports"]["newest"] == newest);
+                members.any(|entry| entry["node"] == name && entry["supports"]["newest"] == newest);
             (leader_knows && local.body["asked"]["supports"]["newest"] == newest).then_some(())
         })
         .await;
@@ -136,7 +136,7 @@ impl MixedCluster {
     pub async fn post_until_available(&self, name: &str, path: &str, body: &Value) -> ApiResponse {
         let member = self.address(name);
         let what = format!("POST {path} at {name} is answered");
-        self.until(WAIT_TIMEOUT, &what, async |mixed| {
+        self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
             let response = mixed.request(&member, "POST", path, Some(body)).await?;
             (response.status.as_u16() != 503).then_some(response)
         })
@@ -158,7 +158,7 @@ impl MixedCluster {
         let created = api.post("/plan", &body, &key, WAIT_TIMEOUT).await.unwrap();
         let plan = created["plan"]["id"].as_str().unwrap().to_owned();
         let execute = json!({ "plan_id": plan });
-        self.until(WAIT_TIMEOUT, "the plan is executed", async |mixed| {
+        self.poll_until(WAIT_TIMEOUT, "the plan is executed", async |mixed| {
             let member = &mixed.cluster.api.members[0];
             let response = mixed
                 .request(member, "POST", "/execute", Some(&execute))
@@ -168,7 +168,7 @@ impl MixedCluster {
             (response.status.is_success() || live).then_some(())
         })
         .await;
-        self.until(WAIT_TIMEOUT, "a node is being updated", async |mixed| {
+        self.poll_until(WAIT_TIMEOUT, "a node is being updated", async |mixed| {
             let nodes = mixed.cluster.api.get("/nodes", WAIT_TIMEOUT).await.ok()?;
             let mut nodes = nodes["nodes"].as_array()?.iter();
             // `in_hand` is the API's name for a node that is being updated.
@@ -186,7 +186,7 @@ impl MixedCluster {
 
     pub async fn wait_for_completion(&self, plan: &str) {
         let ended = self
-            .until(PLAN_TIMEOUT, &format!("{plan} ends"), async |mixed| {
+            .poll_until(PLAN_TIMEOUT, &format!("{plan} ends"), async |mixed| {
                 let status = mixed.status(plan).await?;
                 (!ACTIVE_STATUSES.contains(&status.as_str())).then_some(status)
             })
@@ -196,15 +196,15 @@ impl MixedCluster {
     }
 
     /// Polls `question` until it returns a value. Panics with diagnostics on a timeout.
-    pub async fn until<T>(
+    pub async fn poll_until<T>(
         &self,
         timeout: Duration,
         what: &str,
-        mut question: impl AsyncFnMut(&Self) -> Option<T>,
+        mut condition: impl AsyncFnMut(&Self) -> Option<T>,
     ) -> T {
         let end = Instant::now() + timeout;
         loop {
-            if let Some(response) = question(self).await {
+            if let Some(response) = condition(self).await {
                 return response;
             }
             if Instant::now() >= end {
@@ -232,7 +232,7 @@ impl MixedCluster {
             let member = host.ports.api.address();
             report += &format!("\n--- {} (pid {:?})\n", host.name, host.daemon_pid());
             for path in [
-                STATE,
+                STATE_PATH,
                 "/nodes?consistency=local",
                 "/plans?consistency=local",
             ] {

@@ -32,107 +32,111 @@ const LONG_TIMEOUT: Millis = Millis(40_000);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a released build: cargo xtask upgrade"]
 async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut timings = Timings::DEMO;
     timings.soak = SOAK;
     timings.verify = LONG_TIMEOUT;
     timings.rejoin = LONG_TIMEOUT;
     timings.health_grace = LONG_TIMEOUT;
     timings.quorum_loss_grace = LONG_TIMEOUT;
-    let mut scene = MixedCluster::form(timings).await;
-    let pids = DatabasePids::watch(&scene.cluster);
-    let poller = DigestPoller::start(scene.cluster.api.clone());
+    let mut mixed = MixedCluster::form(timings).await;
+    let pids = DatabasePids::watch(&mixed.cluster);
+    let poller = DigestPoller::start(mixed.cluster.api.clone());
 
-    upgrade_in_mid_roll(&mut scene).await;
-    downgrade_in_mid_roll(&mut scene).await;
+    upgrade_in_mid_roll(&mut mixed).await;
+    downgrade_in_mid_roll(&mut mixed).await;
     let after_rolls = pids.seen();
     println!("database PIDs after two rolls and six daemon swaps: {after_rolls:?}");
     assert!(
         after_rolls.iter().all(|pids| pids.len() == 3),
         "each database starts once at first, and once per roll"
     );
-    finalize(&mut scene).await;
-    check_old_daemon_refuses_to_start(&mut scene).await;
+    finalize(&mut mixed).await;
+    check_old_daemon_refuses_to_start(&mut mixed).await;
     println!(
         "database PIDs after four more daemon starts:         {:?}",
         pids.seen()
     );
     assert_eq!(pids.seen(), after_rolls);
-    let plan = scene.begin_plan("1.3.0", &["n1"]).await;
-    scene.wait_for_completion(&plan).await;
+    let plan = mixed.begin_plan("1.3.0", &["n1"]).await;
+    mixed.wait_for_completion(&plan).await;
 
     let compared = poller.finish().await;
     let Comparison {
-        indexes, across, ..
+        indexes,
+        across_builds: across,
+        ..
     } = compared;
-    let (exchanged, seconds) = (scene.exchanged, begun.elapsed().as_secs());
+    let (exchanged, seconds) = (mixed.replaced_daemons, started_at.elapsed().as_secs());
     println!(
         "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={exchanged} \
          refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
         compared.mismatches.len()
     );
     let what = format!("states apart: {:#?}", compared.mismatches);
-    scene.ensure(compared.mismatches.is_empty(), &what).await;
+    mixed.ensure(compared.mismatches.is_empty(), &what).await;
     let what = format!("too little was compared: {compared}");
-    scene.ensure(indexes >= 10 && across >= 2, &what).await;
+    mixed.ensure(indexes >= 10 && across >= 2, &what).await;
 }
 
 /// The cluster cannot be finalized until the last daemon is upgraded.
-async fn upgrade_in_mid_roll(scene: &mut MixedCluster) {
-    let plan = scene.begin_plan("1.1.0", &NAMES).await;
-    for (at, name) in NAMES.into_iter().enumerate() {
-        plan_in_progress(scene, &plan, at == 0).await;
-        scene.replace_daemon(name, Build::Current).await;
-        if at < 2 {
-            assert_finalize_rejected(scene, &NAMES[at + 1..]).await;
+async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
+    let plan = mixed.begin_plan("1.1.0", &NAMES).await;
+    for (index, name) in NAMES.into_iter().enumerate() {
+        plan_in_progress(mixed, &plan, index == 0).await;
+        mixed.replace_daemon(name, Build::Current).await;
+        if index < 2 {
+            assert_finalize_rejected(mixed, &NAMES[index + 1..]).await;
         }
     }
-    scene.wait_for_completion(&plan).await;
-    wait_for_version(scene, 1).await;
+    mixed.wait_for_completion(&plan).await;
+    wait_for_version(mixed, 1).await;
 }
 
-async fn downgrade_in_mid_roll(scene: &mut MixedCluster) {
-    let plan = scene.begin_plan("1.2.0", &NAMES).await;
-    for (at, name) in NAMES.into_iter().enumerate() {
-        plan_in_progress(scene, &plan, at == 0).await;
-        scene.replace_daemon(name, Build::Released).await;
-        assert_finalize_rejected(scene, &NAMES[..=at]).await;
+async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
+    let plan = mixed.begin_plan("1.2.0", &NAMES).await;
+    for (index, name) in NAMES.into_iter().enumerate() {
+        plan_in_progress(mixed, &plan, index == 0).await;
+        mixed.replace_daemon(name, Build::Released).await;
+        assert_finalize_rejected(mixed, &NAMES[..=index]).await;
     }
-    scene.wait_for_completion(&plan).await;
-    wait_for_version(scene, 1).await;
+    mixed.wait_for_completion(&plan).await;
+    wait_for_version(mixed, 1).await;
 }
 
-async fn finalize(scene: &mut MixedCluster) {
+async fn finalize(mixed: &mut MixedCluster) {
     for name in NAMES {
-        scene.replace_daemon(name, Build::Current).await;
+        mixed.replace_daemon(name, Build::Current).await;
     }
     // Retry, because a new leader learns the hosts' versions from reports that arrive once a
     // second.
-    let member = scene.address("n1");
+    let member = mixed.address("n1");
     let empty_body = json!({});
-    let raised = scene
-        .until(WAIT_TIMEOUT, "the version is raised", async |scene| {
+    let raised = mixed
+        .poll_until(WAIT_TIMEOUT, "the version is raised", async |mixed| {
             let path = "/cluster/finalize";
-            let response = scene
+            let response = mixed
                 .request(&member, "POST", path, Some(&empty_body))
                 .await?;
             response.status.is_success().then_some(response.body)
         })
         .await;
-    scene
+    mixed
         .ensure(raised["version"] == 2, &format!("raised: {raised}"))
         .await;
-    wait_for_version(scene, 2).await;
-    let again = scene
+    wait_for_version(mixed, 2).await;
+    let repeated = mixed
         .post_until_available("n2", "/cluster/finalize", &json!({ "version": 2 }))
         .await;
-    let unchanged = again.status == 200 && again.body["changed"] == false;
-    scene.ensure(unchanged, &format!("again: {again:?}")).await;
-    let lower = scene
+    let unchanged = repeated.status == 200 && repeated.body["changed"] == false;
+    mixed
+        .ensure(unchanged, &format!("again: {repeated:?}"))
+        .await;
+    let lower = mixed
         .post_until_available("n3", "/cluster/finalize", &json!({ "version": 1 }))
         .await;
     let unchanged_version = lower.status == 409 && lower.body["code"] == "cluster_version";
-    scene
+    mixed
         .ensure(unchanged_version, &format!("lower: {lower:?}"))
         .await;
 }
@@ -140,8 +144,8 @@ async fn finalize(scene: &mut MixedCluster) {
 /// Checks that the released build rejects the ownership marker, a file beside the database binary,
 /// with exit code 78 (configuration). If an operator removes the marker, as the message suggests,
 /// the build rejects the store with exit code 70 (storage).
-async fn check_old_daemon_refuses_to_start(scene: &mut MixedCluster) {
-    let host = scene.cluster.host_mut("n2").unwrap();
+async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
+    let host = mixed.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
     let marker = marker::path(&host.install_path());
     for (code, message) in [(78, "owner's marker"), (70, "written by a newer version")] {
@@ -156,47 +160,50 @@ async fn check_old_daemon_refuses_to_start(scene: &mut MixedCluster) {
         assert_eq!(output.status.code(), Some(code), "{stderr}");
         std::fs::remove_file(&marker).unwrap();
     }
-    scene.start("n2", Build::Current).await;
-    wait_for_version(scene, 2).await;
+    mixed.start("n2", Build::Current).await;
+    wait_for_version(mixed, 2).await;
 }
 
 /// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast
 /// machine it may end before the later daemon swaps.
-async fn plan_in_progress(scene: &MixedCluster, plan: &str, certain: bool) {
-    let status = scene.status(plan).await.unwrap_or_default();
+async fn plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) {
+    let status = mixed.status(plan).await.unwrap_or_default();
     println!("{plan} is {status} while a daemon is exchanged");
     let plan_in_progress = status == "InProgress";
-    scene
-        .ensure(plan_in_progress || !certain, &format!("{plan} is {status}"))
+    mixed
+        .ensure(
+            plan_in_progress || !just_started,
+            &format!("{plan} is {status}"),
+        )
         .await;
 }
 
 /// Asserts that every member rejects `finalize`, and names the `old` members as the reason.
-async fn assert_finalize_rejected(scene: &MixedCluster, old: &[&str]) {
+async fn assert_finalize_rejected(mixed: &MixedCluster, old: &[&str]) {
     for name in NAMES {
-        let response = scene
+        let response = mixed
             .post_until_available(name, "/cluster/finalize", &json!({ "version": 2 }))
             .await;
         let named = |node: &&str| {
             let members = response.body["details"]["members"].as_array();
-            let is = |member: &Value| member["node"] == **node;
-            members.is_some_and(|members| members.iter().any(is))
+            let is_node = |member: &Value| member["node"] == **node;
+            members.is_some_and(|members| members.iter().any(is_node))
         };
         let as_expected = response.status == 409
             && response.body["code"] == "version_unsupported"
             && old.iter().all(named);
         let what = format!("finalize at {name}, {old:?} being old: {response:?}");
-        scene.ensure(as_expected, &what).await;
+        mixed.ensure(as_expected, &what).await;
     }
 }
 
-async fn wait_for_version(scene: &MixedCluster, version: u64) {
+async fn wait_for_version(mixed: &MixedCluster, version: u64) {
     for name in NAMES {
-        let member = scene.address(name);
+        let member = mixed.address(name);
         let what = format!("{name} is at version {version}");
-        scene
-            .until(WAIT_TIMEOUT, &what, async |scene| {
-                let response = scene.request(&member, "GET", "/cluster", None).await?;
+        mixed
+            .poll_until(WAIT_TIMEOUT, &what, async |mixed| {
+                let response = mixed.request(&member, "GET", "/cluster", None).await?;
                 (response.body["version"] == version).then_some(())
             })
             .await;

@@ -42,25 +42,25 @@ const CHECKS: &str = "not_a_server_error,status_code_conformance,content_type_co
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schema_as_an_administrator() {
-    let Some(watch) = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await else {
+    let Some(monitor) = run(Role::Admin, "examples,coverage,fuzzing,stateful", 8).await else {
         return;
     };
-    assert!(watch.status_count(201) > 0 && watch.status_count(422) > 0);
-    assert!(watch.changed() > 0, "an administrator changed nothing");
+    assert!(monitor.status_count(201) > 0 && monitor.status_count(422) > 0);
+    assert!(monitor.changed() > 0, "an administrator changed nothing");
 }
 
 /// Every write by a viewer must be rejected and leave the state unchanged.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn schema_as_a_viewer() {
-    let Some(watch) = run(Role::Viewer, "coverage,fuzzing", 4).await else {
+    let Some(monitor) = run(Role::Viewer, "coverage,fuzzing", 4).await else {
         return;
     };
     assert!(
-        watch.status_count(403) >= 100,
+        monitor.status_count(403) >= 100,
         "statuses: {}",
-        watch.statuses()
+        monitor.statuses()
     );
-    assert_eq!(watch.changed(), 0, "a viewer changed something");
+    assert_eq!(monitor.changed(), 0, "a viewer changed something");
 }
 
 /// Fuzzes a one-member cluster with a token of `role`. `phases` and `examples` are the values for
@@ -85,9 +85,9 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
         ..Strategy::default()
     };
     rig.create_plan(spec(None, strategy)).await;
-    let watch = Arc::new(Monitor::new(rig));
+    let monitor = Arc::new(Monitor::new(rig));
     let stop = CancellationToken::new();
-    let address = serve(&watch, &stop).await;
+    let address = serve(&monitor, &stop).await;
     let fuzzing = fuzz(
         &program,
         &address,
@@ -99,13 +99,13 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
         .await
         .expect("schemathesis finishes in time");
     stop.cancel();
-    let violations = watch.violations();
+    let violations = monitor.violations();
     println!(
         "net schema: runs={} violations={} seconds={} faults: {} covered: {role} {phases}",
-        watch.requests(),
+        monitor.requests(),
         violations.len() + usize::from(!output.status.success()),
-        watch.seconds(),
-        watch.statuses(),
+        monitor.seconds(),
+        monitor.statuses(),
     );
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert!(violations.is_empty(), "{}\n{stdout}", violations.join("\n"));
@@ -113,25 +113,26 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
     assert!(output.status.success(), "{stdout}\n{stderr}");
     // A run makes about 2,000 requests. Without this many successes and rejections, it has not
     // exercised the API.
-    let saw_at_least = |status, least| watch.status_count(status) >= least;
+    let saw_at_least = |status, least| monitor.status_count(status) >= least;
     assert!(
         saw_at_least(200, 100) && saw_at_least(400, 100),
         "statuses: {}",
-        watch.statuses()
+        monitor.statuses()
     );
-    Some(watch)
+    Some(monitor)
 }
 
 /// Serves the API behind the monitor, with a rate limit that is never reached. Returns the address.
-async fn serve(watch: &Arc<Monitor>, stop: &CancellationToken) -> String {
+async fn serve(monitor: &Arc<Monitor>, stop: &CancellationToken) -> String {
     let api = ApiState::with_limiter(
-        watch.rig().member_service.clone(),
+        monitor.rig().member_service.clone(),
         Limiter::new(1_000_000, 1_000_000),
     );
-    let watched = router(&api).layer(from_fn_with_state(watch.clone(), monitor::check_request));
+    let monitored_router =
+        router(&api).layer(from_fn_with_state(monitor.clone(), monitor::check_request));
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    tokio::spawn(serve_tcp(listener, None, watched, stop.clone()));
+    tokio::spawn(serve_tcp(listener, None, monitored_router, stop.clone()));
     address
 }
 

@@ -21,7 +21,7 @@ pub struct Monitor {
     rig: Rig,
     started: Instant,
     request_lock: tokio::sync::Mutex<()>,
-    seen: Mutex<RequestStats>,
+    stats: Mutex<RequestStats>,
 }
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl Monitor {
             rig,
             started: Instant::now(),
             request_lock: tokio::sync::Mutex::default(),
-            seen: Mutex::default(),
+            stats: Mutex::default(),
         }
     }
 
@@ -46,20 +46,24 @@ impl Monitor {
     }
 
     pub fn requests(&self) -> u64 {
-        self.locked().statuses.values().sum()
+        self.lock_stats().statuses.values().sum()
     }
 
     pub fn status_count(&self, status: u16) -> u64 {
-        self.locked().statuses.get(&status).copied().unwrap_or(0)
+        self.lock_stats()
+            .statuses
+            .get(&status)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Returns the number of requests that changed the member's state.
     pub fn changed(&self) -> u64 {
-        self.locked().changed
+        self.lock_stats().changed
     }
 
     pub fn violations(&self) -> Vec<String> {
-        self.locked()
+        self.lock_stats()
             .violations
             .iter()
             .take(SHOWN_MAX)
@@ -69,8 +73,8 @@ impl Monitor {
 
     /// Formats the number of responses per status, such as `200=12 404=3`.
     pub fn statuses(&self) -> String {
-        let seen = self.locked();
-        let counts = seen.statuses.iter();
+        let stats = self.lock_stats();
+        let counts = stats.statuses.iter();
         let counts = counts.map(|(status, count)| format!("{status}={count}"));
         counts.collect::<Vec<_>>().join(" ")
     }
@@ -79,19 +83,19 @@ impl Monitor {
         self.started.elapsed().as_secs()
     }
 
-    fn locked(&self) -> MutexGuard<'_, RequestStats> {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock_stats(&self) -> MutexGuard<'_, RequestStats> {
+        self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Passes a request to the API. Records a violation if the response is a server error, or if it is
 /// a client error and the state has changed.
 pub async fn check_request(
-    State(watch): State<Arc<Monitor>>,
+    State(monitor): State<Arc<Monitor>>,
     request: Request,
     next: Next,
 ) -> Response<Body> {
-    let _guard = watch.request_lock.lock().await;
+    let _guard = monitor.request_lock.lock().await;
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes());
     let body = body.unwrap_or_default();
@@ -101,7 +105,7 @@ pub async fn check_request(
         parts.uri,
         String::from_utf8_lossy(&body)
     );
-    let before = watch.rig.fingerprint();
+    let before = monitor.rig.fingerprint();
     let send = || {
         let mut request = Request::new(Body::from(body.clone()));
         *request.method_mut() = parts.method.clone();
@@ -117,19 +121,19 @@ pub async fn check_request(
         response = read_response(send().await).await;
     }
     let status = response.0.status;
-    let after = watch.rig.fingerprint();
-    let mut seen = watch.locked();
-    *seen.statuses.entry(status.as_u16()).or_default() += 1;
-    let same = before == after;
-    seen.changed += u64::from(!same);
-    if status.is_server_error() || (status.is_client_error() && !same) {
+    let after = monitor.rig.fingerprint();
+    let mut stats = monitor.lock_stats();
+    *stats.statuses.entry(status.as_u16()).or_default() += 1;
+    let unchanged = before == after;
+    stats.changed += u64::from(!unchanged);
+    if status.is_server_error() || (status.is_client_error() && !unchanged) {
         let response_text = String::from_utf8_lossy(&response.1).into_owned();
-        seen.violations.push(format!(
+        stats.violations.push(format!(
             "{request_text}: {status} {response_text}; changed: {}",
-            !same
+            !unchanged
         ));
     }
-    drop(seen);
+    drop(stats);
     Response::from_parts(response.0, Body::from(response.1))
 }
 

@@ -13,7 +13,7 @@ const VARIABLES_SEPARATOR: char = '\u{1}';
 
 #[test]
 fn configuration() {
-    let whole = EXAMPLE.replace("# ", "");
+    let uncommented = EXAMPLE.replace("# ", "");
     let variables = [
         "AEGIS_UPDATES_LISTEN__API=127.0.0.1:1",
         "AEGIS_UPDATES_CLUSTER__URL_ALLOW=[\"https://a.example/\"]\nAEGIS_UPDATES_TIMEOUTS__READ=5s",
@@ -28,7 +28,7 @@ fn configuration() {
     let mut seeds: Vec<_> = valid.collect();
     // Append the example's lines as comments, so that mutations can turn them into settings with
     // known keys, in any order.
-    let lines: Vec<&str> = whole.lines().collect();
+    let lines: Vec<&str> = uncommented.lines().collect();
     for part in lines.chunks(6) {
         let wrapped = format!("{EXAMPLE}\n# {}", part.join("\n# "));
         seeds.push(wrapped.into_bytes());
@@ -59,10 +59,10 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         return Ok(Verdict::Undecodable);
     };
     let refused = !check(&config).is_empty();
-    let written = toml::to_string(&config).map_err(|error| error.to_string())?;
-    match parse(&written, "again", std::iter::empty()) {
-        Ok(again) if again == config && refused => Ok(Verdict::Rejected),
-        Ok(again) if again == config => Ok(Verdict::Accepted),
+    let serialized = toml::to_string(&config).map_err(|error| error.to_string())?;
+    match parse(&serialized, "again", std::iter::empty()) {
+        Ok(reparsed) if reparsed == config && refused => Ok(Verdict::Rejected),
+        Ok(reparsed) if reparsed == config => Ok(Verdict::Accepted),
         other => Err(format!("{config:?} was parsed again as {other:?}")),
     }
 }

@@ -30,8 +30,8 @@ fn entries() {
         name: "entries",
         seeds: samples.iter().map(seed).collect(),
         codec: Some(JsonCodec {
-            read: &|bytes| serde_json::to_value(decode_submission(bytes).ok()?).ok(),
-            write: &|value: Value| encode_submission(&serde_json::from_value(value).ok()?).ok(),
+            decode: &|bytes| serde_json::to_value(decode_submission(bytes).ok()?).ok(),
+            encode: &|value: Value| encode_submission(&serde_json::from_value(value).ok()?).ok(),
         }),
         inputs: 10_000,
         check: &|base, bytes| check_input(&samples[base], bytes),
@@ -43,8 +43,8 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(submission) = decode_submission(bytes) else {
         return Ok(Verdict::Undecodable);
     };
-    let again = encode_submission(&submission).map_err(|error| error.to_string())?;
-    if decode_submission(&again).as_ref() != Ok(&submission) {
+    let encoded = encode_submission(&submission).map_err(|error| error.to_string())?;
+    if decode_submission(&encoded).as_ref() != Ok(&submission) {
         return Err("the entry changed in a round trip".to_owned());
     }
     let mut state = sample.state.clone();
@@ -70,19 +70,22 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
 /// Applies a series of ordinary commands to the state that the fuzzed entry produced. This finds
 /// accepted values that only cause a failure later.
 fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), String> {
-    let own = &sample.submission;
+    let original = &sample.submission;
     let plan = state.plans.keys().next_back().copied().unwrap_or(PlanId(1));
     let lost = state.nodes.keys().cloned().collect();
     let revision = None;
     let commands = [
-        own.command.clone(),
+        original.command.clone(),
         Command::ExecutePlan(ExecutePlan {
             plan,
             revision,
-            basis: None,
+            preview_digest: None,
         }),
         Command::Tick(Tick { previous_ms: 1 }),
-        Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost }),
+        Command::RecordQuorumLoss(RecordQuorumLoss {
+            plan,
+            down_nodes: lost,
+        }),
         Command::Tick(Tick { previous_ms: 1 }),
         Command::RollBackPlan(RollBackPlan {
             plan,
@@ -105,7 +108,7 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
             },
             request: None,
             command,
-            ..own.clone()
+            ..original.clone()
         };
         apply(&mut state, position, &submission);
         let violations = check(&state);
@@ -127,15 +130,15 @@ fn effects(state: &State) -> Result<impl PartialEq, String> {
 fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String> {
     let bytes = rmp_serde::to_vec_named(result).map_err(|error| error.to_string())?;
     match rmp_serde::from_slice::<Result<Reply, Refusal>>(&bytes) {
-        Ok(read) if read == *result => Ok(()),
+        Ok(decoded) if decoded == *result => Ok(()),
         other => Err(format!("{result:?} was decoded as {other:?}")),
     }
 }
 
 /// Checks that the state is unchanged after it is encoded as rows and restored.
 fn check_restore(state: &State) -> Result<(), String> {
-    let read = persistence::restore(persistence::all_rows(state)?.into_iter())?;
-    if persistence::digest(&read)? == persistence::digest(state)? {
+    let decoded = persistence::restore(persistence::all_rows(state)?.into_iter())?;
+    if persistence::digest(&decoded)? == persistence::digest(state)? {
         Ok(())
     } else {
         Err("the state changed when it was restored from its rows".to_owned())

@@ -18,8 +18,8 @@ fn images() {
     let path = dir.path().join("fuzzed.image");
     let mut seeds = Vec::new();
     // A sparse selection of states is enough, because each one is written to a file.
-    for moment in entry_samples().iter().step_by(97) {
-        let rows = persistence::all_rows(&moment.state).expect("it is encoded");
+    for sample in entry_samples().iter().step_by(97) {
+        let rows = persistence::all_rows(&sample.state).expect("it is encoded");
         let row = |(key, value)| (Column::Application, key, value);
         let mut rows: Vec<_> = rows.into_iter().map(row).collect();
         rows.push((Column::Journal, vec![0; 12], b"{}".to_vec()));
@@ -43,8 +43,8 @@ fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
         return Ok(Verdict::Undecodable);
     };
     image_rows::write(path, &rows).map_err(|error| error.to_string())?;
-    let again = image_rows::read(path).map_err(|error| error.to_string())?;
-    if again.as_ref() != Some(&rows) {
+    let reread = image_rows::read(path).map_err(|error| error.to_string())?;
+    if reread.as_ref() != Some(&rows) {
         return Err("the rows changed in a round trip".to_owned());
     }
     let application =

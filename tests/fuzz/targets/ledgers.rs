@@ -19,8 +19,8 @@ fn ledgers_of_hosts() {
         name: "ledgers",
         seeds: ledgers.iter().map(seed).collect(),
         codec: Some(JsonCodec {
-            read: &|bytes| serde_json::from_slice(bytes).ok(),
-            write: &|value| serde_json::to_vec(&value).ok(),
+            decode: &|bytes| serde_json::from_slice(bytes).ok(),
+            encode: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 6_000,
         check: &|_, bytes| check_input(bytes),
@@ -32,9 +32,9 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(ledger) = serde_json::from_slice::<Ledger>(bytes) else {
         return Ok(Verdict::Undecodable);
     };
-    let again = serde_json::to_vec(&ledger).map_err(|error| error.to_string())?;
-    match serde_json::from_slice::<Ledger>(&again) {
-        Ok(read) if read == ledger => {}
+    let encoded = serde_json::to_vec(&ledger).map_err(|error| error.to_string())?;
+    match serde_json::from_slice::<Ledger>(&encoded) {
+        Ok(decoded) if decoded == ledger => {}
         other => return Err(format!("{ledger:?} was decoded as {other:?}")),
     }
     let _ = ledger.startable_binaries();
@@ -72,35 +72,35 @@ fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
     let probe = |healthy| HealthProbe {
         at_ms: ms,
         database: Database {
-            digest: ledger.known.digest,
-            installed: ledger.known.installed,
+            digest: ledger.expected.digest,
+            installed: ledger.expected.installed,
             version: Some("1.0.0".to_owned()),
             healthy,
             drained: ledger.drained,
         },
         reports_healthy: healthy,
         process_error: None,
-        process: ledger.known.process,
+        process: ledger.expected.process,
         detail: None,
         serves_alone: healthy,
-        managed: Default::default(),
+        manager: Default::default(),
     };
     let applied = |generation| AppliedState {
         generation,
         intent: ledger.work.as_ref().map(|work| work.intent.clone()),
-        live: true,
-        open: Vec::new(),
-        answered: None,
+        is_plan_active: true,
+        open_permits: Vec::new(),
+        result: None,
         sequence: ledger.sequence,
         accepted: None,
-        watched: false,
-        others_behind: false,
+        observe_only: false,
+        others_unverified: false,
         drain_over: false,
     };
     vec![
         Input::Contact { at_ms: ms },
         Input::HealthProbe(probe(true)),
-        Input::AppliedState(applied(ledger.newest)),
+        Input::AppliedState(applied(ledger.newest_generation)),
         Input::HealthProbe(probe(false)),
         Input::AppliedState(applied(Generation::default())),
         Input::HealthProbe(probe(true)),

@@ -40,8 +40,8 @@ async fn manifests() {
         name: "manifests",
         seeds: vec![manifest.to_string().into_bytes()],
         codec: Some(JsonCodec {
-            read: &|bytes| serde_json::from_slice(bytes).ok(),
-            write: &|value| serde_json::to_vec(&value).ok(),
+            decode: &|bytes| serde_json::from_slice(bytes).ok(),
+            encode: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 10_000,
         check: &|_, bytes| check_input(bytes, &builders),
@@ -54,8 +54,8 @@ fn check_input(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
     let Some(manifest) = read.and_then(|value| Manifest::read(value).ok()) else {
         return Ok(Verdict::Undecodable);
     };
-    let again = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;
-    if Manifest::read(again).as_ref() != Ok(&manifest) {
+    let encoded = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;
+    if Manifest::read(encoded).as_ref() != Ok(&manifest) {
         return Err(format!("{manifest:?} changed in a round trip"));
     }
     let certificates = &manifest.certificates;

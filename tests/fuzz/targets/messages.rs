@@ -28,7 +28,7 @@ fn raft_bodies() {
     let payloads: Vec<_> = entry_samples()
         .iter()
         .step_by(29)
-        .map(|moment| encode_submission(&moment.submission).expect("it is encoded"))
+        .map(|entry_sample| encode_submission(&entry_sample.submission).expect("it is encoded"))
         .collect();
     let samples = bodies::samples(&payloads).expect("they are encoded");
     let read = |kind: usize, body: &[u8]| {
@@ -88,20 +88,20 @@ fn tagged(kind: u8, body: Vec<u8>) -> Vec<u8> {
 }
 
 /// Decodes a body as the message type with this index, and encodes it again.
-type Read<'a> = dyn Fn(usize, &[u8]) -> Result<Vec<u8>, String> + 'a;
+type RoundTripByKind<'a> = dyn Fn(usize, &[u8]) -> Result<Vec<u8>, String> + 'a;
 
-fn check_input(bytes: &[u8], read: &Read) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8], read: &RoundTripByKind) -> Result<Verdict, String> {
     let Some((kind, body)) = bytes.split_first() else {
         return Ok(Verdict::Undecodable);
     };
     let kind = usize::from(*kind);
-    let Ok(written) = read(kind, body) else {
+    let Ok(encoded) = read(kind, body) else {
         return Ok(Verdict::Undecodable);
     };
-    match read(kind, &written) {
-        Ok(round_trip) if round_trip == written => Ok(Verdict::Accepted),
+    match read(kind, &encoded) {
+        Ok(round_trip) if round_trip == encoded => Ok(Verdict::Accepted),
         other => Err(format!(
-            "encoded as {written:?}, but as {other:?} after a round trip"
+            "encoded as {encoded:?}, but as {other:?} after a round trip"
         )),
     }
 }
@@ -114,8 +114,8 @@ fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, S
 /// type in that test's list.
 fn samples() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
-    for moment in entry_samples().into_iter().step_by(5) {
-        let submission = moment.submission;
+    for entry_sample in entry_samples().into_iter().step_by(5) {
+        let submission = entry_sample.submission;
         match &submission.command {
             Command::CreatePlan(spec) => {
                 samples.push(tagged(8, bytes(&PreviewRequest { spec: spec.clone() })))
@@ -156,9 +156,9 @@ fn samples() -> Vec<Vec<u8>> {
         bytes(&SampleRequest {
             node,
             sample,
-            supports: Some(Supported::OURS),
+            supports: Some(Supported::THIS_BUILD),
             wall_ms: Some(1_795_000_000_000),
-            replaced: None,
+            ca_rotation_step: None,
             applied: None,
         }),
     ));
@@ -176,14 +176,14 @@ fn join_request() -> Vec<u8> {
         peer: "127.0.0.1:1".to_owned(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
     };
     let csr_pem = "-----BEGIN CERTIFICATE REQUEST-----".to_owned();
     bytes(&JoinRequest {
         owned_by: None,
         joiner,
         csr_pem,
-        supports: Some(Supported::OURS),
+        supports: Some(Supported::THIS_BUILD),
     })
 }
 

@@ -28,8 +28,8 @@ fn requests() {
             .map(|seed| seed.to_string().into_bytes())
             .collect(),
         codec: Some(JsonCodec {
-            read: &|bytes| serde_json::from_slice(bytes).ok(),
-            write: &|value| serde_json::to_vec(&value).ok(),
+            decode: &|bytes| serde_json::from_slice(bytes).ok(),
+            encode: &|value| serde_json::to_vec(&value).ok(),
         }),
         inputs: 4_000,
         check: &|_, bytes| check_input(bytes),
@@ -121,11 +121,11 @@ fn parse_request(bytes: &[u8]) -> Option<Request<Body>> {
 }
 
 async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
-    let core = InMemoryService::formed();
-    let api = ApiState::with_limiter(core.clone(), Limiter::new(1_000_000, 1_000_000));
+    let service = InMemoryService::formed();
+    let api = ApiState::with_limiter(service.clone(), Limiter::new(1_000_000, 1_000_000));
     create_plan(&api).await;
-    let before = core.journal_length();
-    let shown = format!("{request:?}");
+    let before = service.journal_length();
+    let request_text = format!("{request:?}");
     let response = send(&api, request).await?;
     let status = response.status();
     let kind = response.headers().get(header::CONTENT_TYPE).cloned();
@@ -140,25 +140,27 @@ async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
         .map_err(|error| error.to_string())?;
     let body: Value = serde_json::from_slice(&body.to_bytes()).unwrap_or_default();
     if status.is_server_error() {
-        return Err(format!("{status} {body} to {shown}"));
+        return Err(format!("{status} {body} to {request_text}"));
     }
     if status.is_success() {
         return if body["success"] == json!(true) {
             Ok(Verdict::Accepted)
         } else {
-            Err(format!("{status} {body} to {shown}"))
+            Err(format!("{status} {body} to {request_text}"))
         };
     }
     let has_error_fields = ["error", "code", "remedy"]
         .iter()
         .all(|field| body[field].is_string());
     if body["success"] != json!(false) || !has_error_fields || !body["details"].is_object() {
-        return Err(format!("{status} {body} to {shown}"));
+        return Err(format!("{status} {body} to {request_text}"));
     }
-    if core.journal_length() == before {
+    if service.journal_length() == before {
         Ok(Verdict::Rejected)
     } else {
-        Err(format!("{status} {body} wrote to the journal: {shown}"))
+        Err(format!(
+            "{status} {body} wrote to the journal: {request_text}"
+        ))
     }
 }
 

@@ -14,8 +14,8 @@ use crate::runner::{Target, Verdict};
 fn rows() {
     let mut seeds = BTreeSet::new();
     // Every seventh state is enough, because consecutive states share most of their rows.
-    for moment in entry_samples().iter().step_by(7) {
-        let rows = all_rows(&moment.state).expect("it is encoded");
+    for sample in entry_samples().iter().step_by(7) {
+        let rows = all_rows(&sample.state).expect("it is encoded");
         seeds.extend(rows.iter().map(join_row));
     }
     let target = Target {
@@ -60,8 +60,8 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
             .collect();
         return Err(format!("the row was written back under {keys:?}"));
     }
-    let again = restore(written.iter().cloned())?;
-    if all_rows(&again)? == written {
+    let restored = restore(written.iter().cloned())?;
+    if all_rows(&restored)? == written {
         Ok(Verdict::Accepted)
     } else {
         Err("the rows changed in a second round trip".to_owned())

@@ -49,7 +49,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         return Err("the ticket changed in a round trip".to_owned());
     }
     let origins = Origins::parse(&[text.to_string()]).is_ok();
-    let read = [
+    let parsed = [
         parse_round_trip::<NodeName>(&text)?,
         parse_round_trip::<PlanId>(&text)?,
         parse_round_trip::<Digest>(&text)?,
@@ -58,7 +58,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         ticket.is_some(),
         origins,
     ];
-    if read.contains(&true) {
+    if parsed.contains(&true) {
         Ok(Verdict::Accepted)
     } else {
         Ok(Verdict::Undecodable)
@@ -72,7 +72,7 @@ fn parse_round_trip<T: FromStr + Display + PartialEq + Debug>(text: &str) -> Res
         return Ok(false);
     };
     match value.to_string().parse::<T>() {
-        Ok(again) if again == value => Ok(true),
+        Ok(reparsed) if reparsed == value => Ok(true),
         _ => Err(format!(
             "{value:?} is displayed as {value}, which does not parse to the same value"
         )),

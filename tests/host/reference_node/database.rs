@@ -26,33 +26,33 @@ fn good_release(root: &TempDir) -> Release {
 async fn writes_survive_kill_and_clean_stop() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
+    let setup = NodeSetup::new(root.path(), "n1");
 
-    let node = place.start_healthy(&release.path).await;
+    let node = setup.start_healthy(&release.path).await;
     for number in 0..50 {
         assert!(
-            place
+            setup
                 .put(&format!("key-{number}"), &format!("value-{number}"))
                 .await
         );
     }
-    assert!(place.put("key-7", "changed").await);
+    assert!(setup.put("key-7", "changed").await);
     node.kill().await;
 
-    let node = place.start_healthy(&release.path).await;
-    assert_eq!(place.read("key-49").await.as_deref(), Some("value-49"));
-    assert_eq!(place.read("key-7").await.as_deref(), Some("changed"));
-    let before = fs::metadata(place.data_dir.join("data.log")).unwrap().len();
+    let node = setup.start_healthy(&release.path).await;
+    assert_eq!(setup.read("key-49").await.as_deref(), Some("value-49"));
+    assert_eq!(setup.read("key-7").await.as_deref(), Some("changed"));
+    let before = fs::metadata(setup.data_dir.join("data.log")).unwrap().len();
     node.stop().await;
-    let after = fs::metadata(place.data_dir.join("data.log")).unwrap().len();
+    let after = fs::metadata(setup.data_dir.join("data.log")).unwrap().len();
     assert!(
         after < before,
         "a clean stop leaves one record per key: {before} → {after} bytes"
     );
 
-    let node = place.start_healthy(&release.path).await;
-    assert_eq!(place.read("key-0").await.as_deref(), Some("value-0"));
-    assert_eq!(place.read("key-7").await.as_deref(), Some("changed"));
+    let node = setup.start_healthy(&release.path).await;
+    assert_eq!(setup.read("key-0").await.as_deref(), Some("value-0"));
+    assert_eq!(setup.read("key-7").await.as_deref(), Some("changed"));
     node.stop().await;
 }
 
@@ -60,28 +60,28 @@ async fn writes_survive_kill_and_clean_stop() {
 async fn delete_persists_and_list_filters_by_prefix() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
-    let node = place.start_healthy(&release.path).await;
+    let setup = NodeSetup::new(root.path(), "n1");
+    let node = setup.start_healthy(&release.path).await;
     for key in ["a-1", "a-2", "b-1"] {
-        assert!(place.put(key, "x").await);
+        assert!(setup.put(key, "x").await);
     }
     let path = "/api/v1/kv/keys/a-1";
-    let deleted = http::request("DELETE", &place.port.address(), path, None)
+    let deleted = http::request("DELETE", &setup.port.address(), path, None)
         .await
         .unwrap();
     assert_eq!(
         (deleted.status, deleted.json()["success"].clone()),
         (200, json!(true))
     );
-    let again = http::request("DELETE", &place.port.address(), path, None)
+    let again = http::request("DELETE", &setup.port.address(), path, None)
         .await
         .unwrap();
     assert_eq!(again.status, 404);
     node.kill().await;
 
-    let node = place.start_healthy(&release.path).await;
-    assert_eq!(place.read("a-1").await, None);
-    let listed = place.get("/api/v1/kv/keys?prefix=a-").await.unwrap().json();
+    let node = setup.start_healthy(&release.path).await;
+    assert_eq!(setup.read("a-1").await, None);
+    let listed = setup.get("/api/v1/kv/keys?prefix=a-").await.unwrap().json();
     assert_eq!(listed["total"], 1);
     assert_eq!(listed["keys"][0]["key"], "a-2");
     node.stop().await;
@@ -91,12 +91,12 @@ async fn delete_persists_and_list_filters_by_prefix() {
 async fn torn_tail_is_truncated_and_corruption_is_rejected() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
-    let data = place.data_dir.join("data.log");
+    let setup = NodeSetup::new(root.path(), "n1");
+    let data = setup.data_dir.join("data.log");
 
-    let node = place.start_healthy(&release.path).await;
-    assert!(place.put("first", "1").await);
-    assert!(place.put("second", "2").await);
+    let node = setup.start_healthy(&release.path).await;
+    assert!(setup.put("first", "1").await);
+    assert!(setup.put("second", "2").await);
     node.kill().await;
     let whole = fs::read(&data).unwrap();
 
@@ -106,15 +106,15 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
         &[&whole[..], &[200, 0, 0, 0, 9]].concat()[..],
     ] {
         fs::write(&data, torn).unwrap();
-        let node = place.start_healthy(&release.path).await;
-        assert_eq!(place.read("first").await.as_deref(), Some("1"));
+        let node = setup.start_healthy(&release.path).await;
+        assert_eq!(setup.read("first").await.as_deref(), Some("1"));
         assert!(
-            place.put("third", "3").await,
+            setup.put("third", "3").await,
             "the log goes on after the cut"
         );
         node.kill().await;
-        let node = place.start_healthy(&release.path).await;
-        assert_eq!(place.read("third").await.as_deref(), Some("3"));
+        let node = setup.start_healthy(&release.path).await;
+        assert_eq!(setup.read("third").await.as_deref(), Some("3"));
         node.kill().await;
     }
 
@@ -125,12 +125,12 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
         .unwrap();
     damaged[middle] ^= 1;
     fs::write(&data, &damaged).unwrap();
-    let mut node = place.start(&release.path);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    let mut node = setup.start(&release.path);
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
-        place.log_text().contains("is damaged and others follow it"),
+        setup.log_text().contains("is damaged and others follow it"),
         "{}",
-        place.log_text()
+        setup.log_text()
     );
 }
 
@@ -168,10 +168,10 @@ async fn trailer_determines_release_digest_and_version() {
     assert!(status.success());
     assert_eq!(digest_of(&out), other.sha256);
 
-    let place = NodeSetup::new(root.path(), "n1");
-    let node = place.start_healthy(&one.path).await;
+    let setup = NodeSetup::new(root.path(), "n1");
+    let node = setup.start_healthy(&one.path).await;
     assert_eq!(
-        place.health().await.unwrap().json(),
+        setup.health().await.unwrap().json(),
         json!({ "status": "healthy", "version": "1.1.0" })
     );
     let running = digest_of(format!("/proc/{}/exe", node.pid().unwrap()).as_ref());
@@ -185,8 +185,8 @@ async fn corrupt_trailer_is_rejected() {
     let release = good_release(&root);
     let mut bytes = fs::read(&release.path).unwrap();
     // Flip a bit inside the trailer.
-    let at = bytes.len() - 60;
-    bytes[at] ^= 1;
+    let offset = bytes.len() - 60;
+    bytes[offset] ^= 1;
     let path = root.path().join("damaged");
     fs::write(&path, &bytes).unwrap();
     fs::set_permissions(&path, fs::metadata(&release.path).unwrap().permissions()).unwrap();
@@ -207,16 +207,16 @@ async fn corrupt_trailer_is_rejected() {
 async fn peer_drain_mark_lasts_until_next_heartbeat() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let mut places = NodeSetup::cluster(root.path(), 3);
+    let mut setups = NodeSetup::cluster(root.path(), 3);
     // Give the first node a long heartbeat interval, so that a peer's drain mark on it stays
     // visible.
-    places[0].environment = vec![
+    setups[0].environment = vec![
         ("REFERENCE_JOIN_MS", "50".to_owned()),
         ("REFERENCE_HEARTBEAT_MS", "3000".to_owned()),
     ];
-    let first = places[0].start_healthy(&release.path).await;
-    let second = places[1].start_healthy(&release.path).await;
-    let third = places[2].start_healthy(&release.path).await;
+    let first = setups[0].start_healthy(&release.path).await;
+    let second = setups[1].start_healthy(&release.path).await;
+    let third = setups[2].start_healthy(&release.path).await;
     // The second argument is a timestamp that the peer's last heartbeat must be newer than.
     let seen = second.wait_for_peer("n1", 0).await;
     second.wait_for_peer("n3", 0).await;
@@ -229,7 +229,7 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
     // A join that is still in flight can undo the first mark.
     let mut is_marked = false;
     for _ in 0..3 {
-        let response = places[1].post(drain, &json!({})).await.unwrap();
+        let response = setups[1].post(drain, &json!({})).await.unwrap();
         assert_eq!(
             (response.status, response.json()["success"].clone()),
             (200, json!(true))
@@ -243,22 +243,22 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
     );
     second.wait_for_peer("n1", 0).await;
 
-    let own = places[0].post(drain, &json!({})).await.unwrap();
+    let self_drain = setups[0].post(drain, &json!({})).await.unwrap();
     assert_eq!(
-        (own.status, own.json()["success"].clone()),
+        (self_drain.status, self_drain.json()["success"].clone()),
         (200, json!(false))
     );
 
-    let info = places[0].get("/api/v1/cluster/info").await.unwrap().json();
+    let info = setups[0].get("/api/v1/cluster/info").await.unwrap().json();
     assert_eq!(
         (info["id"].clone(), info["address"].clone()),
-        (json!("n1"), json!(places[0].port.address()))
+        (json!("n1"), json!(setups[0].port.address()))
     );
-    for place in &places {
-        let cluster = place.get("/api/v1/admin/cluster").await.unwrap().json();
+    for setup in &setups {
+        let cluster = setup.get("/api/v1/admin/cluster").await.unwrap().json();
         assert_eq!(
             cluster["leader_id"],
-            json!(place.id),
+            json!(setup.id),
             "each node calls itself the leader"
         );
         assert_eq!(cluster["node_count"], 3);
@@ -272,16 +272,16 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
 async fn peer_goes_offline_and_returns_after_restart() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let places = NodeSetup::cluster(root.path(), 2);
-    let first = places[0].start_healthy(&release.path).await;
-    let second = places[1].start_healthy(&release.path).await;
+    let setups = NodeSetup::cluster(root.path(), 2);
+    let first = setups[0].start_healthy(&release.path).await;
+    let second = setups[1].start_healthy(&release.path).await;
     let before = first.wait_for_peer("n2", 0).await;
     second.stop().await;
     wait_until(NODE_TIMEOUT, "n1 lists n2 as offline", || async {
         first.peer_last_seen("n2").await.is_none()
     })
     .await;
-    let second = places[1].start_healthy(&release.path).await;
+    let second = setups[1].start_healthy(&release.path).await;
     assert!(first.wait_for_peer("n2", before).await > before);
     second.stop().await;
     first.stop().await;
@@ -291,37 +291,37 @@ async fn peer_goes_offline_and_returns_after_restart() {
 async fn login_protects_every_route_except_health() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let mut place = NodeSetup::new(root.path(), "n1");
-    place
+    let mut setup = NodeSetup::new(root.path(), "n1");
+    setup
         .environment
         .push(("REFERENCE_USERNAME", "admin".to_owned()));
-    place
+    setup
         .environment
         .push(("REFERENCE_PASSWORD", "twelve letters".to_owned()));
-    let node = place.start_healthy(&release.path).await;
+    let node = setup.start_healthy(&release.path).await;
     assert_eq!(
-        place.get("/api/v1/cluster/peers").await.unwrap().status,
+        setup.get("/api/v1/cluster/peers").await.unwrap().status,
         401
     );
-    assert!(!place.put("key", "value").await);
+    assert!(!setup.put("key", "value").await);
 
     let login = |password: &str| json!({ "username": "admin", "password": password });
     assert_eq!(
-        place
+        setup
             .post("/api/v1/auth/login", &login("wrong"))
             .await
             .unwrap()
             .status,
         401
     );
-    let response = place
+    let response = setup
         .post("/api/v1/auth/login", &login("twelve letters"))
         .await
         .unwrap();
     let bearer = format!("Bearer {}", response.json()["token"].as_str().unwrap());
     let path = "/api/v1/cluster/peers";
     let headers = [("authorization", bearer.as_str())];
-    let response = http::request_with_headers("GET", &place.port.address(), path, None, &headers)
+    let response = http::request_with_headers("GET", &setup.port.address(), path, None, &headers)
         .await
         .unwrap();
     assert_eq!(response.status, 200);
@@ -332,16 +332,16 @@ async fn login_protects_every_route_except_health() {
 async fn backup_is_written_to_disk() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
-    let node = place.start_healthy(&release.path).await;
-    assert!(place.put("key", "value in the backup").await);
-    let response = place
+    let setup = NodeSetup::new(root.path(), "n1");
+    let node = setup.start_healthy(&release.path).await;
+    assert!(setup.put("key", "value in the backup").await);
+    let response = setup
         .post("/api/v1/admin/backup", &json!({}))
         .await
         .unwrap()
         .json();
     assert_eq!(response["success"], true);
-    let file = place
+    let file = setup
         .data_dir
         .join("backups")
         .join(response["backup"]["id"].as_str().unwrap())
@@ -354,19 +354,19 @@ async fn backup_is_written_to_disk() {
 async fn closed_log_pipe_does_not_block_writes() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
+    let setup = NodeSetup::new(root.path(), "n1");
     let (reader, writer) = std::io::pipe().unwrap();
-    let node = place.start_with(
+    let node = setup.start_with(
         &release.path,
         Stdio::from(writer.try_clone().unwrap()),
         Stdio::from(writer),
     );
-    place.wait_healthy().await;
+    setup.wait_healthy().await;
     drop(reader);
-    assert!(place.put("key", "value").await);
+    assert!(setup.put("key", "value").await);
     node.stop().await;
-    let node = place.start_healthy(&release.path).await;
-    assert_eq!(place.read("key").await.as_deref(), Some("value"));
+    let node = setup.start_healthy(&release.path).await;
+    assert_eq!(setup.read("key").await.as_deref(), Some("value"));
     node.stop().await;
 }
 
@@ -374,28 +374,28 @@ async fn closed_log_pipe_does_not_block_writes() {
 async fn port_and_data_directory_are_exclusive() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
-    let node = place.start_healthy(&release.path).await;
+    let setup = NodeSetup::new(root.path(), "n1");
+    let node = setup.start_healthy(&release.path).await;
 
-    let mut same_port = place.start(&release.path);
-    assert_eq!(same_port.exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    let mut same_port = setup.start(&release.path);
+    assert_eq!(same_port.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
-        place.log_text().contains("cannot listen on"),
+        setup.log_text().contains("cannot listen on"),
         "{}",
-        place.log_text()
+        setup.log_text()
     );
 
     let mut same_data = NodeSetup::new(root.path(), "n2");
-    same_data.data_dir = place.data_dir.clone();
+    same_data.data_dir = setup.data_dir.clone();
     let mut second = same_data.start(&release.path);
-    assert_eq!(second.exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    assert_eq!(second.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
         same_data.log_text().contains("in use by another process"),
         "{}",
         same_data.log_text()
     );
 
-    assert!(place.put("key", "value").await, "the first one goes on");
+    assert!(setup.put("key", "value").await, "the first one goes on");
     node.stop().await;
 }
 
@@ -403,21 +403,24 @@ async fn port_and_data_directory_are_exclusive() {
 async fn shutdown_finishes_in_flight_request() {
     let root = TempDir::new().unwrap();
     let release = Recipe::faulty("1.0.0", "slow-health=700").build(&root.path().join("slow"));
-    let place = NodeSetup::new(root.path(), "n1");
-    let mut node = place.start_healthy(&release.path).await;
-    let address = place.port.address();
+    let setup = NodeSetup::new(root.path(), "n1");
+    let mut node = setup.start_healthy(&release.path).await;
+    let address = setup.port.address();
     let request =
         tokio::spawn(async move { http::request("GET", &address, "/health", None).await });
-    let log = place.log.clone();
+    let log = setup.log.clone();
     // Send the signal after the request has connected and before its slow response.
     wait_until(NODE_TIMEOUT, "the request has a connection", || async {
-        place.connections() > 0
+        setup.connections() > 0
     })
     .await;
     node.signal(Signal::TERM);
     let response = request.await.unwrap();
     assert_eq!(response.expect("the request is still answered").status, 200);
-    assert_eq!(node.exit(Duration::from_secs(5)).await, Some(Ok(0)));
+    assert_eq!(
+        node.wait_for_exit(Duration::from_secs(5)).await,
+        Some(Ok(0))
+    );
     assert!(fs::read_to_string(log).unwrap().contains("saved, bye"));
 }
 
@@ -425,8 +428,8 @@ async fn shutdown_finishes_in_flight_request() {
 async fn sigint_stops_the_node() {
     let root = TempDir::new().unwrap();
     let release = good_release(&root);
-    let place = NodeSetup::new(root.path(), "n1");
-    let mut node = place.start_healthy(&release.path).await;
+    let setup = NodeSetup::new(root.path(), "n1");
+    let mut node = setup.start_healthy(&release.path).await;
     node.signal(Signal::INT);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(0)));
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(0)));
 }

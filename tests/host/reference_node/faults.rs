@@ -20,14 +20,14 @@ const QUIET_PERIOD: Duration = Duration::from_millis(400);
 
 struct NodeFixture {
     root: TempDir,
-    place: NodeSetup,
+    setup: NodeSetup,
 }
 
 impl NodeFixture {
     fn new() -> Self {
         let root = TempDir::new().unwrap();
-        let place = NodeSetup::new(root.path(), "n1");
-        Self { root, place }
+        let setup = NodeSetup::new(root.path(), "n1");
+        Self { root, setup }
     }
 
     fn release(&self, fault: &str) -> Release {
@@ -35,48 +35,55 @@ impl NodeFixture {
     }
 
     async fn health_status(&self) -> Option<u16> {
-        self.place.health().await.map(|response| response.status)
+        self.setup.health().await.map(|response| response.status)
     }
 }
 
 #[tokio::test]
 async fn crash_at_start() {
     let fixture = NodeFixture::new();
-    let mut node = fixture.place.start(&fixture.release("crash-at-start").path);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Err(6)), "it aborts");
+    let mut node = fixture.setup.start(&fixture.release("crash-at-start").path);
+    assert_eq!(
+        node.wait_for_exit(NODE_TIMEOUT).await,
+        Some(Err(6)),
+        "it aborts"
+    );
 }
 
 #[tokio::test]
 async fn hang_at_start() {
     let fixture = NodeFixture::new();
-    let mut node = fixture.place.start(&fixture.release("hang-at-start").path);
+    let mut node = fixture.setup.start(&fixture.release("hang-at-start").path);
     wait_until(NODE_TIMEOUT, "the node logs that it hangs", || async {
-        fixture.place.log_text().contains("hanging")
+        fixture.setup.log_text().contains("hanging")
     })
     .await;
-    assert!(node.exit(QUIET_PERIOD).await.is_none(), "it stays up");
+    assert!(
+        node.wait_for_exit(QUIET_PERIOD).await.is_none(),
+        "it stays up"
+    );
     assert_eq!(fixture.health_status().await, None, "it never listens");
     node.signal(Signal::TERM);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Err(15)));
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Err(15)));
 }
 
 #[tokio::test]
 async fn exit_after_delay() {
     let fixture = NodeFixture::new();
     let mut node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("exit-after=1500").path)
         .await;
-    assert!(fixture.place.put("key", "value").await);
+    assert!(fixture.setup.put("key", "value").await);
     assert!(node.is_running());
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
 }
 
 #[tokio::test]
 async fn unhealthy_after_delay() {
     let fixture = NodeFixture::new();
     let mut node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("unhealthy-after=1500").path)
         .await;
     wait_until(NODE_TIMEOUT, "it turns unhealthy", || async {
@@ -85,7 +92,7 @@ async fn unhealthy_after_delay() {
     .await;
     assert!(node.is_running());
     assert!(
-        fixture.place.put("key", "value").await,
+        fixture.setup.put("key", "value").await,
         "only its health is bad"
     );
     node.stop().await;
@@ -95,11 +102,11 @@ async fn unhealthy_after_delay() {
 async fn wrong_version() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("wrong-version=9.9.9").path)
         .await;
     assert_eq!(
-        fixture.place.health().await.unwrap().json()["version"],
+        fixture.setup.health().await.unwrap().json()["version"],
         "9.9.9"
     );
     node.stop().await;
@@ -109,17 +116,17 @@ async fn wrong_version() {
 async fn ignore_term() {
     let fixture = NodeFixture::new();
     let mut node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("ignore-term").path)
         .await;
     node.signal(Signal::TERM);
     wait_until(NODE_TIMEOUT, "the node logs the ignored signal", || async {
-        fixture.place.log_text().contains("ignoring a stop")
+        fixture.setup.log_text().contains("ignoring a stop")
     })
     .await;
-    assert!(node.exit(QUIET_PERIOD).await.is_none());
+    assert!(node.wait_for_exit(QUIET_PERIOD).await.is_none());
     assert!(
-        fixture.place.put("key", "value").await,
+        fixture.setup.put("key", "value").await,
         "the node keeps serving"
     );
     node.kill().await;
@@ -129,11 +136,11 @@ async fn ignore_term() {
 async fn keep_port() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("keep-port=1500").path)
         .await;
     node.stop().await;
-    let bind = || TcpListener::bind(("127.0.0.1", fixture.place.port.number));
+    let bind = || TcpListener::bind(("127.0.0.1", fixture.setup.port.number));
     assert!(bind().is_err(), "a child holds the port after the exit");
     wait_until(NODE_TIMEOUT, "the child releases the port", || async {
         bind().is_ok()
@@ -145,12 +152,12 @@ async fn keep_port() {
 async fn slow_stop() {
     let fixture = NodeFixture::new();
     let mut node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("slow-stop=1000").path)
         .await;
     let started = Instant::now();
     node.signal(Signal::TERM);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(0)));
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(0)));
     assert!(
         started.elapsed() >= Duration::from_secs(1),
         "it took {:?}",
@@ -161,25 +168,25 @@ async fn slow_stop() {
 #[tokio::test]
 async fn never_healthy() {
     let fixture = NodeFixture::new();
-    let node = fixture.place.start(&fixture.release("never-healthy").path);
+    let node = fixture.setup.start(&fixture.release("never-healthy").path);
     wait_until(NODE_TIMEOUT, "it answers", || async {
         fixture.health_status().await.is_some()
     })
     .await;
     assert_eq!(fixture.health_status().await, Some(503));
-    assert!(fixture.place.put("key", "value").await);
+    assert!(fixture.setup.put("key", "value").await);
     node.stop().await;
 }
 
 #[tokio::test]
 async fn garbage_health() {
     let fixture = NodeFixture::new();
-    let node = fixture.place.start(&fixture.release("garbage-health").path);
+    let node = fixture.setup.start(&fixture.release("garbage-health").path);
     wait_until(NODE_TIMEOUT, "it answers", || async {
         fixture.health_status().await == Some(200)
     })
     .await;
-    let response = fixture.place.health().await.unwrap();
+    let response = fixture.setup.health().await.unwrap();
     assert!(
         serde_json::from_slice::<serde_json::Value>(&response.body).is_err(),
         "{}",
@@ -192,7 +199,7 @@ async fn garbage_health() {
 async fn flapping_health() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("flapping=150").path)
         .await;
     for status in [503, 200, 503, 200] {
@@ -210,15 +217,15 @@ async fn flapping_health() {
 async fn lying_health() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("lying-health").path)
         .await;
-    assert!(!fixture.place.put("key", "value").await, "writes fail");
+    assert!(!fixture.setup.put("key", "value").await, "writes fail");
     assert!(
-        fixture.place.is_healthy().await,
+        fixture.setup.is_healthy().await,
         "the health check still passes"
     );
-    assert_eq!(fixture.place.read("key").await, None);
+    assert_eq!(fixture.setup.read("key").await, None);
     node.stop().await;
 }
 
@@ -226,13 +233,13 @@ async fn lying_health() {
 async fn slow_health() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("slow-health=600").path)
         .await;
     let started = Instant::now();
     assert_eq!(fixture.health_status().await, Some(200));
     assert!(started.elapsed() >= Duration::from_millis(600));
-    assert!(fixture.place.put("key", "value").await);
+    assert!(fixture.setup.put("key", "value").await);
     node.stop().await;
 }
 
@@ -241,22 +248,22 @@ async fn old_release_rejects_changed_format() {
     let fixture = NodeFixture::new();
     let old = Recipe::healthy("1.0.0").build(&fixture.root.path().join("old"));
     let new = fixture.release("changes-format");
-    let node = fixture.place.start_healthy(&old.path).await;
-    assert!(fixture.place.put("key", "value").await);
+    let node = fixture.setup.start_healthy(&old.path).await;
+    assert!(fixture.setup.put("key", "value").await);
     node.stop().await;
-    let node = fixture.place.start_healthy(&new.path).await;
+    let node = fixture.setup.start_healthy(&new.path).await;
     assert_eq!(
-        fixture.place.read("key").await.as_deref(),
+        fixture.setup.read("key").await.as_deref(),
         Some("value"),
         "the new release reads the old data"
     );
     node.stop().await;
-    let mut node = fixture.place.start(&old.path);
-    assert_eq!(node.exit(NODE_TIMEOUT).await, Some(Ok(1)));
+    let mut node = fixture.setup.start(&old.path);
+    assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Ok(1)));
     assert!(
-        fixture.place.log_text().contains("it has format 2"),
+        fixture.setup.log_text().contains("it has format 2"),
         "{}",
-        fixture.place.log_text()
+        fixture.setup.log_text()
     );
 }
 
@@ -290,12 +297,12 @@ async fn fault_can_begin_at_a_later_start() {
     }
     .build(&fixture.root.path().join("release"));
     fixture
-        .place
+        .setup
         .start_healthy(&release.path)
         .await
         .stop()
         .await;
-    let node = fixture.place.start(&release.path);
+    let node = fixture.setup.start(&release.path);
     wait_until(NODE_TIMEOUT, "it answers", || async {
         fixture.health_status().await.is_some()
     })
@@ -308,15 +315,15 @@ async fn fault_can_begin_at_a_later_start() {
 async fn environment_overrides_trailer() {
     let mut fixture = NodeFixture::new();
     fixture
-        .place
+        .setup
         .environment
         .push(("REFERENCE_FAULT", "wrong-version=7.0.0".to_owned()));
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("never-healthy").path)
         .await;
     assert_eq!(
-        fixture.place.health().await.unwrap().json()["version"],
+        fixture.setup.health().await.unwrap().json()["version"],
         "7.0.0"
     );
     node.stop().await;
@@ -326,16 +333,16 @@ async fn environment_overrides_trailer() {
 async fn fault_can_be_changed_at_runtime() {
     let fixture = NodeFixture::new();
     let node = fixture
-        .place
+        .setup
         .start_healthy(&fixture.release("none").path)
         .await;
-    fixture.place.set_fault("never-healthy").await;
+    fixture.setup.set_fault("never-healthy").await;
     assert_eq!(fixture.health_status().await, Some(503));
-    fixture.place.set_fault("lying-health").await;
-    assert!(!fixture.place.put("key", "value").await);
-    fixture.place.set_fault("none").await;
-    assert!(fixture.place.is_healthy().await);
-    assert!(fixture.place.put("key", "value").await);
+    fixture.setup.set_fault("lying-health").await;
+    assert!(!fixture.setup.put("key", "value").await);
+    fixture.setup.set_fault("none").await;
+    assert!(fixture.setup.is_healthy().await);
+    assert!(fixture.setup.put("key", "value").await);
     for refused in [
         "crash-at-start",
         "nonsense",
@@ -343,14 +350,14 @@ async fn fault_can_be_changed_at_runtime() {
         "ignore-term=1",
     ] {
         let response = fixture
-            .place
+            .setup
             .post("/fault", &json!({ "fault": refused }))
             .await
             .unwrap();
         assert_eq!(response.status, 422, "{refused}");
     }
     assert!(
-        fixture.place.is_healthy().await,
+        fixture.setup.is_healthy().await,
         "a refused change changes nothing"
     );
     node.stop().await;

@@ -32,7 +32,7 @@ impl Model {
     /// Returns the log position of the next entry.
     pub fn position(&self) -> Position {
         Position {
-            index: self.newest.index + 1,
+            index: self.committed.index + 1,
             term: self.term,
             leader: member(self.leader),
         }
@@ -42,21 +42,25 @@ impl Model {
     /// lagging.
     pub fn push(&mut self, state: State) {
         let state_digest = state_digest(&state);
-        let index = self.newest.index + 1;
-        self.newest = Rc::new(CommittedState {
+        let index = self.committed.index + 1;
+        self.committed = Rc::new(CommittedState {
             state,
             index,
             digest: state_digest,
         });
-        for seat in self.hosts.iter_mut().filter(|seat| seat.lags.is_none()) {
-            seat.applied = Rc::clone(&self.newest);
+        for node in self
+            .hosts
+            .iter_mut()
+            .filter(|node| node.lagging_since.is_none())
+        {
+            node.applied = Rc::clone(&self.committed);
         }
     }
 
     /// Commits an entry and checks the invariants. Returns false if the command was rejected,
     /// unless the only reason is that the term is not open yet.
     pub fn append(&mut self, actor: Principal, command: Command) -> bool {
-        let mut state = self.newest.state.clone();
+        let mut state = self.committed.state.clone();
         let submission = Submission {
             elapsed_ms: self.now_ms - self.appended_ms,
             run_ms: None,
@@ -74,16 +78,16 @@ impl Model {
             appended_ms,
             actor: &submission.actor,
             command: &submission.command,
-            before: Some(&self.newest.state),
+            before: Some(&self.committed.state),
             after: &state,
             result: &result,
             facts: &facts,
             times: &Times::default(),
         };
-        let ended = final_status::check_state(&step)
+        let wrong_status = final_status::check_state(&step)
             .err()
             .map(|detail| ("I10", detail));
-        let broken = journal_rules::check(&step).or(ended);
+        let broken = journal_rules::check(&step).or(wrong_status);
         let broken = broken.map(|(which, detail)| format!("{which}: {detail}"));
         let inconsistent = check(&state).first().map(|first| format!("check: {first}"));
         let inconsistent = inconsistent.filter(|_| !self.setup.new_leaders_free_slots);
@@ -111,7 +115,7 @@ impl Model {
     }
 
     pub fn open_term(&mut self) {
-        let mut state = self.newest.state.clone();
+        let mut state = self.committed.state.clone();
         apply_first_of_term(&mut state, self.position());
         self.push(state);
         self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
@@ -161,35 +165,35 @@ impl Model {
     /// decision is delayed afterwards.
     fn view(&self) -> ClusterView {
         let head = &self.hosts[self.leader].applied.state.head;
-        let host = |seat: usize| {
-            let database = self.database(seat);
-            let ledger = &self.hosts[seat].machine.ledger;
+        let host = |node: usize| {
+            let database = self.database(node);
+            let ledger = &self.hosts[node].machine.ledger;
             let sample = Sample {
                 healthy: database.healthy,
                 version: database.version,
                 digest: database.digest,
-                ready: self.hosts[seat].ready,
+                ready: self.hosts[node].ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
                 disk_free_bytes: u64::MAX,
-                generation: ledger.newest,
+                generation: ledger.newest_generation,
                 step: ledger.step(),
                 remarks: Default::default(),
             };
             let age = Millis(0);
-            let heard = Liveness::Recent {
+            let host_liveness = Liveness::Recent {
                 age,
                 sample: sample.into(),
             };
             let host = Host {
-                liveness: heard,
+                liveness: host_liveness,
                 ..Host::default()
             };
-            (name(seat), host)
+            (name(node), host)
         };
-        let voter = |seat| (member(seat), Voter { caught_up: true });
+        let voter = |node| (member(node), Voter { caught_up: true });
         ClusterView {
-            me: Some(member(self.leader)),
+            local_member: Some(member(self.leader)),
             is_leader: head.term.number == self.term && head.term.opened,
             term: self.term,
             quorum_ack_age: Some(Millis(0)),
@@ -201,10 +205,10 @@ impl Model {
 
     /// Checks the invariants that must hold in every state.
     pub fn check_invariants(&self) -> Result<(), String> {
-        if let Some(wrong) = &self.violation {
-            return Err(wrong.clone());
+        if let Some(violation) = &self.violation {
+            return Err(violation.clone());
         }
-        let down = (0..HOSTS).filter(|seat| self.hosts[*seat].down_by_plan);
+        let down = (0..HOSTS).filter(|node| self.hosts[*node].down_by_plan);
         let down: Vec<_> = down.map(name).collect();
         max_unavailable::check_down_count(&down, 1).map_err(|why| format!("I2: {why}"))?;
         if self.normal_moves().is_empty() && !self.is_settled() {
@@ -215,38 +219,38 @@ impl Model {
 
     /// Returns the name of the plan's status.
     pub fn plan_status(&self) -> String {
-        let plan = self.newest.state.plans.get(&PLAN);
+        let plan = self.committed.state.plans.get(&PLAN);
         plan.map_or_else(String::new, |plan| plan.status.name().to_owned())
     }
 
     /// Hashes everything that can affect later behaviour. History is left out, so that equivalent
     /// states reached by different paths are merged.
     pub fn fingerprint(&mut self) -> Digest {
-        let mut text = self.newest.digest.clone();
-        for seat in &mut self.hosts {
-            let known = seat
+        let mut text = self.committed.digest.clone();
+        for node in &mut self.hosts {
+            let known = node
                 .cached_fingerprint
-                .take_if(|known| known.0 != seat.machine);
+                .take_if(|known| known.0 != node.machine);
             drop(known);
-            let cached = seat.cached_fingerprint.get_or_insert_with(|| {
-                let print = Digest::of(format!("{:?}", seat.machine).as_bytes());
-                Rc::new((seat.machine.clone(), print))
+            let cached = node.cached_fingerprint.get_or_insert_with(|| {
+                let fingerprint_digest = Digest::of(format!("{:?}", node.machine).as_bytes());
+                Rc::new((node.machine.clone(), fingerprint_digest))
             });
             let files = [
                 Some(cached.1),
-                Some(seat.installed),
-                seat.prepared,
-                seat.staged,
-                seat.backup,
-                seat.running,
+                Some(node.installed),
+                node.prepared,
+                node.staged,
+                node.backup,
+                node.running,
             ];
-            let flags = [seat.ready, seat.drained, seat.down_by_plan];
-            text.push_str(&seat.applied.digest);
+            let flags = [node.ready, node.drained, node.down_by_plan];
+            text.push_str(&node.applied.digest);
             // Writing to a string does not fail.
             let _ = write!(
                 text,
                 "{files:?}{flags:?}{}{:?}{:?}",
-                seat.run, seat.lags, seat.in_flight
+                node.start_count, node.lagging_since, node.in_flight
             );
         }
         let _ = write!(
@@ -258,7 +262,7 @@ impl Model {
         let _ = write!(
             text,
             "{} {} {} {}",
-            self.term, self.leader, self.in_flight, self.fault_count
+            self.term, self.leader, self.leader_awaits_apply, self.fault_count
         );
         Digest::of(text.as_bytes())
     }

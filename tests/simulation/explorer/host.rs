@@ -14,7 +14,7 @@ use aegis_updates_core::host_machine::{
     HealthProbe, Host as Machine, Input, Now, Process, advance,
 };
 
-use super::model::{HOSTS, Message, Model, PLAN, name, new};
+use super::model::{HOSTS, Message, Model, PLAN, name, new_binary};
 
 /// More rounds than any sequence of reports and invisible effects needs.
 const ROUNDS_MAX: u32 = 64;
@@ -47,13 +47,13 @@ impl Model {
             process: self.hosts[index].running.map(|_| self.process(index)),
             detail: None,
             serves_alone: index == 0,
-            managed: Default::default(),
+            manager: Default::default(),
         };
         self.send_input(index, Input::HealthProbe(probe));
         self.deliver_unimportant(index);
-        let unseen = |(_, act): &mut (u64, Effect)| !is_observable(act);
-        if let Some((id, act)) = self.hosts[index].in_flight.take_if(unseen) {
-            self.finish_effect(index, id, &act);
+        let is_invisible = |(_, host_effect): &mut (u64, Effect)| !is_observable(host_effect);
+        if let Some((id, host_effect)) = self.hosts[index].in_flight.take_if(is_invisible) {
+            self.finish_effect(index, id, &host_effect);
         }
         self.hosts[index].machine.ledger != ledger
     }
@@ -64,7 +64,7 @@ impl Model {
             return;
         };
         // `false`: no timed drain has expired.
-        let applied = AppliedState::for_node(node, state.live_plan(), false);
+        let applied = AppliedState::for_node(node, state.active_plan(), false);
         self.send_input(index, Input::AppliedState(applied));
     }
 
@@ -87,7 +87,10 @@ impl Model {
                 Action::SetReady(ready) => self.set_ready(index, ready),
                 Action::Propose(report) => self.post(index, Message::Report(report)),
                 Action::RequestPermit(permit) => self.post(index, Message::Permit(permit)),
-                Action::Run { id, effect: act } => self.hosts[index].in_flight = Some((id, act)),
+                Action::Run {
+                    id,
+                    effect: host_effect,
+                } => self.hosts[index].in_flight = Some((id, host_effect)),
             }
         }
     }
@@ -102,14 +105,14 @@ impl Model {
     /// Immediately delivers this host's reports that cannot affect a decision.
     fn deliver_unimportant(&mut self, index: usize) {
         let staged = self
-            .newest
+            .committed
             .state
             .plans
             .get(&PLAN)
             .is_some_and(|plan| plan.all_staged());
         let unimportant = |(from, message): &(usize, Message)| match message {
-            Message::Report(seen) => {
-                *from == index && !(staged && matches!(seen.report, Report::Answered { .. }))
+            Message::Report(observation) => {
+                *from == index && !(staged && matches!(observation.report, Report::Finished { .. }))
             }
             Message::Permit(_) => false,
         };
@@ -137,13 +140,20 @@ impl Model {
     }
 
     pub fn is_healthy(&self, index: usize) -> bool {
-        let runs = self.hosts[index].running;
-        runs.is_some() && !(self.setup.bad == Some(index) && runs == Some(new()))
+        let running_digest = self.hosts[index].running;
+        running_digest.is_some()
+            && !(self.setup.bad_host == Some(index) && running_digest == Some(new_binary()))
     }
 
     pub fn database(&self, index: usize) -> Database {
         let host = &self.hosts[index];
-        let version = |digest| if digest == new() { "2.0.0" } else { "1.0.0" };
+        let version = |digest| {
+            if digest == new_binary() {
+                "2.0.0"
+            } else {
+                "1.0.0"
+            }
+        };
         let healthy = self.is_healthy(index);
         Database {
             digest: host.running,
@@ -159,48 +169,55 @@ impl Model {
     }
 
     fn process(&self, index: usize) -> Process {
-        let run = self.hosts[index].run;
+        let run = self.hosts[index].start_count;
         Process {
             pid: run,
-            started: u64::from(run),
+            start_time: u64::from(run),
             supervised: true,
         }
     }
 
     pub fn run_effect(&mut self, index: usize) {
-        if let Some((id, act)) = self.hosts[index].in_flight.take() {
-            self.finish_effect(index, id, &act);
+        if let Some((id, host_effect)) = self.hosts[index].in_flight.take() {
+            self.finish_effect(index, id, &host_effect);
         }
     }
 
-    fn finish_effect(&mut self, index: usize, id: u64, act: &Effect) {
-        let result = self.apply_effect(index, act);
+    fn finish_effect(&mut self, index: usize, id: u64, host_effect: &Effect) {
+        let result = self.apply_effect(index, host_effect);
         self.send_input(index, Input::EffectDone(EffectDone { id, result }));
     }
 
-    pub fn apply_effect(&mut self, index: usize, act: &Effect) -> Result<EffectOutput, Failure> {
-        let (heard, now_ms, process) = (self.peers(index), self.now_ms, self.process(index));
+    pub fn apply_effect(
+        &mut self,
+        index: usize,
+        host_effect: &Effect,
+    ) -> Result<EffectOutput, Failure> {
+        let (last_seen, now_ms, process) =
+            (self.peer_reports(index), self.now_ms, self.process(index));
         let healthy = self.is_healthy(index);
         let host = &mut self.hosts[index];
         let mut succeeded = true;
         let mut output = EffectOutput::Nothing;
-        match act {
+        match host_effect {
             Effect::WaitDrained { .. } | Effect::Flush { .. } => {}
             Effect::Stage { target, .. } => host.staged = Some(target.digest),
             Effect::CheckBackup { digest, .. } => succeeded = host.backup == Some(*digest),
             Effect::Drain { .. } => host.drained = true,
             Effect::Undrain => host.drained = false,
             Effect::BackUp { digest, .. } => {
-                host.backup = host.backup.or(host.running.filter(|runs| runs == digest));
+                host.backup = host.backup.or(host
+                    .running
+                    .filter(|running_digest| running_digest == digest));
                 succeeded = host.backup == Some(*digest);
             }
             Effect::Prepare { digest, from, .. } => {
-                let there = match from {
+                let source_binary = match from {
                     BinarySource::Staged => host.staged,
                     BinarySource::Backup => host.backup,
                     BinarySource::Running => host.running,
                 };
-                host.prepared = there.filter(|there| there == digest);
+                host.prepared = source_binary.filter(|source_binary| source_binary == digest);
                 succeeded = host.prepared.is_some();
             }
             Effect::RemovePrepared => host.prepared = None,
@@ -211,7 +228,10 @@ impl Model {
                 return Err(Failure::new(FailureKind::LeaseExpired, "too late"));
             }
             Effect::Swap { digest, .. } => {
-                succeeded = host.prepared.take_if(|aside| aside == digest).is_some();
+                succeeded = host
+                    .prepared
+                    .take_if(|prepared_digest| prepared_digest == digest)
+                    .is_some();
                 if succeeded {
                     host.installed = *digest;
                 }
@@ -223,20 +243,20 @@ impl Model {
             Effect::Start { digest, .. } => {
                 if host.running.is_none() {
                     host.running = Some(host.installed);
-                    host.run += 1;
+                    host.start_count += 1;
                 }
                 succeeded = host.running == Some(*digest);
-                let run = host.run;
+                let run = host.start_count;
                 let process = Process {
                     pid: run,
-                    started: u64::from(run),
+                    start_time: u64::from(run),
                     ..process
                 };
                 let digest = *digest;
                 output = EffectOutput::Started { process, digest };
             }
             Effect::Check { .. } | Effect::Data(_) => {}
-            Effect::AskPeers { .. } => output = EffectOutput::Peers(heard),
+            Effect::AskPeers { .. } => output = EffectOutput::Peers(last_seen),
         }
         self.clear_down_if_serving(index);
         if succeeded {
@@ -248,20 +268,20 @@ impl Model {
 
     /// Returns when each healthy peer last saw this host's database. The value is not a real time.
     /// It only has to increase with each start.
-    fn peers(&self, index: usize) -> BTreeMap<String, Option<u64>> {
+    fn peer_reports(&self, index: usize) -> BTreeMap<String, Option<u64>> {
         let host = &self.hosts[index];
-        let heard = u64::from(host.run) * 2 + u64::from(host.running.is_some());
+        let last_seen = u64::from(host.start_count) * 2 + u64::from(host.running.is_some());
         (0..HOSTS)
             .filter(|other| *other != index && self.is_healthy(*other))
-            .map(|other| (name(other).to_string(), Some(heard)))
+            .map(|other| (name(other).to_string(), Some(last_seen)))
             .collect()
     }
 }
 
 /// Returns whether clients or other hosts can observe this effect.
-const fn is_observable(act: &Effect) -> bool {
+const fn is_observable(host_effect: &Effect) -> bool {
     matches!(
-        act,
+        host_effect,
         Effect::Drain { .. } | Effect::Swap { .. } | Effect::Stop { .. } | Effect::Start { .. }
     )
 }

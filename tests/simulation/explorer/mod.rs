@@ -45,51 +45,54 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
     let mut parents: HashMap<Digest, (Digest, Option<Move>)> =
         HashMap::from([(first, (first, None))]);
     let mut queue = VecDeque::from([(start, first, 0)]);
-    let mut visited = ExplorationStats {
+    let mut stats = ExplorationStats {
         states: 1,
         moves: 0,
         depth: 0,
         exhausted: true,
         ends: BTreeMap::new(),
     };
-    while let Some((small, fingerprint, depth)) = queue.pop_front() {
-        visited.depth = depth;
-        if small.is_settled() {
-            *visited.ends.entry(small.plan_status()).or_default() += 1;
+    while let Some((model, fingerprint, depth)) = queue.pop_front() {
+        stats.depth = depth;
+        if model.is_settled() {
+            *stats.ends.entry(model.plan_status()).or_default() += 1;
             // A delayed decision can still be appended after the plan has ended.
-            if small.delayed.is_none() {
+            if model.delayed.is_none() {
                 continue;
             }
         }
         if parents.len() >= states_max {
-            visited.exhausted = false;
+            stats.exhausted = false;
             continue;
         }
-        for one in small.moves(kinds, max_faults) {
-            let mut next = small.clone();
-            next.apply_move(&one);
-            visited.moves += 1;
+        for next_move in model.moves(kinds, max_faults) {
+            let mut next = model.clone();
+            next.apply_move(&next_move);
+            stats.moves += 1;
             let next_fingerprint = next.fingerprint();
             if parents.contains_key(&next_fingerprint) {
                 continue;
             }
-            parents.insert(next_fingerprint, (fingerprint, Some(one)));
+            parents.insert(next_fingerprint, (fingerprint, Some(next_move)));
             if let Err(violation) = next.check_invariants() {
-                return Err(format!("{violation}\n{}", path(&parents, next_fingerprint)));
+                return Err(format!(
+                    "{violation}\n{}",
+                    format_path(&parents, next_fingerprint)
+                ));
             }
             queue.push_back((next, next_fingerprint, depth + 1));
         }
-        visited.states = parents.len();
+        stats.states = parents.len();
     }
-    Ok(visited)
+    Ok(stats)
 }
 
 /// Lists the moves from the initial state to the state with the fingerprint `to`, one per line.
-fn path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String {
+fn format_path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String {
     let mut steps = Vec::new();
     let mut at = to;
-    while let Some((parent, Some(one))) = parents.get(&at) {
-        steps.push(format!("{one:?}"));
+    while let Some((parent, Some(next_move))) = parents.get(&at) {
+        steps.push(format!("{next_move:?}"));
         at = *parent;
     }
     steps.reverse();
@@ -103,10 +106,10 @@ fn explore_and_report(
     kinds: &[FaultKind],
     max_faults: u8,
 ) -> ExplorationStats {
-    let visited = explore(setup, kinds, max_faults)
+    let stats = explore(setup, kinds, max_faults)
         .unwrap_or_else(|violation| panic!("{what}, {kinds:?}: {violation}"));
-    println!("explored: {what}, {max_faults} of {kinds:?}: {visited:?}");
-    visited
+    println!("explored: {what}, {max_faults} of {kinds:?}: {stats:?}");
+    stats
 }
 
 /// Returns the number of faults allowed on one path: 1, unless `TROUBLES` overrides it.
@@ -116,20 +119,20 @@ fn max_faults() -> u8 {
 
 #[test]
 fn every_interleaving_completes_without_faults() {
-    let visited = explore_and_report("a good release", Setup::default(), &[], 0);
-    let ends: Vec<_> = visited.ends.keys().map(String::as_str).collect();
-    assert!(visited.exhausted && ends == ["Completed"], "{visited:?}");
+    let stats = explore_and_report("a good release", Setup::default(), &[], 0);
+    let ends: Vec<_> = stats.ends.keys().map(String::as_str).collect();
+    assert!(stats.exhausted && ends == ["Completed"], "{stats:?}");
 }
 
 #[test]
 fn good_release_is_safe_with_a_fault_anywhere() {
     let mut ends = BTreeSet::new();
     for kind in FaultKind::ALL {
-        let visited = explore_and_report("a good release", Setup::default(), &[kind], max_faults());
+        let stats = explore_and_report("a good release", Setup::default(), &[kind], max_faults());
         // Lagging members and delayed decisions produce more states than CI has time for.
-        let all = visited.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
-        assert!(all, "{kind:?}: {visited:?}");
-        ends.extend(visited.ends.into_keys());
+        let all = stats.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
+        assert!(all, "{kind:?}: {stats:?}");
+        ends.extend(stats.ends.into_keys());
     }
     assert_eq!(
         ends.iter().collect::<Vec<_>>(),
@@ -141,13 +144,13 @@ fn good_release_is_safe_with_a_fault_anywhere() {
 #[test]
 fn bad_release_never_completes_with_a_fault_anywhere() {
     let setup = Setup {
-        bad: Some(0),
+        bad_host: Some(0),
         ..Setup::default()
     };
     let mut ends = BTreeSet::new();
     for kind in FaultKind::ALL {
-        let visited = explore_and_report("bad on the second node", setup, &[kind], max_faults());
-        ends.extend(visited.ends.into_keys());
+        let stats = explore_and_report("bad on the second node", setup, &[kind], max_faults());
+        ends.extend(stats.ends.into_keys());
     }
     assert!(
         ends.contains("RolledBack") && !ends.contains("Completed"),
@@ -163,9 +166,9 @@ fn explorer_finds_seeded_slot_bug() {
         new_leaders_free_slots: true,
         ..Setup::default()
     };
-    let found = explore(setup, &[FaultKind::Leaders], 1)
+    let error = explore(setup, &[FaultKind::Leaders], 1)
         .err()
         .unwrap_or_default();
-    assert!(found.starts_with("I2: "), "{found:?}");
-    println!("planted, and found: {found}");
+    assert!(error.starts_with("I2: "), "{error:?}");
+    println!("planted, and found: {error}");
 }

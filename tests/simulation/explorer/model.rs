@@ -29,7 +29,7 @@ pub const PLAN: PlanId = PlanId(1);
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Setup {
     /// The index of a host on which the new binary is never healthy.
-    pub bad: Option<usize>,
+    pub bad_host: Option<usize>,
     /// A seeded bug: each new leader frees every slot (a node's right to be down).
     pub new_leaders_free_slots: bool,
 }
@@ -52,7 +52,7 @@ pub struct ModelHost {
     pub backup: Option<Digest>,
     pub running: Option<Digest>,
     /// How often the database has started. It also serves as the process ID.
-    pub run: u32,
+    pub start_count: u32,
     pub ready: bool,
     pub drained: bool,
     /// The running effect (an operation on the host), with its ID.
@@ -63,7 +63,7 @@ pub struct ModelHost {
     pub applied: Rc<CommittedState>,
     /// The log index at which the member began to lag. It applies nothing until it catches up, at
     /// most `ENTRIES_LATE_MAX` entries later.
-    pub lags: Option<u64>,
+    pub lagging_since: Option<u64>,
     /// The state machine when it was last fingerprinted, and that digest. Cached because most moves
     /// change only one host.
     pub cached_fingerprint: Option<Rc<(Machine, Digest)>>,
@@ -86,7 +86,7 @@ pub struct Model {
     pub term: u64,
     /// The index of the leader's host.
     pub leader: usize,
-    pub newest: Rc<CommittedState>,
+    pub committed: Rc<CommittedState>,
     pub hosts: Vec<ModelHost>,
     /// Messages on their way to the leader, each with the index of its sender.
     pub messages: Vec<(usize, Message)>,
@@ -96,53 +96,53 @@ pub struct Model {
     /// in the meantime.
     pub delayed: Option<(Command, u64)>,
     /// The leader is lagging and has not applied its last proposal.
-    pub in_flight: bool,
+    pub leader_awaits_apply: bool,
     pub fault_count: u8,
     /// The first violation on this path.
     pub violation: Option<String>,
 }
 
-pub fn old() -> Digest {
+pub fn old_binary() -> Digest {
     Digest::of(b"old")
 }
 
-pub fn new() -> Digest {
+pub fn new_binary() -> Digest {
     Digest::of(b"new")
 }
 
 /// Returns the node name of the host at this index.
-pub fn name(seat: usize) -> NodeName {
-    ["a", "b", "c"][seat].parse().expect("a letter is a name")
+pub fn name(node: usize) -> NodeName {
+    ["a", "b", "c"][node].parse().expect("a letter is a name")
 }
 
 /// Returns the Raft member ID of the host at this index.
-pub fn member(seat: usize) -> MemberId {
-    MemberId(seat as u64 + 1)
+pub fn member(node: usize) -> MemberId {
+    MemberId(node as u64 + 1)
 }
 
 impl Model {
     /// Returns the initial state: a formed cluster with the release staged on the plan's nodes. The
     /// order of moves matters only from here on.
     pub fn start(setup: Setup) -> Self {
-        let nothing = Rc::new(CommittedState {
+        let empty_state = Rc::new(CommittedState {
             state: State::default(),
             index: 0,
             digest: String::new(),
         });
-        let seat = |number: usize| ModelHost {
+        let node = |number: usize| ModelHost {
             machine: Machine::new(Ledger::new(name(number))),
-            installed: old(),
+            installed: old_binary(),
             prepared: None,
             staged: None,
             backup: None,
-            running: Some(old()),
-            run: 1,
+            running: Some(old_binary()),
+            start_count: 1,
             ready: true,
             drained: false,
             in_flight: None,
             down_by_plan: false,
-            applied: Rc::clone(&nothing),
-            lags: None,
+            applied: Rc::clone(&empty_state),
+            lagging_since: None,
             cached_fingerprint: None,
         };
         let mut model = Self {
@@ -151,12 +151,12 @@ impl Model {
             appended_ms: 1_000,
             term: 1,
             leader: 0,
-            newest: Rc::clone(&nothing),
-            hosts: (0..HOSTS).map(seat).collect(),
+            committed: Rc::clone(&empty_state),
+            hosts: (0..HOSTS).map(node).collect(),
             messages: Vec::new(),
             decided: None,
             delayed: None,
-            in_flight: false,
+            leader_awaits_apply: false,
             fault_count: 0,
             violation: None,
         };
@@ -170,7 +170,7 @@ impl Model {
         self.open_term();
         let admin = Principal::Host {
             member: member(0),
-            person: None,
+            login: None,
         };
         let settings = Settings {
             url_allow: vec!["http://origin/".to_owned()],
@@ -185,43 +185,43 @@ impl Model {
             peer: "a".to_owned(),
             zone: None,
             key: None,
-            watched: false,
+            observe_only: false,
             settings,
             token: None,
             version: None,
         };
         self.append(admin.clone(), Command::FormCluster(founder));
-        for seat in 1..HOSTS {
-            let secret = Digest::of(name(seat).as_str().as_bytes());
+        for node in 1..HOSTS {
+            let secret = Digest::of(name(node).as_str().as_bytes());
             let token = Command::CreateToken(CreateToken {
-                id: format!("join-{seat}"),
+                id: format!("join-{node}"),
                 hash: secret,
                 grants: Permission::Join,
                 ttl_ms: 1_000_000,
                 key: None,
             });
             self.append(admin.clone(), token);
-            let host = name(seat).to_string();
+            let host = name(node).to_string();
             let joiner = JoinCluster {
                 token: secret,
                 nonce: secret,
-                node: name(seat),
+                node: name(node),
                 address: format!("http://{host}"),
                 api: format!("http://{host}"),
                 peer: host,
                 zone: None,
                 key: None,
-                watched: false,
+                observe_only: false,
             };
             self.append(admin.clone(), Command::JoinCluster(joiner));
         }
-        let mut state = self.newest.state.clone();
+        let mut state = self.committed.state.clone();
         let members: Vec<_> = (0..HOSTS).map(member).collect();
         // All members vote. `false`: this is not a joint configuration.
         apply_membership(&mut state, self.position(), &members, &members, false);
         self.push(state);
-        for seat in 0..HOSTS {
-            self.restart_daemon(seat);
+        for node in 0..HOSTS {
+            self.restart_daemon(node);
         }
     }
 
@@ -229,11 +229,11 @@ impl Model {
     fn plan(&mut self) {
         let admin = Principal::Host {
             member: member(0),
-            person: None,
+            login: None,
         };
         self.run_until(|model| {
             model
-                .newest
+                .committed
                 .state
                 .nodes
                 .values()
@@ -242,7 +242,7 @@ impl Model {
         let release = Release {
             version: semver::Version::new(2, 0, 0),
             url: "http://origin/new".to_owned(),
-            sha256: new(),
+            sha256: new_binary(),
             upgrades_from: None,
             back_up_data: false,
             hard_fork: false,
@@ -261,14 +261,14 @@ impl Model {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: None,
-            basis: None,
+            preview_digest: None,
         });
         self.append(admin, execute);
         self.run_until(|model| {
             model
-                .newest
+                .committed
                 .state
-                .live_plan()
+                .active_plan()
                 .is_some_and(|plan| plan.all_staged())
         });
     }
@@ -289,14 +289,14 @@ impl Model {
 /// Returns a strategy without fixed delays. `min_available` alone would allow two databases to be
 /// down, so only `max_unavailable` keeps it to one.
 fn strategy() -> Strategy {
-    let none = Millis(0);
+    let zero = Millis(0);
     Strategy {
         min_available: Some(1),
         on_node_failure: OnNodeFailure::RollbackAll,
         deadlines: Deadlines {
-            drain_grace: none,
-            ready_settle: none,
-            soak: none,
+            drain_grace: zero,
+            ready_settle: zero,
+            soak: zero,
             health_successes: 1,
             verify: Millis(2_000),
             ..Deadlines::default()

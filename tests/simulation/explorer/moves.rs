@@ -36,9 +36,9 @@ pub enum Move {
     /// The leader appends its pending decision.
     Append,
     /// The leader appends the decision that `Fault::DelayDecision` delayed.
-    AppendHeld,
+    AppendDelayed,
     /// The leader transfers its leadership to the member that it chose.
-    HandOver,
+    Handoff,
     /// A lagging member applies all committed entries.
     CatchUp(usize),
     /// Time advances until another move is possible.
@@ -123,16 +123,16 @@ impl Model {
         moves.extend((0..self.messages.len()).map(Move::Deliver));
         if self.decided.is_some() {
             moves.push(Move::Append);
-        } else if !self.in_flight {
+        } else if !self.leader_awaits_apply {
             let decision = self.decision();
             moves.extend(decision.proposal.map(|_| Move::Decide));
-            moves.extend(decision.handoff.map(|_| Move::HandOver));
+            moves.extend(decision.handoff.map(|_| Move::Handoff));
         }
-        let waits = moves.is_empty() && !self.is_settled();
-        moves.extend(self.delayed.iter().map(|_| Move::AppendHeld));
-        let lags = (0..HOSTS).filter(|index| self.hosts[*index].lags.is_some());
+        let must_wait = moves.is_empty() && !self.is_settled();
+        moves.extend(self.delayed.iter().map(|_| Move::AppendDelayed));
+        let lags = (0..HOSTS).filter(|index| self.hosts[*index].lagging_since.is_some());
         moves.extend(lags.map(Move::CatchUp));
-        moves.extend(waits.then_some(Move::Wait));
+        moves.extend(must_wait.then_some(Move::Wait));
         moves
     }
 
@@ -149,7 +149,7 @@ impl Model {
             if index != self.leader {
                 faults.push(Fault::ChangeLeader(index));
             }
-            if self.hosts[index].lags.is_none() {
+            if self.hosts[index].lagging_since.is_none() {
                 faults.push(Fault::Lag(index));
             }
         }
@@ -160,15 +160,15 @@ impl Model {
             faults.push(Fault::HandoffFails);
         }
         faults.push(Fault::TimePasses);
-        let plan = self.newest.state.live_plan();
+        let plan = self.committed.state.active_plan();
         if plan.is_some_and(|plan| plan.status == Status::InProgress) {
             faults.extend([Fault::Pause, Fault::Cancel, Fault::Rollback]);
         }
         faults
     }
 
-    pub fn apply_move(&mut self, one: &Move) {
-        match *one {
+    pub fn apply_move(&mut self, next_move: &Move) {
+        match *next_move {
             Move::Effect(index) => self.run_effect(index),
             Move::Deliver(at) => {
                 let (from, message) = self.messages.remove(at);
@@ -177,14 +177,14 @@ impl Model {
             Move::Decide => self.decided = self.decision().proposal,
             Move::Append => {
                 let command = self.decided.take();
-                self.in_flight = self.hosts[self.leader].lags.is_some();
+                self.leader_awaits_apply = self.hosts[self.leader].lagging_since.is_some();
                 self.append_decided(command);
             }
-            Move::AppendHeld => {
+            Move::AppendDelayed => {
                 let command = self.delayed.take();
                 self.append_decided(command.map(|(command, _)| command));
             }
-            Move::HandOver => {
+            Move::Handoff => {
                 let target = self.decision().handoff;
                 let to = (0..HOSTS).find(|index| Some(member(*index)) == target);
                 self.change_leader(to.unwrap_or(self.leader));
@@ -203,13 +203,17 @@ impl Model {
     /// Ends lags and drops delayed decisions after `ENTRIES_LATE_MAX` entries. Otherwise each would
     /// be combined with every later state.
     fn expire_delays(&mut self) {
-        let newest = self.newest.index;
-        let over = |since: u64| newest >= since + ENTRIES_LATE_MAX;
-        if self.delayed.as_ref().is_some_and(|(_, since)| over(*since)) {
+        let newest = self.committed.index;
+        let has_ended = |since: u64| newest >= since + ENTRIES_LATE_MAX;
+        if self
+            .delayed
+            .as_ref()
+            .is_some_and(|(_, since)| has_ended(*since))
+        {
             self.delayed = None;
         }
         for index in 0..HOSTS {
-            if self.hosts[index].lags.is_some_and(over) {
+            if self.hosts[index].lagging_since.is_some_and(has_ended) {
                 self.catch_up(index);
             }
         }
@@ -221,7 +225,7 @@ impl Model {
                 self.messages.remove(at);
             }
             Fault::DelayDecision => {
-                let since = self.newest.index;
+                let since = self.committed.index;
                 self.delayed = self.decided.take().map(|command| (command, since));
             }
             Fault::HandoffFails => {
@@ -232,7 +236,7 @@ impl Model {
                 self.append_decided(Some(failed));
             }
             Fault::ChangeLeader(to) => self.change_leader(to),
-            Fault::Lag(index) => self.hosts[index].lags = Some(self.newest.index),
+            Fault::Lag(index) => self.hosts[index].lagging_since = Some(self.committed.index),
             Fault::CrashBefore(index) => {
                 self.hosts[index].in_flight = None;
                 self.restart_daemon(index);
@@ -279,10 +283,10 @@ impl Model {
     fn change_leader(&mut self, index: usize) {
         self.leader = index;
         self.term += 1;
-        (self.decided, self.delayed, self.in_flight) = (None, None, false);
+        (self.decided, self.delayed, self.leader_awaits_apply) = (None, None, false);
         self.open_term();
         if self.setup.new_leaders_free_slots {
-            let mut state = self.newest.state.clone();
+            let mut state = self.committed.state.clone();
             for node in state.nodes.values_mut() {
                 node.slot = None;
             }
@@ -291,30 +295,30 @@ impl Model {
     }
 
     fn catch_up(&mut self, index: usize) {
-        self.hosts[index].lags = None;
-        self.hosts[index].applied = self.newest.clone();
-        self.in_flight &= index != self.leader;
+        self.hosts[index].lagging_since = None;
+        self.hosts[index].applied = self.committed.clone();
+        self.leader_awaits_apply &= index != self.leader;
     }
 
     fn plan_is_final(&self) -> bool {
-        let plan = self.newest.state.plans.get(&PLAN);
+        let plan = self.committed.state.plans.get(&PLAN);
         plan.is_none_or(|plan| plan.status.is_final())
     }
 
     /// Returns whether the plan has ended or waits for an operator, and no healthy database is out
     /// of rotation or holds a slot (a unit of the disruption budget).
     pub fn is_settled(&self) -> bool {
-        let plan = self.newest.state.plans.get(&PLAN);
-        let over = plan.is_some_and(|plan| {
+        let plan = self.committed.state.plans.get(&PLAN);
+        let has_ended = plan.is_some_and(|plan| {
             let paused = matches!(plan.status, Status::Paused { .. });
             plan.status.is_final() || (paused && !plan.cancelling)
         });
         let out_of_rotation = |index: &usize| {
             let host = &self.hosts[*index];
-            let node = self.newest.state.nodes.get(&name(*index));
-            let holds = node.is_some_and(|node| node.slot.is_some());
-            self.is_healthy(*index) && (!host.ready || host.drained || holds)
+            let node = self.committed.state.nodes.get(&name(*index));
+            let holds_slot = node.is_some_and(|node| node.slot.is_some());
+            self.is_healthy(*index) && (!host.ready || host.drained || holds_slot)
         };
-        over && !(0..HOSTS).any(|index| out_of_rotation(&index))
+        has_ended && !(0..HOSTS).any(|index| out_of_rotation(&index))
     }
 }

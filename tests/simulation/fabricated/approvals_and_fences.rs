@@ -49,7 +49,9 @@ fn i16_catches_invalid_approvals() {
     history.approvals_needed = 1;
     // Each approval is given as (plan revision, approver). The plan is at revision 1.
     let can_start = |history: &CommandHistory, given: &[(u64, &str)]| {
-        let given = given.iter().map(|(of, by)| (plan.id, *of, by.to_string()));
+        let given = given
+            .iter()
+            .map(|(revision, by)| (plan.id, *revision, by.to_string()));
         let history = CommandHistory {
             approvals: given.collect(),
             ..history.clone()
@@ -69,8 +71,12 @@ fn i16_catches_invalid_approvals() {
     history.scopes.insert(name(9), scope);
     assert!(can_start(&history, &[(1, "ann"), (1, "bob")]));
     assert!(!can_start(&history, &[(1, "ann"), (1, "eve")]));
-    let may = |who: &str| approvals::check_approver(&history, plan, &who.to_owned()).is_ok();
-    assert_eq!(["ann", "eve", "olga"].map(may), [true, false, false]);
+    let may_approve =
+        |who: &str| approvals::check_approver(&history, plan, &who.to_owned()).is_ok();
+    assert_eq!(
+        ["ann", "eve", "olga"].map(may_approve),
+        [true, false, false]
+    );
 }
 
 #[test]
@@ -125,8 +131,8 @@ fn i17_catches_older_metadata_and_lost_revocation() {
     });
     assert_eq!(monotonicity::check_no_regression(&before, &before), Ok(()));
     let mut after = before.clone();
-    let known = after.repositories.get_mut(&()).unwrap();
-    known.metadata.versions.targets = 1;
+    let repository = after.repositories.get_mut(&()).unwrap();
+    repository.metadata.versions.targets = 1;
     assert!(monotonicity::check_no_regression(&before, &after).is_err());
     let mut after = before.clone();
     after.quarantine.remove(&sha256);
@@ -139,7 +145,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     state.head.applied = 9;
     // Raises a fence at log entry `index`. It expires after 10 s of run time, the replicated clock
     // for deadlines.
-    let fenced = |state: &mut State, index| {
+    let raise_fence = |state: &mut State, index| {
         let until_run_ms = state.run_ms() + 10_000;
         state.snapshots.insert(Snapshot {
             id: SnapshotId(1),
@@ -149,7 +155,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
             expected: None,
             proposed_wall_ms: 0,
             ended_wall_ms: None,
-            found: Default::default(),
+            reported_digests: Default::default(),
             signatures: Default::default(),
             status: snapshots::Status::Fenced {
                 index,
@@ -162,23 +168,23 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     let write = Command::ExecutePlan(ExecutePlan {
         plan,
         revision: None,
-        basis: None,
+        preview_digest: None,
     });
     let stop = Command::PausePlan(PausePlan { plan });
-    fenced(&mut state, 9);
+    raise_fence(&mut state, 9);
     assert_eq!(
         run_check(write_fence::check, &write, &state, &state, &[]),
         Ok(()),
         "the fence was raised by this entry"
     );
-    fenced(&mut state, 8);
+    raise_fence(&mut state, 8);
     assert!(run_check(write_fence::check, &write, &state, &state, &[]).is_err());
     assert_eq!(
         run_check(write_fence::check, &stop, &state, &state, &[]),
         Ok(())
     );
     let mut history = CommandHistory::default();
-    history.aborted.insert(SnapshotId(1));
+    history.aborted_snapshots.insert(SnapshotId(1));
     assert!(
         run_check(
             |step| write_fence::check_stays_aborted(step, &history),

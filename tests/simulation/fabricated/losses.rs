@@ -11,7 +11,7 @@ use aegis_updates_testbed::simulation::invariants::quorum_loss::HealthReport;
 
 use super::{evidence, grant, record, run_check, world};
 
-const SERVES: HealthReport = HealthReport {
+const SERVING: HealthReport = HealthReport {
     healthy_ago_ms: 500,
     lost_for_ms: None,
 };
@@ -31,20 +31,20 @@ fn catches_wrong_decisions_during_quorum_loss() {
     let mut state = world.oracle.state.clone();
     let lose_quorum = Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: PlanId(1),
-        lost: Vec::new(),
+        down_nodes: Vec::new(),
     });
-    let check = |state: &State, words: [HealthReport; 3], decision: Option<&Command>| {
-        quorum_loss::check_decision(state, &words, decision)
+    let check = |state: &State, reports: [HealthReport; 3], decision: Option<&Command>| {
+        quorum_loss::check_decision(state, &reports, decision)
     };
-    let gone = [SERVES, lost(6_900, 6_001), lost(6_900, 6_001)];
-    assert_eq!(check(&state, gone, Some(&lose_quorum)), Ok(()));
+    let lost_beyond_grace = [SERVING, lost(6_900, 6_001), lost(6_900, 6_001)];
+    assert_eq!(check(&state, lost_beyond_grace, Some(&lose_quorum)), Ok(()));
     assert!(
-        check(&state, gone, None).is_err(),
+        check(&state, lost_beyond_grace, None).is_err(),
         "the loss must be reported"
     );
     for early in [
-        [SERVES, SERVES, lost(9_000, 8_000)],
-        [SERVES, lost(6_000, 5_500), lost(9_000, 8_000)],
+        [SERVING, SERVING, lost(9_000, 8_000)],
+        [SERVING, lost(6_000, 5_500), lost(9_000, 8_000)],
     ] {
         assert!(
             check(&state, early, Some(&lose_quorum)).is_err(),
@@ -53,14 +53,14 @@ fn catches_wrong_decisions_during_quorum_loss() {
         assert_eq!(check(&state, early, None), Ok(()), "{early:?}");
     }
     let update = grant(&world, 2, evidence([true; 3], 0));
-    let short = [SERVES, lost(900, 400), lost(900, 400)];
-    assert!(check(&state, short, Some(&update)).is_err());
-    assert_eq!(check(&state, [SERVES; 3], Some(&update)), Ok(()));
+    let lost_within_grace = [SERVING, lost(900, 400), lost(900, 400)];
+    assert!(check(&state, lost_within_grace, Some(&update)).is_err());
+    assert_eq!(check(&state, [SERVING; 3], Some(&update)), Ok(()));
     let plan = state.plans.get_mut(&PlanId(1)).unwrap();
     // A reported loss starts the notice period, after which the plan rolls back.
-    plan.notice_until_run_ms = Some(1);
+    plan.rollback_notice_until_run_ms = Some(1);
     assert_eq!(
-        check(&state, gone, None),
+        check(&state, lost_beyond_grace, None),
         Ok(()),
         "the loss is already reported"
     );
@@ -71,7 +71,7 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
     let world = world();
     let lose_quorum = Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: PlanId(1),
-        lost: Vec::new(),
+        down_nodes: Vec::new(),
     });
     let tick = Command::Tick(Tick { previous_ms: 0 });
     let fact = record(Fact::QuorumLost {
@@ -82,11 +82,11 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
     let after = |status, notice| {
         let mut state = state.clone();
         let plan = state.plans.get_mut(&PlanId(1)).unwrap();
-        (plan.status, plan.notice_until_run_ms) = (status, notice);
+        (plan.status, plan.rollback_notice_until_run_ms) = (status, notice);
         state
     };
     let paused = |quorum_lost| Status::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost,
     };
     let check = |command, after: &State, facts: &[_]| {

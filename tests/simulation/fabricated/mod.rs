@@ -57,7 +57,7 @@ fn world() -> World {
     let mut world = World::new(1, fixed_config(3), false);
     world.form();
     let staged = world.run_until(60_000, |world| {
-        let live = world.oracle.state.live_plan();
+        let live = world.oracle.state.active_plan();
         live.is_some_and(|plan| plan.all_staged())
     });
     assert!(staged, "{:?}", world.oracle.violation());
@@ -70,22 +70,22 @@ fn name(number: usize) -> NodeName {
 
 /// Builds the health samples of a grant, for the nodes n1 to n3.
 fn evidence(healthy: [bool; 3], age_ms: u64) -> Vec<Evidence> {
-    let one = |(number, healthy): (usize, bool)| Evidence {
+    let sample_for = |(number, healthy): (usize, bool)| Evidence {
         node: name(number + 1),
         healthy,
         age_ms,
     };
-    healthy.into_iter().enumerate().map(one).collect()
+    healthy.into_iter().enumerate().map(sample_for).collect()
 }
 
 /// Returns an update grant in the active plan for the node with this number.
 fn grant(world: &World, node: usize, evidence: Vec<Evidence>) -> Command {
-    let plan = world.oracle.state.live_plan().unwrap();
+    let plan = world.oracle.state.active_plan().unwrap();
     Command::Grant(Grant {
         plan: plan.id,
         revision: plan.revision,
         node: name(node),
-        after: Generation::default(),
+        expected_generation: Generation::default(),
         purpose: Purpose::Update,
         evidence,
         others: None,
@@ -141,7 +141,7 @@ fn violation_of_grant(
     evidence: Vec<Evidence>,
     leader: u64,
 ) -> Option<&'static str> {
-    let plan = before.live_plan().unwrap().id;
+    let plan = before.active_plan().unwrap().id;
     let first = before.nodes[&name(node)].slot.is_none();
     let fact = Fact::Granted {
         plan,
@@ -172,39 +172,43 @@ fn violation_of_command(
     before: &State,
     facts: &[Record],
 ) -> Option<&'static str> {
-    let mut broken = None;
+    let mut violation = None;
     let check = |step: &Step<'_>| {
-        broken = journal_rules::check(step).map(|(which, _)| which);
+        violation = journal_rules::check(step).map(|(which, _)| which);
         Ok(())
     };
     run_check(check, command, before, before, facts).unwrap();
-    broken
+    violation
 }
 
 #[test]
 fn i1_catches_grant_with_insufficient_or_stale_evidence() {
     let world = world();
     let state = &world.oracle.state;
-    let bad = |evidence| violation_of_grant(state, 2, evidence, 1);
+    let violation_with = |evidence| violation_of_grant(state, 2, evidence, 1);
     // A health sample may be at most 3 s old.
-    assert_eq!(bad(evidence([true, true, true], 3_000)), None);
-    assert_eq!(bad(evidence([true, true, true], 3_001)), Some("I1"));
-    assert_eq!(bad(evidence([false, true, true], 0)), Some("I1"));
-    let mut over = state.clone();
+    assert_eq!(violation_with(evidence([true, true, true], 3_000)), None);
+    assert_eq!(
+        violation_with(evidence([true, true, true], 3_001)),
+        Some("I1")
+    );
+    assert_eq!(violation_with(evidence([false, true, true], 0)), Some("I1"));
+    let mut slot_taken = state.clone();
     let slot = Slot {
         plan: PlanId(1),
         was_healthy: true,
-        ran: None,
+        initial_digest: None,
         since_run_ms: 0,
     };
-    over.nodes.get_mut(&name(3)).unwrap().slot = Some(slot);
-    over.plans
+    slot_taken.nodes.get_mut(&name(3)).unwrap().slot = Some(slot);
+    slot_taken
+        .plans
         .get_mut(&PlanId(1))
         .unwrap()
         .strategy
         .min_available = Some(1);
     assert_eq!(
-        violation_of_grant(&over, 2, evidence([true; 3], 0), 1),
+        violation_of_grant(&slot_taken, 2, evidence([true; 3], 0), 1),
         Some("I1")
     );
 }
@@ -214,10 +218,10 @@ fn i1_catches_unmarked_rollback_with_too_few_healthy_nodes() {
     let world = world();
     let state = &world.oracle.state;
     // The first argument says whether the rollback is granted because the node is unhealthy.
-    let broken = |marked, healthy| {
+    let violation = |is_unhealthy, healthy| {
         let mut command = grant(&world, 2, evidence(healthy, 0));
         if let Command::Grant(grant) = &mut command {
-            grant.purpose = Purpose::Rollback { marked };
+            grant.purpose = Purpose::Rollback { is_unhealthy };
         }
         let fact = Fact::Granted {
             plan: PlanId(1),
@@ -231,9 +235,9 @@ fn i1_catches_unmarked_rollback_with_too_few_healthy_nodes() {
         };
         violation_of_command(&command, state, &[record(fact)])
     };
-    assert_eq!(broken(false, [true, false, true]), None);
-    assert_eq!(broken(true, [true, false, false]), None);
-    assert_eq!(broken(false, [true, false, false]), Some("I1"));
+    assert_eq!(violation(false, [true, false, true]), None);
+    assert_eq!(violation(true, [true, false, false]), None);
+    assert_eq!(violation(false, [true, false, false]), Some("I1"));
 }
 
 #[test]
@@ -272,12 +276,12 @@ fn i3_catches_unhealthy_peer_and_too_few_voters() {
         .unwrap()
         .strategy
         .min_available = Some(1);
-    let bad = |evidence| violation_of_grant(&state, 2, evidence, 1);
-    assert_eq!(bad(evidence([true, true, true], 0)), None);
-    assert_eq!(bad(evidence([true, true, false], 0)), Some("I3"));
+    let violation_with = |evidence| violation_of_grant(&state, 2, evidence, 1);
+    assert_eq!(violation_with(evidence([true, true, true], 0)), None);
+    assert_eq!(violation_with(evidence([true, true, false], 0)), Some("I3"));
     let mut unknown = evidence([true, true, true], 0);
     unknown.pop();
-    assert_eq!(bad(unknown), Some("I3"));
+    assert_eq!(violation_with(unknown), Some("I3"));
     let mut skipped = state.clone();
     let plan = skipped.plans.get_mut(&PlanId(1)).unwrap();
     let reason = String::new();
@@ -294,9 +298,9 @@ fn i3_catches_unhealthy_peer_and_too_few_voters() {
 fn i4_catches_leader_grant_and_permit_from_old_term() {
     let world = world();
     let state = &world.oracle.state;
-    let leads = |node| violation_of_grant(state, node, evidence([true; 3], 0), 1);
-    assert_eq!(leads(2), None);
-    assert_eq!(leads(1), Some("I4"));
+    let violation_for_node = |node| violation_of_grant(state, node, evidence([true; 3], 0), 1);
+    assert_eq!(violation_for_node(2), None);
+    assert_eq!(violation_for_node(1), Some("I4"));
     let permit_in_term = |term| {
         let mut before = state.clone();
         let node = before.nodes.get_mut(&name(2)).unwrap();
@@ -310,11 +314,11 @@ fn i4_catches_leader_grant_and_permit_from_old_term() {
             plan: PlanId(1),
             goal: Goal::Rollback {
                 target: binary,
-                marked: false,
-                keeps_writes: false,
+                is_unhealthy: false,
+                must_keep_writes: false,
             },
             deadlines: Default::default(),
-            granted: Some(GrantInfo {
+            grant: Some(GrantInfo {
                 term,
                 run_ms: 0,
                 was_healthy: true,
@@ -322,8 +326,8 @@ fn i4_catches_leader_grant_and_permit_from_old_term() {
             hard_fork: false,
             hooks: Vec::new(),
             restart: false,
-            restore: None,
-            data: Default::default(),
+            backup_to_restore: None,
+            data_policy: Default::default(),
         });
         let permitted = Fact::Permitted {
             node: name(2),
@@ -363,10 +367,10 @@ fn i10_catches_inaccurate_final_status() {
     assert_eq!(check(&state), Ok(()));
     state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
     assert!(check(&state).is_err());
-    let check_node = |installed, says: &str| {
+    let check_node = |installed, reported: &str| {
         let runs = final_status::HostBinary {
             installed,
-            reported_version: Some(says.to_owned()),
+            reported_version: Some(reported.to_owned()),
         };
         final_status::check_node(
             state.plan(PlanId(1)).unwrap(),
@@ -423,7 +427,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
         cause: "voters had no quorum".to_owned(),
     });
     let command = Command::Tick(Tick { previous_ms: 0 });
-    let at = |appended_ms| {
+    let check_with_previous_entry_at = |appended_ms| {
         let times = Times {
             appended_ms,
             wall_bound_ms: state.head.clock.wall_ms,
@@ -442,8 +446,8 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
         })
     };
     // The grace period is 6 s. A gap of 20 s since the previous entry is a loss, and 1 s is not.
-    assert_eq!(at(80_000), Ok(()));
-    assert!(at(99_000).is_err());
+    assert_eq!(check_with_previous_entry_at(80_000), Ok(()));
+    assert!(check_with_previous_entry_at(99_000).is_err());
     let mut fast = state.clone();
     fast.head.clock.run_ms = u64::MAX;
     assert!(run_check(outage_tolerance::check, &command, state, &fast, &[]).is_err());

@@ -31,7 +31,7 @@ type Rule = fn(&Step<'_>, &CommandHistory) -> Result<(), String>;
 
 /// Returns a state whose plan is staged on every node, a grant for n2, and an empty command
 /// history.
-fn granted() -> (State, Command, CommandHistory) {
+fn staged_state_and_grant() -> (State, Command, CommandHistory) {
     let world = world();
     let grant = grant(&world, 2, evidence([true; 3], 0));
     (world.oracle.state, grant, CommandHistory::default())
@@ -47,7 +47,7 @@ fn passes(rule: Rule, command: &Command, state: &State, history: &CommandHistory
 
 #[test]
 fn catches_grant_during_hold_and_lost_hold() {
-    let (state, grant, mut history) = granted();
+    let (state, grant, mut history) = staged_state_and_grant();
     for (left_ms, is_over) in [(0, true), (1, false)] {
         let until_ms = state.head.clock.wall_ms + left_ms;
         history.holds.insert("hanna".to_owned(), until_ms);
@@ -59,31 +59,34 @@ fn catches_grant_during_hold_and_lost_hold() {
 
 #[test]
 fn catches_grant_outside_or_late_in_window() {
-    let (mut state, grant, mut history) = granted();
+    let (mut state, grant, mut history) = staged_state_and_grant();
     plan(&mut state).strategy.window = "daily 00:01-00:02".parse().ok();
     // Returns whether the grant passes at each of these times, in seconds since midnight.
-    let mut at = |history: &CommandHistory, seconds: [u64; 4]| {
+    let mut passes_at = |history: &CommandHistory, seconds: [u64; 4]| {
         seconds.map(|second| {
             state.head.clock.wall_ms = second * 1_000;
             passes(windows::check, &grant, &state, history)
         })
     };
     // Each of the three nodes is estimated to take 7.1 seconds.
-    assert_eq!(at(&history, [59, 60, 98, 99]), [false, true, true, false]);
+    assert_eq!(
+        passes_at(&history, [59, 60, 98, 99]),
+        [false, true, true, false]
+    );
     history.granted.insert(PLAN);
     assert_eq!(
-        at(&history, [99, 112, 113, 120]),
+        passes_at(&history, [99, 112, 113, 120]),
         [true, true, false, false]
     );
     history.overridden.insert((PLAN, Gate::Snapshot));
-    assert_eq!(at(&history, [0, 59, 113, 120]), [false; 4]);
+    assert_eq!(passes_at(&history, [0, 59, 113, 120]), [false; 4]);
     history.overridden.insert((PLAN, Gate::Window));
-    assert_eq!(at(&history, [0, 59, 113, 120]), [true; 4]);
+    assert_eq!(passes_at(&history, [0, 59, 113, 120]), [true; 4]);
 }
 
 #[test]
 fn catches_grant_past_canary_without_resume() {
-    let (mut state, grant, mut history) = granted();
+    let (mut state, grant, mut history) = staged_state_and_grant();
     plan(&mut state).strategy.canary = 1;
     assert!(passes(canary_nodes::check, &grant, &state, &history));
     for status in [Status::Updating { step: None }, Status::Updated] {
@@ -97,7 +100,7 @@ fn catches_grant_past_canary_without_resume() {
 
 #[test]
 fn catches_wrong_override_and_zone_order() {
-    let (mut state, grant, mut history) = granted();
+    let (mut state, grant, mut history) = staged_state_and_grant();
     let command = |gate| {
         Command::OverrideGate(OverrideGate {
             plan: PLAN,
@@ -131,14 +134,14 @@ fn catches_wrong_override_and_zone_order() {
 
 #[test]
 fn catches_execution_with_outdated_preview() {
-    let (mut state, _, mut history) = granted();
+    let (mut state, _, mut history) = staged_state_and_grant();
     let basis = Digest::of(b"as it was");
-    let seen = previews::capture_basis(&state, PLAN);
-    history.previews.insert(basis, seen);
+    let captured = previews::capture_basis(&state, PLAN);
+    history.previews.insert(basis, captured);
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
-        basis: Some(basis),
+        preview_digest: Some(basis),
     });
     let (id, revision) = (PLAN, 1);
     let results = [
@@ -177,7 +180,7 @@ fn i20_catches_stale_value_and_skipped_barrier() {
 
 #[test]
 fn i23_catches_unauthorized_command_and_leaked_secret() {
-    let (state, _, mut history) = granted();
+    let (state, _, mut history) = staged_state_and_grant();
     let holder = TokenHistory {
         is_ousted: true,
         ..TokenHistory::default()

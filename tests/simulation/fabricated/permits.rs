@@ -45,16 +45,16 @@ fn granted(world: &World) -> (State, Permit) {
             target,
             rollback_target,
             back_up_data: false,
-            returns: false,
+            is_rollback_plan: false,
             irreversible: false,
         },
         deadlines: Default::default(),
-        granted: None,
+        grant: None,
         hard_fork: false,
         hooks: Vec::new(),
         restart: false,
-        restore: None,
-        data: Default::default(),
+        backup_to_restore: None,
+        data_policy: Default::default(),
     });
     node.result = None;
     let permit = Permit {
@@ -72,14 +72,14 @@ fn catches_unwanted_and_stale_permits() {
     let (after, permit) = granted(&world);
     let mut before = after.clone();
     before.nodes.get_mut(&name(2)).unwrap().open_permits.clear();
-    let of = |permit: &Permit, before: &State, after: &State| {
+    let check_accepted = |permit: &Permit, before: &State, after: &State| {
         let command = Command::AcceptPermit(AcceptPermit {
             node: name(2),
             permit: permit.clone(),
         });
         run_check(permits::check, &command, before, after, &[])
     };
-    assert_eq!(of(&permit, &before, &after), Ok(()));
+    assert_eq!(check_accepted(&permit, &before, &after), Ok(()));
 
     let reason = String::new();
     for status in [
@@ -89,11 +89,11 @@ fn catches_unwanted_and_stale_permits() {
         let mut gone = before.clone();
         let plan = gone.plans.get_mut(&PlanId(1)).unwrap();
         plan.nodes.get_mut(&name(2)).unwrap().status = status;
-        assert!(of(&permit, &gone, &after).is_err());
+        assert!(check_accepted(&permit, &gone, &after).is_err());
     }
     let mut rolling_back = before.clone();
     rolling_back.plans.get_mut(&PlanId(1)).unwrap().status = Status::RollingBack;
-    assert!(of(&permit, &rolling_back, &after).is_err());
+    assert!(check_accepted(&permit, &rolling_back, &after).is_err());
 
     let newer = Permit {
         attempt: 8,
@@ -102,7 +102,7 @@ fn catches_unwanted_and_stale_permits() {
     let mut superseded = before.clone();
     superseded.nodes.get_mut(&name(2)).unwrap().open_permits = vec![newer.clone()];
     assert!(
-        of(&permit, &superseded, &after).is_err(),
+        check_accepted(&permit, &superseded, &after).is_err(),
         "an older attempt"
     );
     let mut both = after.clone();
@@ -112,43 +112,46 @@ fn catches_unwanted_and_stale_permits() {
         .open_permits
         .push(newer);
     assert!(
-        of(&permit, &before, &both).is_err(),
+        check_accepted(&permit, &before, &both).is_err(),
         "two attempts are open"
     );
     let mut later = before.clone();
     let node = later.nodes.get_mut(&name(2)).unwrap();
     node.generation = node.generation.next();
-    assert!(of(&permit, &later, &after).is_err(), "an older generation");
+    assert!(
+        check_accepted(&permit, &later, &after).is_err(),
+        "an older generation"
+    );
 }
 
 #[test]
 fn catches_swap_with_wrong_attempt() {
     let world = world();
     let (state, permit) = granted(&world);
-    let used = |attempt| permits::check_swap(&state, &name(2), permit.generation, attempt);
-    assert_eq!(used(7), Ok(()));
-    assert!(used(8).is_err());
-    assert!(used(6).is_err());
+    let check_attempt = |attempt| permits::check_swap(&state, &name(2), permit.generation, attempt);
+    assert_eq!(check_attempt(7), Ok(()));
+    assert!(check_attempt(8).is_err());
+    assert!(check_attempt(6).is_err());
 }
 
 #[test]
 fn catches_grant_for_removed_or_leaving_member() {
     let world = world();
     let state = &world.oracle.state;
-    let of = |state: &State| {
+    let check_accepted = |state: &State| {
         let command = grant(&world, 2, evidence([true; 3], 0));
         run_check(grant_membership::check, &command, state, state, &[])
     };
-    assert_eq!(of(state), Ok(()));
+    assert_eq!(check_accepted(state), Ok(()));
     let mut removed = state.clone();
     removed.head.membership.members.remove(&MemberId(2));
-    assert!(of(&removed).is_err());
+    assert!(check_accepted(&removed).is_err());
     let mut joint = state.clone();
     joint.head.membership.joint = true;
-    assert!(of(&joint).is_err());
+    assert!(check_accepted(&joint).is_err());
     let mut gone = state.clone();
     gone.nodes.remove(&name(2));
-    assert!(of(&gone).is_err());
+    assert!(check_accepted(&gone).is_err());
 }
 
 #[test]
@@ -173,7 +176,7 @@ fn i10_catches_rollback_to_wrong_binary() {
             times: &times,
         })
     };
-    let went = || Fact::NodeStatus {
+    let rolled_back_fact = || Fact::NodeStatus {
         plan: PlanId(1),
         node: name(2),
         from: "RollingBack".to_owned(),
@@ -191,7 +194,7 @@ fn i10_catches_rollback_to_wrong_binary() {
         evidence: Vec::new(),
         others: None,
     };
-    let at = |digest: Digest| {
+    let state_running = |digest: Digest| {
         let mut state = state.clone();
         let node = state.nodes.get_mut(&name(2)).unwrap();
         node.database.digest = Some(digest);
@@ -201,14 +204,14 @@ fn i10_catches_rollback_to_wrong_binary() {
         };
         node.intent.as_mut().unwrap().goal = Goal::Rollback {
             target,
-            marked: false,
-            keeps_writes: false,
+            is_unhealthy: false,
+            must_keep_writes: false,
         };
         state
     };
-    for fact in [went, granted as fn() -> Fact] {
-        assert_eq!(check(&at(old), fact()), Ok(()));
-        assert!(check(&at(Digest::of(b"1.1.0")), fact()).is_err());
+    for fact in [rolled_back_fact, granted as fn() -> Fact] {
+        assert_eq!(check(&state_running(old), fact()), Ok(()));
+        assert!(check(&state_running(Digest::of(b"1.1.0")), fact()).is_err());
     }
 }
 
@@ -234,31 +237,31 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: id,
         revision: None,
-        basis: None,
+        preview_digest: None,
     });
-    let made = Ok(Reply::Plan { id, revision: 1 });
-    assert_eq!(check(&state, &execute, &made), Ok(()));
-    let ran = state.nodes[&name(2)].database.clone();
+    let started = Ok(Reply::Plan { id, revision: 1 });
+    assert_eq!(check(&state, &execute, &started), Ok(()));
+    let original_database = state.nodes[&name(2)].database.clone();
     let newer = &mut state.nodes.get_mut(&name(2)).unwrap().database;
     newer.version = Some("9.0.0".to_owned());
-    assert!(check(&state, &execute, &made).is_err());
+    assert!(check(&state, &execute, &started).is_err());
     let plan = state.plans.get_mut(&id).unwrap();
     plan.strategy.allow_downgrade = true;
     let target = plan.target_of(&name(2)).unwrap();
-    assert_eq!(check(&state, &execute, &made), Ok(()));
+    assert_eq!(check(&state, &execute, &started), Ok(()));
 
-    let back = Command::RollBackPlan(RollBackPlan {
+    let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: id,
         nodes: None,
         data: Default::default(),
     });
-    let nothing = Err(Refusal::NothingToRollBack { plan: id });
-    let old = ran.digest.unwrap();
-    state.nodes.get_mut(&name(2)).unwrap().database = ran;
-    assert_eq!(check(&state, &back, &nothing), Ok(()));
-    let there = &mut state.nodes.get_mut(&name(2)).unwrap().database;
-    there.digest = Some(target.digest);
-    assert!(check(&state, &back, &nothing).is_err());
+    let nothing_to_roll_back = Err(Refusal::NothingToRollBack { plan: id });
+    let old = original_database.digest.unwrap();
+    state.nodes.get_mut(&name(2)).unwrap().database = original_database;
+    assert_eq!(check(&state, &roll_back, &nothing_to_roll_back), Ok(()));
+    let database = &mut state.nodes.get_mut(&name(2)).unwrap().database;
+    database.digest = Some(target.digest);
+    assert!(check(&state, &roll_back, &nothing_to_roll_back).is_err());
     assert_eq!(
         reversibility::check_rollback_target_saved(&BTreeSet::from([old]), old),
         Ok(())

@@ -18,17 +18,17 @@ fn rollback_all_restores_failed_and_updated_nodes() {
         Behaviour::WrongVersion,
         Behaviour::DiesAfter { ms: 1_500 },
     ] {
-        let mut setting = fixed_config(3);
+        let mut config = fixed_config(3);
         // Member 1 is the leader and goes last, so member 3 (index 2) is updated second.
         add_release(
-            &mut setting.catalog,
+            &mut config.catalog,
             "1.1.0",
             Behaviour::Good,
             BTreeMap::from([(2, bad)]),
         );
-        setting.strategy.on_node_failure = OnNodeFailure::RollbackAll;
-        setting.releases.truncate(1);
-        let mut world = form_cluster(3, setting);
+        config.strategy.on_node_failure = OnNodeFailure::RollbackAll;
+        config.releases.truncate(1);
+        let mut world = form_cluster(3, config);
         assert_plan_ends(&mut world, &Status::RolledBack);
         for member in &world.members {
             assert_eq!(
@@ -41,7 +41,7 @@ fn rollback_all_restores_failed_and_updated_nodes() {
         let runs = world
             .members
             .iter()
-            .map(|member| member.host.runs)
+            .map(|member| member.host.start_count)
             .collect::<Vec<_>>();
         // Each count includes the database's initial start.
         assert_eq!(

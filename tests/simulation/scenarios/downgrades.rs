@@ -58,7 +58,7 @@ fn downgrade_is_rejected_at_create_and_execute() {
     let execute = Command::ExecutePlan(ExecutePlan {
         plan,
         revision: None,
-        basis: None,
+        preview_digest: None,
     });
     let refused = apply_as_leader(&mut state, execute);
     assert!(is_downgrade(&refused), "{refused:?}");

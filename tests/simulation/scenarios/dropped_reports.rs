@@ -12,22 +12,22 @@ use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, three_nodes};
 fn result_without_progress_reports_is_accepted() {
     let mut world = three_nodes(1);
     let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
-        world.oracle.state.live_plan().is_some()
+        world.oracle.state.active_plan().is_some()
     });
     assert!(live, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").clone();
+    let plan = state.active_plan().expect("a plan is active").clone();
     let (name, progress) = plan.nodes.iter().next().expect("it has nodes");
     assert_eq!(progress.status, Status::Pending);
     let node = &state.nodes[name];
     let target = plan.target_of(name).expect("an update has a target");
     let mut database = node.database.clone();
     (database.digest, database.version) = (Some(target.digest), Some(target.version));
-    let report = Report::Answered {
-        answer: IntentResult::AlreadyThere,
-        acted: false,
+    let report = Report::Finished {
+        outcome: IntentResult::AlreadyOnTarget,
+        used_restart_permit: false,
     };
-    let seen = Observation {
+    let observation = Observation {
         node: name.clone(),
         generation: node.generation,
         // The gap in the sequence stands for the dropped reports.
@@ -36,7 +36,10 @@ fn result_without_progress_reports_is_accepted() {
         report,
     };
     let member = node.member;
-    assert_eq!(apply_as(&mut state, member, Command::Observe(seen)), Ok(()));
+    assert_eq!(
+        apply_as(&mut state, member, Command::Observe(observation)),
+        Ok(())
+    );
     let status = &state.plans[&plan.id].nodes[name].status;
     assert_eq!(*status, Status::Updated);
 }

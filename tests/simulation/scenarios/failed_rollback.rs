@@ -20,12 +20,12 @@ use super::{
 
 fn fail_node(state: &mut State, node: &NodeName) {
     let fail_node = Command::FailNode(FailNode {
-        plan: state.live_plan().expect("a plan is active").id,
+        plan: state.active_plan().expect("a plan is active").id,
         node: node.clone(),
-        after: state.nodes[node].generation,
+        expected_generation: state.nodes[node].generation,
         class: Class::HealthGateFailed,
         detail: "no answer".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     });
     assert_eq!(apply_as_leader(state, fail_node), Ok(()));
 }
@@ -33,22 +33,22 @@ fn fail_node(state: &mut State, node: &NodeName) {
 /// Returns a state with two nodes past their restart permits, and their names. The first has failed
 /// and has a rollback grant.
 fn two_nodes_past_commit_point() -> (State, NodeName, NodeName) {
-    let mut setting = fixed_config(5);
-    setting.strategy.max_unavailable = 2;
-    let mut world = form_cluster(1, setting);
-    let found = |state: &State| {
+    let mut config = fixed_config(5);
+    config.strategy.max_unavailable = 2;
+    let mut world = form_cluster(1, config);
+    let find_two_nodes = |state: &State| {
         let leads = |name: &NodeName| Some(state.nodes[name].member) == state.head.term.leader;
-        let held = state
+        let past_commit = state
             .nodes
             .values()
             .filter(|node| node.is_past_commit_point());
-        let names: Vec<_> = held.map(|node| node.name.clone()).collect();
+        let names: Vec<_> = past_commit.map(|node| node.name.clone()).collect();
         (names.len() == 2 && !names.iter().any(leads)).then_some(names)
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
-        found(&world.oracle.state).is_some()
+        find_two_nodes(&world.oracle.state).is_some()
     });
-    let Some(names) = found(&world.oracle.state) else {
+    let Some(names) = find_two_nodes(&world.oracle.state) else {
         panic!(
             "two nodes were never in progress at once\n{}",
             diagnostics(&world)
@@ -86,7 +86,7 @@ fn failed_rollback_ends_plan_despite_another_failed_node() {
     let (mut state, first, second) = two_nodes_past_commit_point();
     fail_node(&mut state, &first);
     let plan = state
-        .live_plan()
+        .active_plan()
         .expect("the second node is still in progress");
     assert_eq!(plan.status, Status::RollingBack);
     fail_node(&mut state, &second);
@@ -112,11 +112,11 @@ fn failed_rollback_ends_plan_despite_a_returned_grant() {
         generation: node.generation,
         sequence: node.sequence + 1,
         database,
-        report: Report::Answered {
-            answer: IntentResult::Returned {
+        report: Report::Finished {
+            outcome: IntentResult::GrantReturned {
                 reason: "grant_too_old".to_owned(),
             },
-            acted: true,
+            used_restart_permit: true,
         },
     });
     assert_eq!(apply_as(&mut state, node.member, returned), Ok(()));
@@ -124,7 +124,7 @@ fn failed_rollback_ends_plan_despite_a_returned_grant() {
         state.nodes[&second].slot.is_some(),
         "an unhealthy node keeps its slot"
     );
-    let status = &state.live_plan().expect("the plan is still active").nodes[&second].status;
+    let status = &state.active_plan().expect("the plan is still active").nodes[&second].status;
     assert!(matches!(status, progress::Status::RollingBack { .. }));
     fail_node(&mut state, &first);
     assert_needs_operator(&state);

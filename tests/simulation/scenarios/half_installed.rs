@@ -17,12 +17,12 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
     let mut world = three_nodes(1);
     run_until_step(&mut world, Step::Restarting);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").clone();
-    let restarts = progress::Status::Updating {
+    let plan = state.active_plan().expect("a plan is active").clone();
+    let restarting = progress::Status::Updating {
         step: Some(Step::Restarting),
     };
     let mut nodes = plan.nodes.iter();
-    let found = nodes.find(|(_, node)| node.status == restarts);
+    let found = nodes.find(|(_, node)| node.status == restarting);
     let (name, before) = found.expect("a node restarts");
     let old = before
         .rollback_target
@@ -44,9 +44,9 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
         generation: node.generation,
         sequence: node.sequence + 1,
         database,
-        report: Report::Answered {
-            answer,
-            acted: true,
+        report: Report::Finished {
+            outcome: answer,
+            used_restart_permit: true,
         },
     });
     assert_eq!(apply_as(&mut state, node.member, failed), Ok(()));

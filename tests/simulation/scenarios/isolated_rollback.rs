@@ -14,31 +14,31 @@ use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, form_cluster};
 /// Runs a plan until one node is updated. That node then reports that its host rolled it back while
 /// it had no quorum. Returns the resulting state and the node's status.
 fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::Status) {
-    let mut setting = fixed_config(3);
-    setting.strategy.on_node_failure = on_node_failure;
-    let mut world = form_cluster(1, setting);
+    let mut config = fixed_config(3);
+    config.strategy.on_node_failure = on_node_failure;
+    let mut world = form_cluster(1, config);
     let updated = |state: &State| {
-        let mut nodes = state.live_plan()?.nodes.iter();
+        let mut nodes = state.active_plan()?.nodes.iter();
         let done = nodes.find(|(_, node)| node.status == progress::Status::Updated)?;
         Some((done.0.clone(), done.1.rollback_target.clone()?))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
         updated(&world.oracle.state).is_some()
     });
-    let Some((name, back)) = updated(&world.oracle.state) else {
+    let Some((name, previous_binary)) = updated(&world.oracle.state) else {
         panic!("no node was updated\n{}", diagnostics(&world));
     };
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").id;
+    let plan = state.active_plan().expect("a plan is active").id;
     let node = state.nodes[&name].clone();
     let restored = Observation {
         node: name.clone(),
         generation: node.generation,
         sequence: node.sequence + 1,
         database: Database {
-            digest: Some(back.digest),
-            installed: Some(back.digest),
-            version: Some(back.version),
+            digest: Some(previous_binary.digest),
+            installed: Some(previous_binary.digest),
+            version: Some(previous_binary.version),
             healthy: true,
             drained: false,
         },
@@ -46,8 +46,8 @@ fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::S
             detail: "without quorum this host restored the rollback target".to_owned(),
         }),
     };
-    let seen = apply_as(&mut state, node.member, Command::Observe(restored));
-    assert_eq!(seen, Ok(()));
+    let result = apply_as(&mut state, node.member, Command::Observe(restored));
+    assert_eq!(result, Ok(()));
     let status = state.plans[&plan].nodes[&name].status.clone();
     (state, status)
 }
@@ -68,7 +68,7 @@ fn isolated_rollback_clears_updated_status() {
         "the node already runs its old binary"
     );
     let (state, status) = roll_back_in_isolation(OnNodeFailure::Pause);
-    let plan = state.live_plan().expect("it waits for an operator");
+    let plan = state.active_plan().expect("it waits for an operator");
     assert!(matches!(plan.status, Status::Paused { .. }));
     assert!(matches!(status, progress::Status::Failed { .. }));
 }

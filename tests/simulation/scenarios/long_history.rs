@@ -17,7 +17,7 @@ fn apply_does_not_scan_finished_plans() {
     let mut world = form_cluster(1, fixed_config(3));
     run_until_step(&mut world, Step::Draining);
     let mut state = world.oracle.state.clone();
-    let live = state.live_plan().expect("a plan is active").clone();
+    let live = state.active_plan().expect("a plan is active").clone();
     let mut old = live.clone();
     old.status = Status::Completed;
     for number in 1..=FINISHED {

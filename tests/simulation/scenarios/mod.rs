@@ -49,9 +49,9 @@ const PLAN_TIMEOUT_MS: u64 = 400_000;
 
 /// Creates a simulated cluster and forms it. Its simulated operator starts the first plan when it
 /// runs.
-fn form_cluster(seed: u64, setting: WorldConfig) -> World {
+fn form_cluster(seed: u64, config: WorldConfig) -> World {
     // `true` stores the trace, for `diagnostics`.
-    let mut world = World::new(seed, setting, true);
+    let mut world = World::new(seed, config, true);
     world.form();
     world
 }
@@ -101,7 +101,7 @@ fn start_counts(world: &World) -> Vec<usize> {
             .truth
             .hosts
             .get(&MemberId(number))
-            .map_or(0, |seen| seen.starts.len())
+            .map_or(0, |history| history.starts.len())
     };
     (1..=world.members.len() as u64).map(count).collect()
 }
@@ -149,10 +149,10 @@ fn apply_after_gap(
 fn grant_rollback(
     state: &mut State,
     node: &NodeName,
-    marked: bool,
+    is_unhealthy: bool,
     healthy: impl Fn(&NodeName) -> bool,
 ) -> Result<(), Refusal> {
-    let plan = state.live_plan().expect("a plan is active").clone();
+    let plan = state.active_plan().expect("a plan is active").clone();
     let evidence = state.nodes.keys().map(|name| Evidence {
         node: name.clone(),
         healthy: healthy(name),
@@ -162,8 +162,8 @@ fn grant_rollback(
         plan: plan.id,
         revision: plan.revision,
         node: node.clone(),
-        after: state.nodes[node].generation,
-        purpose: Purpose::Rollback { marked },
+        expected_generation: state.nodes[node].generation,
+        purpose: Purpose::Rollback { is_unhealthy },
         evidence: evidence.collect(),
         others: None,
     };

@@ -13,22 +13,25 @@ use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, form_cluster};
 /// appear to be over.
 #[test]
 fn huge_rollback_notice_saturates() {
-    let mut setting = fixed_config(3);
-    setting.strategy.rollback_notice = Millis(u64::MAX);
-    let mut world = form_cluster(1, setting);
+    let mut config = fixed_config(3);
+    config.strategy.rollback_notice = Millis(u64::MAX);
+    let mut world = form_cluster(1, config);
     let is_in_progress = |status: Option<&Status>| status == Some(&Status::InProgress);
     let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
         is_in_progress(super::first_plan_status(world))
     });
     assert!(live, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
-    let (plan, lost) = match state.live_plan() {
+    let (plan, lost) = match state.active_plan() {
         Some(plan) => (plan.id, plan.nodes.keys().take(2).cloned().collect()),
         None => panic!("no plan is active\n{}", diagnostics(&world)),
     };
-    let lose = Command::RecordQuorumLoss(RecordQuorumLoss { plan, lost });
+    let lose = Command::RecordQuorumLoss(RecordQuorumLoss {
+        plan,
+        down_nodes: lost,
+    });
     assert_eq!(apply_as_leader(&mut state, lose), Ok(()));
     let plan = &state.plans[&plan];
     assert_eq!(plan.status, Status::InProgress);
-    assert_eq!(plan.notice_until_run_ms, Some(u64::MAX));
+    assert_eq!(plan.rollback_notice_until_run_ms, Some(u64::MAX));
 }

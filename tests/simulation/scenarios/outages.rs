@@ -1,6 +1,6 @@
 //! Tests outages in which the Raft voters or the databases have no quorum (invariant I22). An
 //! outage within the grace period, 6 s here, must not affect the plan. A longer one starts a notice
-//! period (`notice_until_run_ms`), after which the plan rolls back.
+//! period (`rollback_notice_until_run_ms`), after which the plan rolls back.
 //!
 //! Deadlines use run time (`run_ms`), a replicated clock that barely advances without a quorum.
 //! Soaking is the step in which an updated node is observed before it counts as done.
@@ -20,10 +20,10 @@ use super::{
 };
 
 /// Runs until some node is in `step`, then freezes two of the three daemons for `lasts_ms`.
-fn outage(step: Step, lasts_ms: u64) -> World {
+fn start_outage(step: Step, duration_ms: u64) -> World {
     let mut world = three_nodes(2);
     run_until_step(&mut world, step);
-    let until_ms = world.now + lasts_ms;
+    let until_ms = world.now + duration_ms;
     for member in [MemberId(1), MemberId(2)] {
         world.freeze_daemon(member, until_ms);
     }
@@ -33,7 +33,7 @@ fn outage(step: Step, lasts_ms: u64) -> World {
 #[test]
 fn outage_within_grace_causes_no_rollback() {
     for step in [Step::Draining, Step::Restarting, Step::Soaking] {
-        let mut world = outage(step, 4_000);
+        let mut world = start_outage(step, 4_000);
         assert_plan_ends(&mut world, &Status::Completed);
         // Two starts per database: the initial one and the update.
         assert_eq!(
@@ -47,7 +47,7 @@ fn outage_within_grace_causes_no_rollback() {
 
 #[test]
 fn outage_beyond_grace_rolls_back_all_nodes() {
-    let mut world = outage(Step::Soaking, 15_000);
+    let mut world = start_outage(Step::Soaking, 15_000);
     assert_plan_ends(&mut world, &Status::RolledBack);
     let old = world.config.initial_binary;
     for member in &world.members {
@@ -59,19 +59,19 @@ fn outage_beyond_grace_rolls_back_all_nodes() {
 /// Otherwise two outages within the grace period add up to one that exceeds it.
 #[test]
 fn consecutive_leader_failures_are_not_a_quorum_loss() {
-    two_outages(|term| term.opened);
+    run_two_outages(|term| term.opened);
 }
 
 /// An election proves that there was a quorum, even if the new leader stops before it commits
 /// `OpenTerm`.
 #[test]
 fn election_without_open_term_ends_an_outage() {
-    two_outages(|_| true);
+    run_two_outages(|_| true);
 }
 
 /// Causes two outages that are each shorter than the grace period, but longer in total. The second
 /// starts as soon as the new term satisfies `is_ready`.
-fn two_outages(is_ready: impl Fn(&Term) -> bool) {
+fn run_two_outages(is_ready: impl Fn(&Term) -> bool) {
     let mut world = three_nodes(2);
     run_until_step(&mut world, Step::Soaking);
     let grace_ms = world.config.grace_ms;
@@ -84,11 +84,11 @@ fn two_outages(is_ready: impl Fn(&Term) -> bool) {
             let longer_ms = if member == leader { 2_500 } else { 0 };
             world.freeze_daemon(member, until_ms + longer_ms);
         }
-        let followed = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        let term_changed = world.run_until(PLAN_TIMEOUT_MS, |world| {
             let now = &world.oracle.state.head.term;
             now.number > term && is_ready(now)
         });
-        assert!(followed, "{}", diagnostics(&world));
+        assert!(term_changed, "{}", diagnostics(&world));
     }
     assert_plan_ends(&mut world, &Status::Completed);
     assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
@@ -106,12 +106,12 @@ fn clock_jump_across_reboot_is_not_an_outage() {
         world.member_mut(member).set_clock(now_ms, 3_600_000);
     }
     let noticed = world.run_until(PLAN_TIMEOUT_MS, |world| {
-        let live = world.oracle.state.live_plan();
-        live.is_none_or(|plan| plan.notice_until_run_ms.is_some())
+        let live = world.oracle.state.active_plan();
+        live.is_none_or(|plan| plan.rollback_notice_until_run_ms.is_some())
     });
     assert!(noticed, "{}", diagnostics(&world));
     assert!(
-        world.oracle.state.live_plan().is_none(),
+        world.oracle.state.active_plan().is_none(),
         "{}",
         diagnostics(&world)
     );
@@ -134,12 +134,12 @@ fn any_entry_reveals_an_outage_beyond_grace() {
         state.head.term.opened = opened;
         // If the term is already open, this command is rejected, but its entry still reveals the
         // outage.
-        let again = Command::OpenTerm(OpenTerm { idle_ms: None });
-        let refused = apply_after_gap(&mut state, elapsed_ms, leader, again);
+        let open_term = Command::OpenTerm(OpenTerm { idle_ms: None });
+        let refused = apply_after_gap(&mut state, elapsed_ms, leader, open_term);
         assert_eq!(refused.is_err(), opened);
         state
-            .live_plan()
-            .and_then(|plan| plan.notice_until_run_ms)
+            .active_plan()
+            .and_then(|plan| plan.rollback_notice_until_run_ms)
             .is_some()
     };
     assert!(noticed(grace_ms + 1, true), "{}", diagnostics(&world));
@@ -150,15 +150,15 @@ fn any_entry_reveals_an_outage_beyond_grace() {
     );
 
     assert_plan_ends(&mut world, &Status::Completed);
-    let mut over = world.oracle.state.clone();
-    let before = over.plans.clone();
-    let leader = over.head.term.leader.expect("there is a leader");
+    let mut finished = world.oracle.state.clone();
+    let before = finished.plans.clone();
+    let leader = finished.head.term.leader.expect("there is a leader");
     let tick = Command::Tick(Tick { previous_ms: 0 });
     assert_eq!(
-        apply_after_gap(&mut over, grace_ms + 1, leader, tick),
+        apply_after_gap(&mut finished, grace_ms + 1, leader, tick),
         Ok(())
     );
-    assert_eq!(over.plans, before, "no plan was active");
+    assert_eq!(finished.plans, before, "no plan was active");
 }
 
 /// A leader without a quorum keeps timestamping entries that it cannot commit. If that time counted
@@ -169,8 +169,8 @@ fn run_time_barely_advances_during_outage() {
     let mut world = three_nodes(2);
     run_until_step(&mut world, Step::Soaking);
     let leader = world.log.leader.expect("there is a leader");
-    let (before_ms, lasts_ms) = (world.oracle.state.run_ms(), 5_000);
-    let until_ms = world.now + lasts_ms;
+    let (before_ms, duration_ms) = (world.oracle.state.run_ms(), 5_000);
+    let until_ms = world.now + duration_ms;
     for member in (1..=3).map(MemberId).filter(|member| *member != leader) {
         world.freeze_daemon(member, until_ms);
     }
@@ -202,10 +202,10 @@ fn run_time_barely_advances_during_outage() {
 #[test]
 fn database_loss_counts_from_last_healthy_probe() {
     let mut world = form_cluster(1, fixed_config(4));
-    let lives = world.run_until(PLAN_TIMEOUT_MS, |world| {
-        world.oracle.state.live_plan().is_some()
+    let is_active = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        world.oracle.state.active_plan().is_some()
     });
-    assert!(lives, "{}", diagnostics(&world));
+    assert!(is_active, "{}", diagnostics(&world));
     let unreachable = [MemberId(3), MemberId(4)];
     let now_ms = world.now;
     for member in unreachable {
@@ -231,6 +231,6 @@ fn database_loss_counts_from_last_healthy_probe() {
 
 /// Returns whether a quorum loss was reported and the plan's notice period has started.
 fn quorum_loss_reported(world: &World) -> bool {
-    let live = world.oracle.state.live_plan();
-    live.is_some_and(|plan| plan.notice_until_run_ms.is_some())
+    let live = world.oracle.state.active_plan();
+    live.is_some_and(|plan| plan.rollback_notice_until_run_ms.is_some())
 }

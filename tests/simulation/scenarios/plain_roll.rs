@@ -12,17 +12,17 @@ fn roll_completes_with_one_restart_per_node() {
         // Two starts per database: the initial one and the update.
         assert_eq!(start_counts(&world), [2, 2, 2], "{}", diagnostics(&world));
         // Member 1 (index 0) was the leader when the plan started, so it must restart last.
-        let changed = |number: usize| {
+        let last_start_ms = |number: usize| {
             world
                 .truth
                 .hosts
                 .values()
                 .nth(number)
-                .and_then(|seen| seen.starts.last())
+                .and_then(|history| history.starts.last())
                 .map(|(at_ms, _)| *at_ms)
         };
         assert!(
-            changed(0) > changed(1) && changed(0) > changed(2),
+            last_start_ms(0) > last_start_ms(1) && last_start_ms(0) > last_start_ms(2),
             "{}",
             diagnostics(&world)
         );

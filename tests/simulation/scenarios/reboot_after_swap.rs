@@ -12,11 +12,11 @@ use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, form_cluster};
 #[test]
 fn reboot_does_not_start_new_binary_early() {
     for hard_fork in [true, false] {
-        let mut setting = fixed_config(3);
-        setting.strategy.hard_fork = hard_fork;
-        setting.releases[0].back_up_data = !hard_fork;
-        let new = Some(setting.releases[0].sha256);
-        let mut world = form_cluster(1, setting);
+        let mut config = fixed_config(3);
+        config.strategy.hard_fork = hard_fork;
+        config.releases[0].back_up_data = !hard_fork;
+        let new = Some(config.releases[0].sha256);
+        let mut world = form_cluster(1, config);
         let swapped = |world: &World| {
             let mut members = world.members.iter();
             members

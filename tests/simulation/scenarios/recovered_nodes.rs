@@ -23,51 +23,54 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     let mut world = form_cluster(1, fixed_config(5));
     // Finds a node that is soaking (under observation after its update), and a follower that is
     // already updated.
-    let found = |state: &State| {
-        let plan = state.live_plan()?;
-        let soaks = Status::Updating {
+    let find_nodes = |state: &State| {
+        let plan = state.active_plan()?;
+        let soaking_status = Status::Updating {
             step: Some(Step::Soaking),
         };
-        let held = plan.nodes.iter().find(|(_, node)| node.status == soaks)?;
+        let soaking_node = plan
+            .nodes
+            .iter()
+            .find(|(_, node)| node.status == soaking_status)?;
         let leads = |name: &NodeName| Some(state.nodes[name].member) == state.head.term.leader;
         let mut nodes = plan.nodes.iter();
         let done = nodes.find(|(name, node)| node.status == Status::Updated && !leads(name))?;
-        Some((held.0.clone(), done.0.clone()))
+        Some((soaking_node.0.clone(), done.0.clone()))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
-        found(&world.oracle.state).is_some()
+        find_nodes(&world.oracle.state).is_some()
     });
-    let Some((held, unhealthy)) = found(&world.oracle.state) else {
+    let Some((soaking_node, unhealthy)) = find_nodes(&world.oracle.state) else {
         panic!(
             "no node is soaking while another is updated\n{}",
             diagnostics(&world)
         );
     };
     let mut state = world.oracle.state.clone();
-    let fails = Command::FailNode(FailNode {
-        plan: state.live_plan().expect("a plan is active").id,
+    let fail_node = Command::FailNode(FailNode {
+        plan: state.active_plan().expect("a plan is active").id,
         node: unhealthy.clone(),
-        after: state.nodes[&unhealthy].generation,
+        expected_generation: state.nodes[&unhealthy].generation,
         class: Class::HealthGateFailed,
         detail: "unhealthy after it was updated".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     });
-    assert_eq!(apply_as_leader(&mut state, fails), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, fail_node), Ok(()));
     assert_eq!(try_rollback(&mut state, &unhealthy, true), Ok(()));
     let node = state.nodes[&unhealthy].clone();
     let mut database = node.database.clone();
     (database.version, database.healthy) = (None, false);
-    let recovers = Command::Observe(Observation {
+    let recovered_report = Command::Observe(Observation {
         node: unhealthy.clone(),
         generation: node.generation,
         sequence: node.sequence + 1,
         database,
-        report: Report::Answered {
-            answer: IntentResult::Recovered,
-            acted: true,
+        report: Report::Finished {
+            outcome: IntentResult::Recovered,
+            used_restart_permit: true,
         },
     });
-    assert_eq!(apply_as(&mut state, node.member, recovers), Ok(()));
+    assert_eq!(apply_as(&mut state, node.member, recovered_report), Ok(()));
     assert!(
         state.nodes[&unhealthy].slot.is_some(),
         "it is not healthy yet"
@@ -80,12 +83,18 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     // If it is unhealthy again, it does not have to wait.
     assert_eq!(try_rollback(&mut state.clone(), &unhealthy, true), Ok(()));
     // Once the other node's slot is free, its own slot fits in the budget.
-    state.nodes.get_mut(&held).expect("it is there").slot = None;
+    state
+        .nodes
+        .get_mut(&soaking_node)
+        .expect("it is there")
+        .slot = None;
     assert_eq!(try_rollback(&mut state, &unhealthy, false), Ok(()));
 }
 
 /// Applies a rollback grant for `node`. If `for_unhealthy` is set, it is granted because `node` is
 /// unhealthy, and the health samples say so. All other samples are healthy.
-fn try_rollback(state: &mut State, node: &NodeName, marked: bool) -> Result<(), Refusal> {
-    grant_rollback(state, node, marked, |name| !marked || name != node)
+fn try_rollback(state: &mut State, node: &NodeName, is_unhealthy: bool) -> Result<(), Refusal> {
+    grant_rollback(state, node, is_unhealthy, |name| {
+        !is_unhealthy || name != node
+    })
 }

@@ -23,12 +23,12 @@ use super::{PLAN_TIMEOUT_MS, apply_as_leader, assert_plan_ends, diagnostics, thr
 fn released_node_without_permit_does_not_block_rollback() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
     release_slot(&mut state, &node);
-    let back = Command::RollBackPlan(RollBackPlan {
+    let roll_back = Command::RollBackPlan(RollBackPlan {
         plan,
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, roll_back), Ok(()));
     assert_eq!(state.plans[&plan].status, Status::RolledBack);
 }
 
@@ -101,20 +101,20 @@ fn released_node_is_updated_when_its_host_returns() {
     let release = Command::ReleaseSlot(ReleaseSlot {
         node,
         host_is_off: true,
-        heard: false,
+        is_reachable: false,
     });
     world.submit("release-slot", release);
     assert_plan_ends(&mut world, &Status::Completed);
 }
 
 /// Runs until a node that matches `kind` has a grant and has not reported a step yet.
-fn granted(kind: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
+fn granted(predicate: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
     let mut world = three_nodes(1);
     let granted = |world: &World| {
-        let plan = world.oracle.state.live_plan()?;
+        let plan = world.oracle.state.active_plan()?;
         let mut nodes = plan.nodes.iter();
-        let waits = progress::Status::Updating { step: None };
-        let found = nodes.find(|(_, node)| node.status == waits && kind(node));
+        let granted_status = progress::Status::Updating { step: None };
+        let found = nodes.find(|(_, node)| node.status == granted_status && predicate(node));
         found.map(|(name, _)| (plan.id, name.clone()))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| granted(world).is_some());
@@ -129,7 +129,7 @@ fn release_slot(state: &mut State, node: &NodeName) {
     let release = Command::ReleaseSlot(ReleaseSlot {
         node: node.clone(),
         host_is_off: true,
-        heard: false,
+        is_reachable: false,
     });
     assert_eq!(apply_as_leader(state, release), Ok(()));
     assert!(state.nodes[node].slot.is_none());
@@ -137,22 +137,22 @@ fn release_slot(state: &mut State, node: &NodeName) {
 
 /// Marks a node other than `except` as updated and then fails it as unhealthy. Its host still
 /// reports the old binary, so it counts as rolled back at once.
-fn fail_another_node(state: &mut State, plan: PlanId, besides: &NodeName) {
+fn fail_another_node(state: &mut State, plan: PlanId, except: &NodeName) {
     let name = {
         let live = state.plans.get_mut(&plan).expect("the plan exists");
-        let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != besides);
+        let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != except);
         let (name, progress) = others.next().expect("there are three");
         progress.status = progress::Status::Updated;
         name.clone()
     };
     let host = &state.nodes[&name];
-    let fails = Command::FailNode(FailNode {
+    let fail_node = Command::FailNode(FailNode {
         plan,
         node: name.clone(),
-        after: host.generation,
+        expected_generation: host.generation,
         class: Class::HealthGateFailed,
         detail: "unhealthy after it was updated".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     });
-    assert_eq!(apply_as_leader(state, fails), Ok(()));
+    assert_eq!(apply_as_leader(state, fail_node), Ok(()));
 }

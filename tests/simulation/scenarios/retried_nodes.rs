@@ -31,7 +31,7 @@ fn retried_node_left_on_new_binary_is_reported() {
     let mut world = three_nodes(1);
     run_until_step(&mut world, Step::Soaking);
     let done = world.run_until(super::PLAN_TIMEOUT_MS, |world| {
-        let plan = world.oracle.state.live_plan();
+        let plan = world.oracle.state.active_plan();
         let slots = world
             .oracle
             .state
@@ -49,7 +49,7 @@ fn retried_node_left_on_new_binary_is_reported() {
     assert!(done, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let plan = state
-        .live_plan()
+        .active_plan()
         .map(|plan| plan.id)
         .expect("a plan is active");
     let live = state.plans.get_mut(&plan).expect("it is there");
@@ -59,10 +59,10 @@ fn retried_node_left_on_new_binary_is_reported() {
         .filter(|(_, node)| node.status == progress::Status::Updated)
         .map(|(name, _)| name.clone())
         .collect();
-    let [waits, rolled_back] = updated.as_slice() else {
+    let [awaiting_retry, rolled_back] = updated.as_slice() else {
         panic!("{updated:?}");
     };
-    live.nodes.get_mut(waits).expect("a node").status = progress::Status::Staged;
+    live.nodes.get_mut(awaiting_retry).expect("a node").status = progress::Status::Staged;
     live.nodes.get_mut(rolled_back).expect("a node").status = progress::Status::RolledBack;
     live.status = Status::RollingBack;
     live.rollback = Some(RollbackCause {
@@ -76,7 +76,7 @@ fn retried_node_left_on_new_binary_is_reported() {
     assert_eq!(ended.status, Status::Failed);
     let detail = ended.detail.clone().unwrap_or_default();
     assert!(
-        detail.ends_with(&format!("still on the new release: {waits}")),
+        detail.ends_with(&format!("still on the new release: {awaiting_retry}")),
         "{detail}"
     );
 }
@@ -85,7 +85,7 @@ fn retried_node_left_on_new_binary_is_reported() {
 /// plan's binary running and healthy.
 fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<(), Refusal> {
     let node = &state.nodes[name];
-    let target = state.live_plan().and_then(|plan| plan.target_of(name));
+    let target = state.active_plan().and_then(|plan| plan.target_of(name));
     let target = target.expect("the plan has a target");
     let mut database = node.database.clone();
     database.digest = Some(target.digest);
@@ -106,16 +106,19 @@ fn apply_report(state: &mut State, name: &NodeName, report: Report) -> Result<()
 /// running and healthy. That binary must not replace the original rollback target.
 #[test]
 fn retry_keeps_the_original_rollback_target() {
-    let mut setting = fixed_config(3);
-    setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = form_cluster(1, setting);
+    let mut config = fixed_config(3);
+    config.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, config);
     run_until_step(&mut world, Step::Soaking);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").clone();
-    let soaks = progress::Status::Updating {
+    let plan = state.active_plan().expect("a plan is active").clone();
+    let soaking_status = progress::Status::Updating {
         step: Some(Step::Soaking),
     };
-    let soaking = plan.nodes.iter().find(|(_, node)| node.status == soaks);
+    let soaking = plan
+        .nodes
+        .iter()
+        .find(|(_, node)| node.status == soaking_status);
     let (node, before) = soaking.expect("a node soaks");
     let old = before
         .rollback_target
@@ -129,9 +132,9 @@ fn retry_keeps_the_original_rollback_target() {
         class: Class::HealthGateFailed,
         detail: "it fell ill for a while".to_owned(),
     };
-    let answer = |answer| Report::Answered {
-        answer,
-        acted: true,
+    let answer = |answer| Report::Finished {
+        outcome: answer,
+        used_restart_permit: true,
     };
     assert_eq!(apply_report(&mut state, node, answer(failed)), Ok(()));
     let retry = Command::RetryNode(RetryNode {
@@ -144,25 +147,25 @@ fn retry_keeps_the_original_rollback_target() {
     };
     assert_eq!(apply_report(&mut state, node, preflight), Ok(()));
     assert_eq!(
-        apply_report(&mut state, node, answer(IntentResult::AlreadyThere)),
+        apply_report(&mut state, node, answer(IntentResult::AlreadyOnTarget)),
         Ok(())
     );
     let updated = &state.plans[&plan.id].nodes[node];
     assert_eq!(updated.status, progress::Status::Updated);
     assert_eq!(updated.rollback_target, Some(old.clone()));
 
-    let back = Command::RollBackPlan(RollBackPlan {
+    let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: plan.id,
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, roll_back), Ok(()));
     let grant = Command::Grant(Grant {
         plan: plan.id,
         revision: state.plans[&plan.id].revision,
         node: node.clone(),
-        after: state.nodes[node].generation,
-        purpose: Purpose::Rollback { marked: true },
+        expected_generation: state.nodes[node].generation,
+        purpose: Purpose::Rollback { is_unhealthy: true },
         evidence: vec![Evidence {
             node: node.clone(),
             healthy: false,
@@ -176,8 +179,8 @@ fn retry_keeps_the_original_rollback_target() {
     let goal = state.nodes[node].intent.clone().map(|intent| intent.goal);
     let wanted = Goal::Rollback {
         target: old,
-        marked: true,
-        keeps_writes: false,
+        is_unhealthy: true,
+        must_keep_writes: false,
     };
     assert_eq!(goal, Some(wanted));
 }
@@ -187,17 +190,17 @@ fn retry_keeps_the_original_rollback_target() {
 /// `rollback_deadline`.
 #[test]
 fn rollback_includes_retried_node_that_is_down() {
-    let mut setting = fixed_config(3);
-    setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = form_cluster(1, setting);
+    let mut config = fixed_config(3);
+    config.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, config);
     run_until_step(&mut world, Step::Verifying);
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").clone();
-    let verifies = progress::Status::Updating {
+    let plan = state.active_plan().expect("a plan is active").clone();
+    let verifying_status = progress::Status::Updating {
         step: Some(Step::Verifying),
     };
     let mut nodes = plan.nodes.iter();
-    let found = nodes.find(|(_, node)| node.status == verifies);
+    let found = nodes.find(|(_, node)| node.status == verifying_status);
     let name = found.expect("a node verifies").0;
     let node = state.nodes[name].clone();
     let mut database = node.database.clone();
@@ -213,9 +216,9 @@ fn rollback_includes_retried_node_that_is_down() {
         generation: node.generation,
         sequence: node.sequence + 1,
         database,
-        report: Report::Answered {
-            answer,
-            acted: true,
+        report: Report::Finished {
+            outcome: answer,
+            used_restart_permit: true,
         },
     };
     let failed = apply_as(&mut state, node.member, Command::Observe(failed));
@@ -224,12 +227,12 @@ fn rollback_includes_retried_node_that_is_down() {
     let retry = Command::RetryNode(RetryNode { plan, node });
     assert_eq!(apply_as_leader(&mut state, retry), Ok(()));
     assert!(state.nodes[name].slot.is_some());
-    let back = Command::RollBackPlan(RollBackPlan {
+    let roll_back = Command::RollBackPlan(RollBackPlan {
         plan,
         nodes: None,
         data: Default::default(),
     });
-    assert_eq!(apply_as_leader(&mut state, back), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, roll_back), Ok(()));
     let status = &state.plans[&plan].nodes[name].status;
     assert!(
         matches!(status, progress::Status::Failed { .. }),

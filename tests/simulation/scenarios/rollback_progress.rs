@@ -45,11 +45,13 @@ fn request_rollback(world: &mut World) {
 /// Returns the nodes that hold a slot for a rollback.
 fn nodes_rolling_back(world: &World) -> Vec<(NodeName, MemberId)> {
     let nodes = world.oracle.state.nodes.values();
-    let back = nodes.filter(|node| {
+    let rolling_back = nodes.filter(|node| {
         let goal = node.intent.as_ref().map(|intent| &intent.goal);
         node.slot.is_some() && matches!(goal, Some(Goal::Rollback { .. }))
     });
-    back.map(|node| (node.name.clone(), node.member)).collect()
+    rolling_back
+        .map(|node| (node.name.clone(), node.member))
+        .collect()
 }
 
 fn wait_until(world: &mut World, what: &str, within_ms: u64, condition: impl Fn(&World) -> bool) {
@@ -80,7 +82,7 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
     );
     let leader = world.log.leader.expect("there is a leader");
     let updated = |(_, node): &(&NodeName, &Progress)| node.status == progress::Status::Updated;
-    let plan = world.oracle.state.live_plan().expect("a plan is active");
+    let plan = world.oracle.state.active_plan().expect("a plan is active");
     let name = plan
         .nodes
         .iter()
@@ -122,15 +124,22 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
 /// Gives the leader a fresh healthy sample from the host `id`, bypassing the network.
 fn inject_healthy_sample(world: &mut World, leader: MemberId, id: MemberId) {
     let (now, name) = (world.now, world.member(id).name.clone());
-    let lead = world.member_mut(leader).lead.as_mut().expect("it leads");
-    let newest = lead.known.get(&name).and_then(|known| known.newest.clone());
+    let lead = world
+        .member_mut(leader)
+        .leader_state
+        .as_mut()
+        .expect("it leads");
+    let newest = lead
+        .host_evidence
+        .get(&name)
+        .and_then(|known| known.newest.clone());
     let (_, sample) = newest.expect("the leader has a sample");
     let healthy = true;
     lead.record_sample(name, Sample { healthy, ..sample }, 0, now);
 }
 
 fn count_in_status(world: &World, wanted: &progress::Status) -> usize {
-    let live = world.oracle.state.live_plan().into_iter();
+    let live = world.oracle.state.active_plan().into_iter();
     let nodes = live.flat_map(|plan| plan.nodes.values());
     nodes.filter(|node| node.status == *wanted).count()
 }

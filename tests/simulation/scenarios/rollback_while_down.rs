@@ -36,7 +36,7 @@ fn rollback_includes_node_whose_database_is_down() {
             data: Default::default(),
         });
         assert_eq!(apply_as_leader(&mut state, back), Ok(()));
-        let back = state.live_plan().expect("the rollback has begun");
+        let back = state.active_plan().expect("the rollback has begun");
         assert!(back.nodes.contains_key(&name), "{name} was left out");
         assert_eq!(back.nodes.len(), 3);
     }

@@ -49,8 +49,8 @@ fn summary(world: &World, has_leader: bool) -> Summary {
     let me = &world.member(leader).name;
     let hosts = view.hosts.clone().into_iter().map(|(name, host)| {
         // Without a quorum, no other daemon responds.
-        let answers = has_leader || name == *me;
-        let host = answers.then(|| HostView::from(host));
+        let responds = has_leader || name == *me;
+        let host = responds.then(|| HostView::from(host));
         (name, host.unwrap_or_default())
     });
     let seen = SummaryInputs {
@@ -66,7 +66,7 @@ fn summary(world: &World, has_leader: bool) -> Summary {
         state: Arc::new(state.clone()),
         stale_ms: None,
     };
-    Summary::of(&reading, seen)
+    Summary::new(&reading, seen)
 }
 
 /// Renders the output of `status` and of each other command that applies in this situation.
@@ -110,9 +110,9 @@ fn render_roll_prompt(world: &World) -> Vec<String> {
     let mut preview = predict(state, &view, &spec);
     let refused = preview.refused.take();
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
-    let preview = Preview::of(preview, Some(&release), refused);
+    let preview = Preview::new(preview, Some(&release), refused);
     let output = match previewed(&preview, &version) {
-        Ok(way) => format!("{way}\nGo on? [y/N]"),
+        Ok(description) => format!("{description}\nGo on? [y/N]"),
         Err(why) => Failure::NotConfirmed(why).to_string(),
     };
     let lines = output.lines();
@@ -135,8 +135,10 @@ fn render_journal(world: &World) -> Vec<String> {
 fn render_watch_lines(world: &World) -> String {
     let mut teller = Teller::default();
     let records = world.oracle.journal.iter().map(Record::from);
-    let begun = records.skip_while(|record| record.fact.name != "plan_created");
-    let lines: Vec<String> = begun.filter_map(|record| teller.tell(&record)).collect();
+    let from_plan_creation = records.skip_while(|record| record.fact.name != "plan_created");
+    let lines: Vec<String> = from_plan_creation
+        .filter_map(|record| teller.tell(&record))
+        .collect();
     lines.join("\n")
 }
 
@@ -146,7 +148,7 @@ fn ended(world: &World) -> Option<Plan> {
     let state = &world.oracle.state;
     let plan = state.plans.values().next()?;
     let ends = plan.status.is_final() || matches!(plan.status, Status::Paused { .. });
-    ends.then(|| Plan::of(plan, state))
+    ends.then(|| Plan::from_state(plan, state))
 }
 
 fn run_for(world: &mut World, ms: u64) {
@@ -156,21 +158,21 @@ fn run_for(world: &mut World, ms: u64) {
 
 /// Returns a configuration with one release, which never becomes healthy on the third node.
 fn with_a_bad_node(on_node_failure: OnNodeFailure) -> WorldConfig {
-    let mut setting = fixed_config(3);
+    let mut config = fixed_config(3);
     let bad = BTreeMap::from([(2, Behaviour::NeverHealthy)]);
-    add_release(&mut setting.catalog, "1.1.0", Behaviour::Good, bad);
-    setting.strategy.on_node_failure = on_node_failure;
-    setting.releases.truncate(1);
-    setting
+    add_release(&mut config.catalog, "1.1.0", Behaviour::Good, bad);
+    config.strategy.on_node_failure = on_node_failure;
+    config.releases.truncate(1);
+    config
 }
 
 /// Returns a configuration with one release and a short fault phase. After that phase the simulated
 /// operator does nothing, so whatever a test takes down stays down.
 fn one_release() -> WorldConfig {
-    let mut setting = fixed_config(3);
-    setting.releases.truncate(1);
-    setting.faults_end_ms = 12_000;
-    setting
+    let mut config = fixed_config(3);
+    config.releases.truncate(1);
+    config.faults_end_ms = 12_000;
+    config
 }
 
 fn completed() -> World {
@@ -183,7 +185,7 @@ fn completed() -> World {
 fn rolling() -> World {
     let mut world = form_cluster(1, one_release());
     let second = |world: &World| {
-        let plan = world.oracle.state.live_plan();
+        let plan = world.oracle.state.active_plan();
         let completed = plan.map_or(0, |plan| {
             let nodes = plan.nodes.values();
             nodes.filter(|node| node.status.name() == "Updated").count()
@@ -229,9 +231,9 @@ fn mixed() -> World {
 }
 
 fn paused_by_unreachable_host() -> World {
-    let mut setting = one_release();
-    setting.strategy.on_unreachable = OnUnreachable::Pause;
-    let mut world = form_cluster(1, setting);
+    let mut config = one_release();
+    config.strategy.on_unreachable = OnUnreachable::Pause;
+    let mut world = form_cluster(1, config);
     assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.now > 12_000));
     let leader = world.log.leader.expect("there is a leader");
     let mut others = world.members.iter().map(|member| member.id);
@@ -251,7 +253,7 @@ fn drifted() -> World {
     let state = &mut world.member_mut(leader).state;
     let name = "n2".parse().expect("a name");
     let node = state.nodes.get_mut(&name).expect("it is there");
-    node.drifted =
+    node.drift =
         Some("the program 0123456789ab was installed, in place of ba9876543210".to_owned());
     world
 }
@@ -261,8 +263,12 @@ fn just_restarted() -> World {
     let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
-    let lead = world.member_mut(leader).lead.as_mut().expect("it leads");
-    lead.known.clear();
+    let lead = world
+        .member_mut(leader)
+        .leader_state
+        .as_mut()
+        .expect("it leads");
+    lead.host_evidence.clear();
     lead.since_ms = now;
     world
 }
@@ -332,8 +338,8 @@ fn watch_prints_each_step_once() {
     for (number, step) in steps.iter().enumerate() {
         let is_repeat = steps.iter().take(number).any(|before| before == step);
         // A node that is rolled back goes through the same steps a second time.
-        let again = steps.iter().filter(|other| *other == step).count();
-        assert!(!is_repeat || again == 2, "{step}\n{text}");
+        let occurrences = steps.iter().filter(|other| *other == step).count();
+        assert!(!is_repeat || occurrences == 2, "{step}\n{text}");
         assert!(!step.ends_with(" became the leader"), "{text}");
     }
     assert!(steps.len() <= 40, "{} lines:\n{text}", steps.len());
@@ -345,7 +351,7 @@ fn cli_output_has_no_internal_terms() {
     let text = std::fs::read_to_string(GOLDEN)
         .expect("screens.txt exists")
         .to_lowercase();
-    let unneeded = [
+    let internal_terms = [
         "plaintext",
         "voter",
         "slot",
@@ -359,7 +365,7 @@ fn cli_output_has_no_internal_terms() {
         "observation",
         "permit",
     ];
-    for word in unneeded {
+    for word in internal_terms {
         assert!(!text.contains(word), "{word}");
     }
 }
@@ -371,7 +377,7 @@ fn repeated_rollback_finds_the_running_rollback() {
     let mut world = completed();
     assert_eq!(summary(&world, true).rollback_plan(), None);
     world.roll_back(PlanId(1));
-    let runs = |world: &World| world.oracle.state.live_plan().is_some();
+    let runs = |world: &World| world.oracle.state.active_plan().is_some();
     assert!(world.run_until(5_000, runs));
     run_for(&mut world, 1_000);
     let seen = summary(&world, true);

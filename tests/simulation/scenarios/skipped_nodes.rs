@@ -20,12 +20,12 @@ use super::{PLAN_TIMEOUT_MS, apply_as, apply_as_leader, diagnostics, form_cluste
 
 /// Runs a plan that pauses on failure until a node has a grant but no permit. Returns the state,
 /// the plan, the node and a command that accepts its drain permit.
-fn granted() -> (State, Plan, NodeName, Command) {
-    let mut setting = fixed_config(3);
-    setting.strategy.on_node_failure = OnNodeFailure::Pause;
-    let mut world = form_cluster(1, setting);
+fn run_until_granted() -> (State, Plan, NodeName, Command) {
+    let mut config = fixed_config(3);
+    config.strategy.on_node_failure = OnNodeFailure::Pause;
+    let mut world = form_cluster(1, config);
     let found = |world: &World| {
-        let plan = world.oracle.state.live_plan()?;
+        let plan = world.oracle.state.active_plan()?;
         let waits = progress::Status::Updating { step: None };
         let mut nodes = plan.nodes.iter();
         let found = nodes.find(|(_, node)| node.status == waits && !node.permitted);
@@ -59,7 +59,7 @@ fn assert_permit_rejected(state: &State, node: &NodeName, permit: Command) {
 /// The host may request its drain permit before it learns that an operator skipped the node.
 #[test]
 fn skipped_node_gets_no_permit() {
-    let (mut state, plan, node, permit) = granted();
+    let (mut state, plan, node, permit) = run_until_granted();
     let member = state.nodes[&node].member;
     assert_eq!(apply_as(&mut state.clone(), member, permit.clone()), Ok(()));
     let skip = Command::SkipNode(SkipNode {
@@ -73,14 +73,14 @@ fn skipped_node_gets_no_permit() {
 /// The leader fails the node, which pauses the plan, and an operator resumes the plan.
 #[test]
 fn failed_node_gets_no_permit() {
-    let (mut state, plan, node, permit) = granted();
+    let (mut state, plan, node, permit) = run_until_granted();
     let fail = Command::FailNode(FailNode {
         plan: plan.id,
         node: node.clone(),
-        after: state.nodes[&node].generation,
+        expected_generation: state.nodes[&node].generation,
         class: Class::DrainFailed,
         detail: "no answer".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     });
     assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
     // Reproduce the state right after a resume, before the failed node pauses the plan again.
@@ -95,7 +95,7 @@ fn failed_node_gets_no_permit() {
 fn node_without_rollback_target_counts_as_rolled_back() {
     let mut world = form_cluster(1, fixed_config(3));
     let found = |state: &State| {
-        let plan = state.live_plan()?;
+        let plan = state.active_plan()?;
         let permitted = plan.nodes.values().any(|node| node.permitted);
         let mut nodes = plan.nodes.iter();
         let waits = nodes.find(|(_, node)| node.status == progress::Status::Staged)?;
@@ -111,23 +111,23 @@ fn node_without_rollback_target_counts_as_rolled_back() {
         );
     };
     let mut state = world.oracle.state.clone();
-    let plan = state.live_plan().expect("a plan is active").id;
+    let plan = state.active_plan().expect("a plan is active").id;
     // Reproduce the state before the host's first report.
-    let known = state.plans.get_mut(&plan).expect("the plan exists");
-    let known = known.nodes.get_mut(&node).expect("it is there");
-    (known.status, known.rollback_target) = (progress::Status::Pending, None);
+    let progress_entry = state.plans.get_mut(&plan).expect("the plan exists");
+    let progress_entry = progress_entry.nodes.get_mut(&node).expect("it is there");
+    (progress_entry.status, progress_entry.rollback_target) = (progress::Status::Pending, None);
     let host = state.nodes.get_mut(&node).expect("it is there");
     host.database.healthy = false;
     let fail = Command::FailNode(FailNode {
         plan,
         node: node.clone(),
-        after: state.nodes[&node].generation,
+        expected_generation: state.nodes[&node].generation,
         class: Class::StagingFailed,
         detail: "no answer".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     });
     assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
-    let plan = state.live_plan().expect("other nodes are rolling back");
+    let plan = state.active_plan().expect("other nodes are rolling back");
     assert_eq!(plan.status, Status::RollingBack);
     assert_eq!(plan.nodes[&node].status, progress::Status::RolledBack);
 }

@@ -18,7 +18,7 @@ use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, grant_rollback, three
 fn rollback_grant_is_rechecked_after_slot_is_freed() {
     let mut world = three_nodes(1);
     let updated = |state: &State| {
-        let plan = state.live_plan()?;
+        let plan = state.active_plan()?;
         let mut nodes = plan.nodes.iter();
         nodes.find_map(|(name, node)| (node.status == Status::Updated).then(|| name.clone()))
     };
@@ -40,7 +40,7 @@ fn rollback_grant_is_rechecked_after_slot_is_freed() {
 /// Returns a copy of the state in which the plan is rolling back and no node holds a slot.
 fn rolling_back_without_slots(state: &State) -> State {
     let mut state = state.clone();
-    let plan = state.live_plan().expect("a plan is active").id;
+    let plan = state.active_plan().expect("a plan is active").id;
     apply_as_leader(
         &mut state,
         Command::RollBackPlan(RollBackPlan {

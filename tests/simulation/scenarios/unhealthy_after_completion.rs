@@ -12,9 +12,9 @@ use super::{PLAN_TIMEOUT_MS, assert_plan_ends, diagnostics, form_cluster};
 /// that only the rollback can make healthy.
 #[test]
 fn rollback_does_not_wait_for_unhealthy_databases() {
-    let mut setting = fixed_config(3);
-    setting.releases.truncate(1);
-    let mut world = form_cluster(1, setting);
+    let mut config = fixed_config(3);
+    config.releases.truncate(1);
+    let mut world = form_cluster(1, config);
     assert_plan_ends(&mut world, &Status::Completed);
     // The simulation heals every database when its fault phase ends, so wait for that first.
     let faults_end_ms = world.config.faults_end_ms;

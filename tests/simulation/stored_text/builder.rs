@@ -18,7 +18,7 @@ use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_testbed::simulation::config::fixed_config;
 use aegis_updates_testbed::simulation::world::World;
 
-use super::record::committed;
+use super::record::committed_entries;
 use super::{Entry, Payload};
 
 pub const PLAN: PlanId = PlanId(1);
@@ -33,14 +33,14 @@ pub struct Log {
 
 impl Log {
     /// Simulates a healthy cluster until just before its operator creates the first plan.
-    pub fn formed(hosts: usize) -> Self {
-        let mut setting = fixed_config(hosts);
-        setting.voters = 3;
-        let mut world = World::new(1, setting, false);
+    pub fn with_formed_cluster(hosts: usize) -> Self {
+        let mut config = fixed_config(hosts);
+        config.voters = 3;
+        let mut world = World::new(1, config, false);
         world.form();
         world.run_until(2_500, |_| false);
         Self {
-            entries: committed(&world),
+            entries: committed_entries(&world),
             wall_ms: world.oracle.state.head.clock.wall_ms,
             state: world.oracle.state,
             reason: None,
@@ -67,7 +67,7 @@ impl Log {
     }
 
     /// Appends a command from the administrator `anna`.
-    pub fn operator(&mut self, command: impl Into<Command>) {
+    pub fn append_as_admin(&mut self, command: impl Into<Command>) {
         let (id, role) = ("anna".to_owned(), Role::Admin);
         self.append(Principal::Token { id, role }, 0, command.into());
     }
@@ -89,12 +89,12 @@ impl Log {
 
     pub fn advance_epoch(&mut self) {
         let from = self.state.head.identity_epoch;
-        self.operator(AdvanceEpoch { from });
+        self.append_as_admin(AdvanceEpoch { from });
     }
 
     /// Creates an update, or a restart if there is no release.
     pub fn create(&mut self, release: Option<Release>, strategy: Strategy) {
-        self.operator(Command::CreatePlan(Spec {
+        self.append_as_admin(Command::CreatePlan(Spec {
             release,
             drain_ms: None,
             nodes: None,
@@ -106,10 +106,10 @@ impl Log {
     /// Creates a plan and executes it.
     pub fn start(&mut self, release: Option<Release>, strategy: Strategy) {
         self.create(release, strategy);
-        self.operator(ExecutePlan {
-            plan: PlanId(self.state.head.next_plan),
+        self.append_as_admin(ExecutePlan {
+            plan: PlanId(self.state.head.plans_created),
             revision: None,
-            basis: None,
+            preview_digest: None,
         });
     }
 
@@ -138,7 +138,7 @@ impl Log {
             plan: PLAN,
             revision: self.state.plans[&PLAN].revision,
             node: name(number),
-            after: self.state.nodes[&name(number)].generation,
+            expected_generation: self.state.nodes[&name(number)].generation,
             purpose,
             evidence: self.state.nodes.keys().map(healthy).collect(),
             others: None,
@@ -183,11 +183,18 @@ impl Log {
     /// Reports the result of a node's current instruction, with its database unchanged.
     pub fn respond(&mut self, number: u64, answer: IntentResult) {
         let (database, acted) = (self.database(number), true);
-        self.report(number, database, Report::Answered { answer, acted });
+        self.report(
+            number,
+            database,
+            Report::Finished {
+                outcome: answer,
+                used_restart_permit: acted,
+            },
+        );
     }
 
     /// Like `respond`, but the database now runs `binary` and reports the new version.
-    pub fn run(&mut self, number: u64, binary: Digest, answer: IntentResult) {
+    pub fn respond_running(&mut self, number: u64, binary: Digest, answer: IntentResult) {
         let database = Database {
             digest: Some(binary),
             installed: Some(binary),
@@ -195,7 +202,14 @@ impl Log {
             ..self.database(number)
         };
         let acted = true;
-        self.report(number, database, Report::Answered { answer, acted });
+        self.report(
+            number,
+            database,
+            Report::Finished {
+                outcome: answer,
+                used_restart_permit: acted,
+            },
+        );
     }
 }
 

@@ -83,7 +83,7 @@ impl Entry {
 }
 
 impl Checkpoint {
-    fn of(state: &State) -> Self {
+    fn from_state(state: &State) -> Self {
         Self {
             journal_chain: state.head.journal.chain,
             state_digest: persistence::digest(state).expect("failed to encode the state"),
@@ -109,7 +109,7 @@ fn version_1_logs_produce_the_recorded_state_and_journal() {
                 let index = state.head.applied;
                 let facts: Vec<_> = records.iter().map(|record| &record.fact).collect();
                 assert_eq!(
-                    &Checkpoint::of(&state),
+                    &Checkpoint::from_state(&state),
                     expected,
                     "{name} diverged at or before entry {index}, which recorded {facts:#?}"
                 );
@@ -126,10 +126,10 @@ fn stored_wording_follows_the_cluster_version() {
         (Cluster::FIRST, "anna paused it"),
         (Cluster::SECOND, "anna paused the plan"),
     ] {
-        let mut log = Log::formed(3);
+        let mut log = Log::with_formed_cluster(3);
         log.state.head.version = version;
         log.start(Some(release()), Strategy::default());
-        log.operator(PausePlan { plan: PLAN });
+        log.append_as_admin(PausePlan { plan: PLAN });
         assert_eq!(log.state.plans[&PLAN].detail.as_deref(), Some(expected));
     }
 }

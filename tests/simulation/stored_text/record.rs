@@ -93,7 +93,7 @@ fn record_fixture() {
             break;
         }
         // `false`: the trace is not stored.
-        let entries = committed(&crate::simulate(seed, false));
+        let entries = committed_entries(&crate::simulate(seed, false));
         recordings.extend(record(format!("seed {seed}"), entries, &mut missing));
     }
     assert!(missing.is_empty(), "no log produced {missing:#?}");
@@ -113,7 +113,7 @@ fn record(name: String, mut entries: Vec<Entry>, missing: &mut Vec<&str>) -> Opt
         let stored = format!("{facts:?} {details:?}");
         let before = missing.len();
         missing.retain(|phrase| !stored.contains(phrase));
-        entry.expected = (missing.len() < before).then(|| Checkpoint::of(&state));
+        entry.expected = (missing.len() < before).then(|| Checkpoint::from_state(&state));
     }
     let last = entries.iter().rposition(|entry| entry.expected.is_some())?;
     entries.truncate(last + 1);
@@ -121,7 +121,7 @@ fn record(name: String, mut entries: Vec<Entry>, missing: &mut Vec<&str>) -> Opt
 }
 
 /// Returns the committed log of a simulated cluster.
-pub fn committed(world: &World) -> Vec<Entry> {
+pub fn committed_entries(world: &World) -> Vec<Entry> {
     let entries = (0..world.log.len()).map(|at| world.log.entry(at).1.clone());
     let convert = |entry: log::Entry| Entry {
         term: entry.term,

@@ -37,7 +37,7 @@ pub fn all() -> Vec<(&'static str, Vec<Entry>)> {
     macro_rules! scripts {
         ($($script:ident on $hosts:literal,)*) => {
             vec![$({
-                let mut log = Log::formed($hosts);
+                let mut log = Log::with_formed_cluster($hosts);
                 $script(&mut log);
                 (stringify!($script), log.entries)
             },)*]
@@ -63,15 +63,15 @@ pub fn all() -> Vec<(&'static str, Vec<Entry>)> {
 
 fn aborted_snapshots(log: &mut Log) {
     let propose = |log: &mut Log, expected, databases: &[u64]| {
-        log.operator(ProposeSnapshot {
+        log.append_as_admin(ProposeSnapshot {
             epoch: None,
             expected,
             databases: databases.iter().copied().map(name).collect(),
         });
-        SnapshotId(log.state.head.next_snapshot)
+        SnapshotId(log.state.head.snapshots_proposed)
     };
     let snapshot = propose(log, None, &[]);
-    log.operator(AbortSnapshot { snapshot });
+    log.append_as_admin(AbortSnapshot { snapshot });
     propose(log, None, &[]);
     log.wait(FENCE_MAX);
     propose(log, None, &[]);
@@ -81,7 +81,7 @@ fn aborted_snapshots(log: &mut Log) {
         let approval = ApproveSnapshot {
             snapshot,
             node: name(number),
-            found: Digest::of(b"found"),
+            digest: Digest::of(b"found"),
             signed: None,
         };
         log.member(number, approval);
@@ -94,14 +94,14 @@ fn aborted_snapshots(log: &mut Log) {
     };
     log.stage(Some(release()), strategy);
     let backup = RecordBackup {
-        snapshot: SnapshotId(log.state.head.next_snapshot),
+        snapshot: SnapshotId(log.state.head.snapshots_proposed),
         node: name(2),
-        made: Err("disk full".to_owned()),
+        result: Err("disk full".to_owned()),
     };
     log.member(2, backup);
     log.wait(RUN_STEP_MAX);
     let change = Change::Demote { node: name(3) };
-    log.operator(OpenMembership { change });
+    log.append_as_admin(OpenMembership { change });
     propose(log, None, &[]);
     log.wait(SNAPSHOT_WAIT_MAX);
 }
@@ -117,24 +117,30 @@ fn membership_changes(log: &mut Log) {
             reachable: true,
         },
     ] {
-        log.operator(OpenMembership { change });
+        log.append_as_admin(OpenMembership { change });
         log.member(1, CloseMembership { done: false });
     }
-    log.operator(LabelNode {
+    log.append_as_admin(LabelNode {
         node: name(2),
         set: vec!["role=replica".parse().unwrap()],
         remove: Vec::new(),
     });
     log.start(Some(release()), Strategy::default());
     let lost = (2..=9).map(name).collect();
-    log.member(1, RecordQuorumLoss { plan: PLAN, lost });
+    log.member(
+        1,
+        RecordQuorumLoss {
+            plan: PLAN,
+            down_nodes: lost,
+        },
+    );
 }
 
 fn edits_and_expiry(log: &mut Log) {
     log.create(Some(release()), Strategy::default());
     let mut deadlines = Strategy::default().deadlines;
     deadlines.verify = Millis::seconds(600);
-    log.operator(EditPlan {
+    log.append_as_admin(EditPlan {
         plan: PLAN,
         deadlines,
         source: Some(Source {
@@ -163,7 +169,7 @@ fn quarantines(log: &mut Log) {
         version: version.clone(),
         reason: "loses writes".to_owned(),
     };
-    log.operator(QuarantineRelease { sha256, version });
+    log.append_as_admin(QuarantineRelease { sha256, version });
     let repository = Repository {
         url: "http://origin/repository/".to_owned(),
         metadata: Metadata {
@@ -175,23 +181,23 @@ fn quarantines(log: &mut Log) {
         window: None,
         cohorts: Default::default(),
     };
-    log.operator(TrustRepository { repository });
+    log.append_as_admin(TrustRepository { repository });
 }
 
 /// Advances the identity epoch (the period with fixed members and administrators) during a hard
 /// fork.
 fn epoch_fence(log: &mut Log) {
-    log.start(Some(release()), hard_fork());
+    log.start(Some(release()), hard_fork_strategy());
     log.advance_epoch();
 }
 
 fn operator_actions(log: &mut Log) {
     log.start(Some(release()), Strategy::default());
     let (plan, node, direction) = (PLAN, name(3), None);
-    log.operator(SkipNode { plan, node });
-    log.operator(HoldRolls { ttl_ms: 1 });
-    log.operator(PausePlan { plan });
-    log.operator(ResumePlan { plan, direction });
+    log.append_as_admin(SkipNode { plan, node });
+    log.append_as_admin(HoldRolls { ttl_ms: 1 });
+    log.append_as_admin(PausePlan { plan });
+    log.append_as_admin(ResumePlan { plan, direction });
     log.reason = Some("maintenance".to_owned());
     log.member(1, PausePlan { plan });
 }
@@ -200,8 +206,13 @@ fn operator_actions(log: &mut Log) {
 fn unconfirmed_responses(log: &mut Log) {
     log.stage(Some(release()), Strategy::default());
     log.restart(2);
-    log.run(2, Digest::of(b"unknown"), UPDATED);
-    log.grant(2, Purpose::Rollback { marked: false });
+    log.respond_running(2, Digest::of(b"unknown"), UPDATED);
+    log.grant(
+        2,
+        Purpose::Rollback {
+            is_unhealthy: false,
+        },
+    );
     log.respond(2, ROLLED_BACK);
     let strategy = Strategy {
         allow_drift: true,
@@ -219,17 +230,17 @@ fn two_canaries(log: &mut Log) {
     log.stage(Some(release()), strategy);
     for number in [2, 3] {
         log.restart(number);
-        log.run(number, release().sha256, UPDATED);
+        log.respond_running(number, release().sha256, UPDATED);
     }
 }
 
 fn cancelled_hard_fork(log: &mut Log) {
-    log.stage(Some(release()), hard_fork());
+    log.stage(Some(release()), hard_fork_strategy());
     for number in [2, 3] {
         log.grant(number, Purpose::Update);
     }
     log.permit(2, PermitKind::Drain);
-    log.operator(CancelPlan { plan: PLAN });
+    log.append_as_admin(CancelPlan { plan: PLAN });
 }
 
 fn partly_reverted_restart(log: &mut Log) {
@@ -241,7 +252,7 @@ fn partly_reverted_restart(log: &mut Log) {
     log.restart(2);
     log.respond(2, UPDATED);
     log.restart(3);
-    log.respond(3, failed());
+    log.respond(3, failed_result());
 }
 
 fn rollback_before_retry(log: &mut Log) {
@@ -251,18 +262,18 @@ fn rollback_before_retry(log: &mut Log) {
     };
     log.stage(Some(release()), strategy);
     log.restart(2);
-    log.run(2, release().sha256, failed());
+    log.respond_running(2, release().sha256, failed_result());
     let (plan, node) = (PLAN, name(2));
-    log.operator(RetryNode { plan, node });
+    log.append_as_admin(RetryNode { plan, node });
     let direction = Some(Direction::Back);
-    log.operator(ResumePlan { plan, direction });
+    log.append_as_admin(ResumePlan { plan, direction });
 }
 
 fn changed_after_update(log: &mut Log) {
     log.stage(Some(release()), Strategy::default());
     log.restart(2);
-    log.run(2, release().sha256, UPDATED);
-    log.run(2, Digest::of(b"unknown"), UPDATED);
+    log.respond_running(2, release().sha256, UPDATED);
+    log.respond_running(2, Digest::of(b"unknown"), UPDATED);
 }
 
 fn cancelled_without_response(log: &mut Log) {
@@ -272,11 +283,11 @@ fn cancelled_without_response(log: &mut Log) {
     };
     log.stage(Some(release()), strategy);
     log.restart(2);
-    log.operator(CancelPlan { plan: PLAN });
+    log.append_as_admin(CancelPlan { plan: PLAN });
     log.wait(RUN_STEP_MAX);
 }
 
-fn hard_fork() -> Strategy {
+fn hard_fork_strategy() -> Strategy {
     Strategy {
         hard_fork: true,
         max_unavailable: 3,
@@ -286,7 +297,7 @@ fn hard_fork() -> Strategy {
     }
 }
 
-fn failed() -> IntentResult {
+fn failed_result() -> IntentResult {
     IntentResult::Failed {
         step: Step::Verifying,
         class: Class::HealthGateFailed,

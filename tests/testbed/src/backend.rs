@@ -24,7 +24,7 @@ const IDLE_MAX: usize = 64;
 pub struct Address {
     pub name: String,
     pub database: String,
-    pub probe: String,
+    pub readiness_endpoint: String,
 }
 
 /// A daemon's response to `/ready`.
@@ -115,7 +115,7 @@ impl Backend {
     /// Probes the daemon's `/ready`, and falls back to the database's `/health` if the daemon is
     /// unavailable.
     pub async fn probe(&self) -> ProbeResult {
-        match http_client::get(&self.address.probe, "/ready", PROBE_TIMEOUT).await {
+        match http_client::get(&self.address.readiness_endpoint, "/ready", PROBE_TIMEOUT).await {
             Ok((StatusCode::OK, _)) => ProbeResult::Reported(Readiness::Ready),
             Ok((StatusCode::SERVICE_UNAVAILABLE, _)) => ProbeResult::Reported(Readiness::NotReady),
             Ok(_) | Err(_) => {
@@ -195,7 +195,7 @@ mod tests {
         let address = Address {
             name: "n1".to_owned(),
             database: "127.0.0.1:1".to_owned(),
-            probe: "127.0.0.1:1".to_owned(),
+            readiness_endpoint: "127.0.0.1:1".to_owned(),
         };
         Backend::new(address)
     }

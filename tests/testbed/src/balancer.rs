@@ -101,7 +101,7 @@ impl Balancer {
         let mut tasks = Vec::new();
         for index in 0..shared.backends.len() {
             shared.probe(index).await;
-            tasks.push(tokio::spawn(watch(Arc::clone(&shared), index)));
+            tasks.push(tokio::spawn(probe_loop(Arc::clone(&shared), index)));
         }
         tasks.push(tokio::spawn(accept(listener, Arc::clone(&shared))));
         Ok(Self {
@@ -170,9 +170,9 @@ impl Shared {
         let Some(backend) = self.backends.get(index) else {
             return;
         };
-        if let Some(turn) = backend.update_rotation(backend.probe().await) {
-            let why = turn.reason;
-            let kind = if turn.in_rotation {
+        if let Some(next) = backend.update_rotation(backend.probe().await) {
+            let why = next.reason;
+            let kind = if next.in_rotation {
                 EventKind::Joined { why }
             } else {
                 EventKind::Left { why }
@@ -187,8 +187,8 @@ impl Shared {
             .iter()
             .filter(|backend| backend.in_rotation())
             .collect();
-        let turn = self.next_backend.fetch_add(1, Ordering::Relaxed);
-        ready.get(turn.checked_rem(ready.len())?).copied()
+        let next = self.next_backend.fetch_add(1, Ordering::Relaxed);
+        ready.get(next.checked_rem(ready.len())?).copied()
     }
 
     /// Forwards a request to one backend, without retrying.
@@ -245,7 +245,7 @@ impl Shared {
     }
 }
 
-async fn watch(shared: Arc<Shared>, index: usize) {
+async fn probe_loop(shared: Arc<Shared>, index: usize) {
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {

@@ -20,12 +20,12 @@ pub fn run(path: &Path) -> Exit {
         }
     };
     let mut violation_count = 0;
-    for (name, found) in rules::check_all(&trace) {
-        print_line(&format!("{name}: {} violations", found.len()));
-        for violation in &found {
+    for (name, violations) in rules::check_all(&trace) {
+        print_line(&format!("{name}: {} violations", violations.len()));
+        for violation in &violations {
             print_line(&format!("  {violation}"));
         }
-        violation_count += found.len();
+        violation_count += violations.len();
     }
     if violation_count == 0 {
         Exit::Reached

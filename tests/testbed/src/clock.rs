@@ -39,7 +39,7 @@ impl Clock {
     }
 
     /// Converts microseconds since boot to this clock's Unix milliseconds.
-    pub fn at_boot_ms(&self, since_boot_us: u64) -> u64 {
+    pub fn boot_us_to_unix_ms(&self, since_boot_us: u64) -> u64 {
         (self.origin_unix_us + since_boot_us).saturating_sub(self.origin_boot_us) / 1_000
     }
 }

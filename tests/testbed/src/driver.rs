@@ -57,7 +57,7 @@ async fn run_demo(options: &Options) -> Result<Vec<ScenarioResult>, Error> {
     if results.is_err() || options.keep {
         print_line(&format!(
             "kept the working directory: {}",
-            cluster.keep().display()
+            cluster.keep_directory().display()
         ));
     }
     results

@@ -16,7 +16,7 @@ use crate::trace::Traffic;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(60);
 /// The maximum number of failed requests to include as examples.
-const QUOTED_MAX: usize = 5;
+const FAILURE_SAMPLES_MAX: usize = 5;
 
 /// Returns whether each host's `/ready` responds with 200.
 pub async fn ready(cluster: &Cluster, timeout: Duration) -> BTreeMap<String, bool> {
@@ -40,9 +40,9 @@ pub async fn wait_until_settled(
     loop {
         let ready = ready(cluster, timeout).await;
         let at_ms = cluster.tools.clock.now_ms();
-        let record = observe();
+        let observations = observe();
         let healthy = |name: &String| {
-            let health = record.health_at(name, at_ms);
+            let health = observations.health_at(name, at_ms);
             matches!(health, Some(Health::Healthy { .. }))
         };
         let all_serving = ready.iter().all(|(name, ready)| *ready && healthy(name));
@@ -62,7 +62,7 @@ impl Traffic {
         Self {
             sent: log.sent.len(),
             failed: failed.len(),
-            quoted: failed.into_iter().take(QUOTED_MAX).collect(),
+            failure_samples: failed.into_iter().take(FAILURE_SAMPLES_MAX).collect(),
             acknowledged: log.acknowledged.len(),
             read_back: read_back.checked,
             lost: read_back.lost.clone(),

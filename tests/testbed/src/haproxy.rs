@@ -89,7 +89,7 @@ impl LoadBalancer for Haproxy {
 
     fn in_rotation(&self) -> Vec<String> {
         let states = lock(&self.states);
-        let names = states.in_rotation.iter().filter(|(_, is_in)| **is_in);
+        let names = states.in_rotation.iter().filter(|(_, is_up)| **is_up);
         names.map(|(name, _)| name.clone()).collect()
     }
 
@@ -147,12 +147,12 @@ async fn watch(socket: PathBuf, clock: Clock, states: Arc<Mutex<ServerStates>>) 
         };
         let mut states = lock(&states);
         for (server, status) in servers(&table) {
-            let is_in = status.starts_with("UP");
-            if states.in_rotation.insert(server.to_owned(), is_in) == Some(is_in) {
+            let is_up = status.starts_with("UP");
+            if states.in_rotation.insert(server.to_owned(), is_up) == Some(is_up) {
                 continue;
             }
-            let what = match status {
-                _ if is_in => EventKind::Joined {
+            let kind = match status {
+                _ if is_up => EventKind::Joined {
                     why: "HAProxy has it UP",
                 },
                 _ if status.starts_with("DRAIN") => EventKind::Left {
@@ -165,7 +165,7 @@ async fn watch(socket: PathBuf, clock: Clock, states: Arc<Mutex<ServerStates>>) 
             states.events.push(Event {
                 at_ms: clock.now_ms(),
                 backend: server.to_owned(),
-                kind: what,
+                kind,
             });
         }
     }
@@ -184,12 +184,12 @@ async fn statistics(socket: &Path) -> std::io::Result<String> {
 fn servers(table: &str) -> impl Iterator<Item = (&str, &str)> {
     let mut lines = table.lines();
     let header = lines.next().unwrap_or_default();
-    let status_at = header.split(',').position(|column| column == "status");
+    let status_column = header.split(',').position(|column| column == "status");
     lines.filter_map(move |line| {
         let mut columns = line.split(',');
         let (proxy, server) = (columns.next()?, columns.next()?);
         // The first two columns have been consumed.
-        let status = columns.nth(status_at?.checked_sub(2)?)?;
+        let status = columns.nth(status_column?.checked_sub(2)?)?;
         let is_server = proxy == "databases" && server != "BACKEND";
         is_server.then_some((server, status))
     })

@@ -29,7 +29,7 @@ use crate::http_client::Connection;
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How many of its latest writes a client keeps reading back.
-const RECENT: usize = 16;
+const RECENT_WRITES_MAX: usize = 16;
 
 /// By default, one in this many requests is a write. The rest are reads.
 pub const WRITE_EVERY: u64 = 2;
@@ -227,13 +227,13 @@ impl Client {
                     value,
                 };
                 self.recent.push_back(write.clone());
-                if self.recent.len() > RECENT {
+                if self.recent.len() > RECENT_WRITES_MAX {
                     self.recent.pop_front();
                 }
                 self.log.acknowledged.push(write);
                 Outcome::Done { status: 200 }
             }
-            (Ok(response), _) => unexpected(&response),
+            (Ok(response), _) => unexpected_response(&response),
         };
         self.log_request(RequestKind::Write, start_us, backend, outcome);
     }
@@ -251,7 +251,7 @@ impl Client {
                 why: error.to_string(),
             },
             Ok(response) if response.status() == StatusCode::OK => {
-                match value_of(response.body()) {
+                match parse_value(response.body()) {
                     Some(value) if value == write.value => Outcome::Done { status: 200 },
                     found => Outcome::Failed {
                         why: format!("{} reads as {found:?}", write.key),
@@ -265,7 +265,7 @@ impl Client {
             {
                 Outcome::Done { status: 404 }
             }
-            Ok(response) => unexpected(&response),
+            Ok(response) => unexpected_response(&response),
         };
         self.log_request(RequestKind::Read, start_us, backend, outcome);
     }
@@ -331,12 +331,12 @@ fn backend_of(response: &Response<Bytes>) -> Option<String> {
 }
 
 /// Extracts the value from the response to a key lookup.
-pub(super) fn value_of(body: &Bytes) -> Option<String> {
+pub(super) fn parse_value(body: &Bytes) -> Option<String> {
     let body: Value = serde_json::from_slice(body).ok()?;
     body.get("value")?.as_str().map(str::to_owned)
 }
 
-fn unexpected(response: &Response<Bytes>) -> Outcome {
+fn unexpected_response(response: &Response<Bytes>) -> Outcome {
     let body = String::from_utf8_lossy(response.body());
     Outcome::Failed {
         why: format!("HTTP {}: {}", response.status().as_u16(), body.trim_end()),

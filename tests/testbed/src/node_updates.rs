@@ -141,8 +141,12 @@ pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
     nodes.sort();
     nodes.dedup();
     let entered = |node: &String, step: &str| {
-        let of_step = |fact: &&StepFact| fact.node == *node && fact.step == step;
-        facts.iter().filter(of_step).map(|fact| fact.at_ms).min()
+        let is_step_entry = |fact: &&StepFact| fact.node == *node && fact.step == step;
+        facts
+            .iter()
+            .filter(is_step_entry)
+            .map(|fact| fact.at_ms)
+            .min()
     };
     nodes
         .into_iter()
@@ -219,18 +223,18 @@ fn find_restart<'a>(
     from_ms: u64,
     to_ms: u64,
 ) -> Option<(u64, &'a Process)> {
-    let of_node = || {
+    let node_processes = || {
         observations
             .processes
             .iter()
             .filter(|process| process.database == node)
     };
-    let old_end_ms = of_node()
+    let old_end_ms = node_processes()
         .filter_map(|process| process.ended_at_ms)
         .filter(|ended| (from_ms..=to_ms).contains(ended))
         .min()?;
-    let old = of_node().find(|process| process.ended_at_ms == Some(old_end_ms))?;
-    let new = of_node()
+    let old = node_processes().find(|process| process.ended_at_ms == Some(old_end_ms))?;
+    let new = node_processes()
         .filter(|process| process.started_at_ms > old.started_at_ms)
         .min_by_key(|process| process.started_at_ms)?;
     Some((old_end_ms, new))
@@ -254,13 +258,13 @@ mod tests {
     }
 
     fn process(pid: u32, started_at_ms: u64, ended_at_ms: Option<u64>) -> Process {
-        let life = ProcessInstance {
+        let instance = ProcessInstance {
             pid,
             start_ticks: started_at_ms / 10,
         };
         Process {
             database: "n1".to_owned(),
-            instance: life,
+            instance,
             started_at_ms,
             ended_at_ms,
             digest: None,

@@ -85,7 +85,7 @@ impl Observations {
     /// when that first happened. A database counts only after it has been healthy once.
     pub fn max_unavailable(&self, from_ms: u64, to_ms: u64) -> (usize, u64) {
         let mut healthy: BTreeMap<&str, bool> = BTreeMap::new();
-        let mut most = (0, from_ms);
+        let mut peak = (0, from_ms);
         let mut changes = self.changes.iter().peekable();
         while let Some(change) = changes.next_if(|change| change.at_ms <= to_ms) {
             let is_healthy = matches!(change.health, Health::Healthy { .. });
@@ -94,11 +94,11 @@ impl Observations {
             }
             let next_ms = changes.peek().map_or(to_ms, |next| next.at_ms);
             let down = healthy.values().filter(|healthy| !**healthy).count();
-            if down > most.0 && next_ms >= from_ms {
-                most = (down, change.at_ms.max(from_ms));
+            if down > peak.0 && next_ms >= from_ms {
+                peak = (down, change.at_ms.max(from_ms));
             }
         }
-        most
+        peak
     }
 }
 

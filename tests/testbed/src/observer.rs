@@ -172,7 +172,9 @@ impl ProcessWatcher {
             observations.processes.push(Process {
                 database: database.to_owned(),
                 instance,
-                started_at_ms: self.clock.at_boot_ms(process::start_boot_us(instance)),
+                started_at_ms: self
+                    .clock
+                    .boot_us_to_unix_ms(process::start_boot_us(instance)),
                 ended_at_ms: None,
                 digest: None,
             });

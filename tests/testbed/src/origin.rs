@@ -23,7 +23,7 @@ pub struct Origin {
     directory: PathBuf,
     sent: Arc<AtomicU64>,
     /// Downloads of files whose name contains this string wait until it changes.
-    held: watch::Sender<Option<String>>,
+    blocked_pattern: watch::Sender<Option<String>>,
     server: JoinHandle<()>,
 }
 
@@ -31,27 +31,27 @@ pub struct Origin {
 struct ServerState {
     directory: PathBuf,
     sent: Arc<AtomicU64>,
-    held: watch::Receiver<Option<String>>,
+    blocked_pattern: watch::Receiver<Option<String>>,
 }
 
 impl Origin {
     pub async fn start(address: SocketAddr, directory: PathBuf) -> Result<Self, Error> {
-        let at = |doing| Error::io(doing, address);
+        let io_error = |doing| Error::io(doing, address);
         std::fs::create_dir_all(&directory)
             .map_err(Error::io("create the directory", directory.display()))?;
         let listener = TcpListener::bind(address)
             .await
-            .map_err(at("listen for downloads on"))?;
+            .map_err(io_error("listen for downloads on"))?;
         let sent = Arc::new(AtomicU64::new(0));
-        let (held, holding) = watch::channel(None);
-        let served = ServerState {
+        let (blocked_pattern, blocked_receiver) = watch::channel(None);
+        let state = ServerState {
             directory: directory.clone(),
             sent: sent.clone(),
-            held: holding,
+            blocked_pattern: blocked_receiver,
         };
         let router = Router::new()
             .route("/{*name}", get(serve_file))
-            .with_state(served);
+            .with_state(state);
         let server = tokio::spawn(async move {
             // The server runs until this task is aborted.
             let _ = axum::serve(listener, router).await;
@@ -60,7 +60,7 @@ impl Origin {
             address,
             directory,
             sent,
-            held,
+            blocked_pattern,
             server,
         })
     }
@@ -81,7 +81,7 @@ impl Origin {
 
     /// Stalls downloads of files whose name contains `part`. `None` lets them continue.
     pub fn block_downloads(&self, part: Option<&str>) {
-        self.held.send_replace(part.map(str::to_owned));
+        self.blocked_pattern.send_replace(part.map(str::to_owned));
     }
 
     /// Stops the server and waits until its port is closed.
@@ -101,20 +101,24 @@ impl Drop for Origin {
 /// Serves one file. Paths that could leave the directory get a 404.
 async fn serve_file(
     method: Method,
-    State(mut served): State<ServerState>,
+    State(mut state): State<ServerState>,
     Path(name): Path<String>,
 ) -> Result<Vec<u8>, StatusCode> {
-    let plain = |part: &str| !part.contains('\0') && !["", "..", "."].contains(&part);
-    if !name.split('/').all(plain) {
+    let is_safe_segment = |part: &str| !part.contains('\0') && !["", "..", "."].contains(&part);
+    if !name.split('/').all(is_safe_segment) {
         return Err(StatusCode::NOT_FOUND);
     }
-    let read = tokio::fs::read(served.directory.join(&name)).await;
+    let read = tokio::fs::read(state.directory.join(&name)).await;
     let read = read.map_err(|_| StatusCode::NOT_FOUND)?;
     if method == Method::GET {
-        let is_held = |part: &Option<String>| part.as_ref().is_some_and(|part| name.contains(part));
+        let is_blocked =
+            |part: &Option<String>| part.as_ref().is_some_and(|part| name.contains(part));
         // The wait fails only if the server has been dropped.
-        let _ = served.held.wait_for(|part| !is_held(part)).await;
-        served.sent.fetch_add(read.len() as u64, Ordering::Relaxed);
+        let _ = state
+            .blocked_pattern
+            .wait_for(|part| !is_blocked(part))
+            .await;
+        state.sent.fetch_add(read.len() as u64, Ordering::Relaxed);
     }
     Ok(read)
 }

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 /// How long a process that does not match is rechecked. Between `fork` and `exec`, a new database
 /// shows its parent's command line, but only for far less than this.
-const SETTLED_AFTER_MS: u64 = 1_000;
+const RECHECK_FOR_MS: u64 = 1_000;
 
 /// The subcommand of the built-in supervisor. Its command line may repeat the database's arguments,
 /// so it must be excluded.
@@ -56,7 +56,7 @@ impl Scanner {
             };
             let first_seen_ms = self.unmatched.get(&pid).copied().unwrap_or(now_ms);
             if self.unmatched.contains_key(&pid)
-                && now_ms.saturating_sub(first_seen_ms) > SETTLED_AFTER_MS
+                && now_ms.saturating_sub(first_seen_ms) > RECHECK_FOR_MS
             {
                 unmatched.insert(pid, first_seen_ms);
                 continue;
@@ -83,7 +83,7 @@ impl Scanner {
         let arguments: Vec<&str> = text.split('\0').collect();
         self.data_dirs
             .iter()
-            .position(|data_dir| runs_on(&arguments, data_dir))
+            .position(|data_dir| uses_data_dir(&arguments, data_dir))
     }
 }
 
@@ -118,17 +118,18 @@ pub fn digest(mut file: File) -> io::Result<String> {
 }
 
 /// Returns whether a command line belongs to a database that uses `data_dir`.
-fn runs_on(arguments: &[&str], data_dir: &Path) -> bool {
+fn uses_data_dir(arguments: &[&str], data_dir: &Path) -> bool {
     let is_dir = |text: &str| Path::new(text) == data_dir;
-    let named = arguments.windows(2).any(|pair| {
+    let as_separate_argument = arguments.windows(2).any(|pair| {
         matches!(pair, [flag, value] if matches!(*flag, "-d" | "--data-dir") && is_dir(value))
     });
-    let joined = || {
+    let as_joined_argument = || {
         arguments
             .iter()
             .any(|argument| argument.strip_prefix("--data-dir=").is_some_and(is_dir))
     };
-    (named || joined()) && arguments.get(1) != Some(&SUPERVISOR_SUBCOMMAND)
+    (as_separate_argument || as_joined_argument())
+        && arguments.get(1) != Some(&SUPERVISOR_SUBCOMMAND)
 }
 
 #[cfg(test)]
@@ -138,15 +139,15 @@ mod tests {
     #[test]
     fn matches_data_directory_in_command_line() {
         let dir = Path::new("/data/n1");
-        assert!(runs_on(&["node", "-p", "1", "-d", "/data/n1"], dir));
-        assert!(runs_on(
+        assert!(uses_data_dir(&["node", "-p", "1", "-d", "/data/n1"], dir));
+        assert!(uses_data_dir(
             &["node", "--data-dir", "/data/n1", "--port", "1"],
             dir
         ));
-        assert!(runs_on(&["node", "--data-dir=/data/n1"], dir));
-        assert!(!runs_on(&["node", "--data-dir", "/data/n10"], dir));
-        assert!(!runs_on(&["node", "--config", "/data/n1"], dir));
-        assert!(!runs_on(
+        assert!(uses_data_dir(&["node", "--data-dir=/data/n1"], dir));
+        assert!(!uses_data_dir(&["node", "--data-dir", "/data/n10"], dir));
+        assert!(!uses_data_dir(&["node", "--config", "/data/n1"], dir));
+        assert!(!uses_data_dir(
             &[
                 "aegis-updates",
                 "run-database",

@@ -9,7 +9,7 @@ use hyper::Request;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::load::{Acknowledged, REQUEST_TIMEOUT, value_of};
+use super::load::{Acknowledged, REQUEST_TIMEOUT, parse_value};
 use crate::http_client;
 use crate::http_client::Connection;
 
@@ -41,25 +41,25 @@ pub async fn read_back(
             .collect();
         nodes.spawn(read_back_from(address.clone(), writes));
     }
-    let mut found = ReadBack::default();
+    let mut result = ReadBack::default();
     for node in nodes.join_all().await {
-        found.checked += node.checked;
-        found.lost.extend(node.lost);
+        result.checked += node.checked;
+        result.lost.extend(node.lost);
     }
     for write in acknowledged
         .iter()
         .filter(|write| !databases.contains_key(&write.backend))
     {
-        found.lost.push(format!(
+        result.lost.push(format!(
             "{} was accepted by unknown backend {}",
             write.key, write.backend
         ));
     }
-    found
+    result
 }
 
 async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack {
-    let mut found = ReadBack {
+    let mut result = ReadBack {
         checked: writes.len(),
         lost: Vec::new(),
     };
@@ -76,16 +76,16 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
     for write in writes {
         match read_one(&address, &mut connection, &write.key).await {
             Ok(value) if value.as_ref() == Some(&write.value) => {}
-            Ok(value) => found.lost.push(format!(
+            Ok(value) => result.lost.push(format!(
                 "{} on {} is {value:?} instead of `{}`",
                 write.key, write.backend, write.value
             )),
-            Err(error) => found
+            Err(error) => result
                 .lost
                 .push(format!("{} on {}: {error}", write.key, write.backend)),
         }
     }
-    found
+    result
 }
 
 async fn read_one(
@@ -106,5 +106,5 @@ async fn read_one(
     };
     let response = open.send(request, REQUEST_TIMEOUT).await?;
     *connection = Some(open);
-    Ok(value_of(response.body()))
+    Ok(parse_value(response.body()))
 }

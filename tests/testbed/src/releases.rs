@@ -87,11 +87,14 @@ impl Recipe {
 }
 
 async fn run(mut command: Command, what: &str) -> Result<(), Error> {
-    let at = command.as_std().get_program().display().to_string();
-    let output = command.output().await.map_err(Error::io("run", &at))?;
+    let program = command.as_std().get_program().display().to_string();
+    let output = command.output().await.map_err(Error::io("run", &program))?;
     if output.status.success() {
         return Ok(());
     }
     let why = String::from_utf8_lossy(&output.stderr);
-    Err(Error(format!("{at} failed to {what}: {}", why.trim_end())))
+    Err(Error(format!(
+        "{program} failed to {what}: {}",
+        why.trim_end()
+    )))
 }

@@ -24,7 +24,7 @@ const STEPS: [&str; 8] = [
 ];
 
 /// The maximum number of failed requests to list.
-const QUOTED_MAX: usize = 5;
+const FAILURE_SAMPLES_MAX: usize = 5;
 
 /// Returns whether there is at least one scenario and all checks passed.
 pub fn all_passed(scenarios: &[ScenarioResult]) -> bool {
@@ -58,9 +58,9 @@ fn render_scenario(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Re
         "{}: {}  ({} in {took_s:.1} s)",
         scenario.name, scenario.title, scenario.status
     )?;
-    let passes = node_updates(&scenario.facts);
-    render_order(text, scenario, &passes)?;
-    render_node_updates(text, scenario, &passes)?;
+    let updates = node_updates(&scenario.facts);
+    render_order(text, scenario, &updates)?;
+    render_node_updates(text, scenario, &updates)?;
     render_databases(text, scenario)?;
     render_traffic(text, scenario)?;
     writeln!(text, "  checks")?;
@@ -74,14 +74,18 @@ fn render_scenario(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Re
 fn render_order(
     text: &mut String,
     scenario: &ScenarioResult,
-    passes: &[NodeUpdate],
+    updates: &[NodeUpdate],
 ) -> std::fmt::Result {
-    let order: Vec<String> = passes
+    let order: Vec<String> = updates
         .iter()
         .map(|update| {
             let role = if update.leader { "leader" } else { "follower" };
-            let led = scenario.initial_leader.as_ref() == Some(&update.node);
-            let note = if led { ", initial leader" } else { "" };
+            let was_initial_leader = scenario.initial_leader.as_ref() == Some(&update.node);
+            let note = if was_initial_leader {
+                ", initial leader"
+            } else {
+                ""
+            };
             format!("{} ({role} in term {}{note})", update.node, update.term)
         })
         .collect();
@@ -96,7 +100,7 @@ fn render_order(
 fn render_node_updates(
     text: &mut String,
     scenario: &ScenarioResult,
-    passes: &[NodeUpdate],
+    updates: &[NodeUpdate],
 ) -> std::fmt::Result {
     let staging: Vec<String> = staging_ms(&scenario.facts)
         .into_iter()
@@ -109,7 +113,7 @@ fn render_node_updates(
             staging.join(", ")
         )?;
     }
-    if passes.is_empty() {
+    if updates.is_empty() {
         return Ok(());
     }
     write!(text, "  time       {:<8}{:>9}", "node", "start")?;
@@ -118,7 +122,7 @@ fn render_node_updates(
     }
     writeln!(text, "{:>9}  result", "overhead")?;
     let mut overheads = Vec::new();
-    for (index, update) in passes.iter().enumerate() {
+    for (index, update) in updates.iter().enumerate() {
         write!(
             text,
             "             {:<8}{:>9}",
@@ -131,15 +135,21 @@ fn render_node_updates(
                 .map_or("-".to_owned(), |ms| format!("{ms} ms"));
             write!(text, "{cell:>12}")?;
         }
-        let own = overhead(passes, index, &scenario.observations);
-        overheads.extend(own.map(|own| own.total_ms()));
-        let cell = own.map_or("-".to_owned(), |own| format!("{} ms", own.total_ms()));
+        let node_overhead = overhead(updates, index, &scenario.observations);
+        overheads.extend(node_overhead.map(|node_overhead| node_overhead.total_ms()));
+        let cell = node_overhead.map_or("-".to_owned(), |node_overhead| {
+            format!("{} ms", node_overhead.total_ms())
+        });
         writeln!(text, "{cell:>9}  {}", update.last_step())?;
-        if let Some(own) = own {
+        if let Some(node_overhead) = node_overhead {
             writeln!(
                 text,
                 "             {:<8}overhead: scheduling {} ms, file operations {} ms, stop to start {} ms, detecting the start {} ms",
-                "", own.scheduling_ms, own.files_ms, own.stop_to_start_ms, own.detection_ms
+                "",
+                node_overhead.scheduling_ms,
+                node_overhead.files_ms,
+                node_overhead.stop_to_start_ms,
+                node_overhead.detection_ms
             )?;
         }
     }
@@ -211,7 +221,7 @@ fn render_traffic(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Res
         percentile(0.99),
         percentile(1.0)
     )?;
-    for sent in failed.iter().take(QUOTED_MAX) {
+    for sent in failed.iter().take(FAILURE_SAMPLES_MAX) {
         writeln!(
             text,
             "             {} {sent}",

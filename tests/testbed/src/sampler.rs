@@ -62,8 +62,8 @@ async fn poll_status(api: Api, plan: String, clock: Clock, events: Arc<Mutex<Vec
         let now_ms = clock.now_ms();
         let status = match response {
             Ok(Ok(response)) if response.status.is_success() => {
-                let shown: Option<PlanResponse> = api::parse(response.body).ok();
-                shown.map(|shown| format!("{:?}", shown.plan.status))
+                let parsed: Option<PlanResponse> = api::parse(response.body).ok();
+                parsed.map(|parsed| format!("{:?}", parsed.plan.status))
             }
             _ => continue,
         };

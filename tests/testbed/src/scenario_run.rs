@@ -29,7 +29,7 @@ pub const RATE_PER_S: u32 = 240;
 pub const CONNECTIONS: u32 = 24;
 pub const RATE_MIN_PER_S: f64 = 200.0;
 /// How many requests must finish before the plan's first step, and again after its last.
-const REQUESTS_AROUND: usize = 100;
+const REQUESTS_BEFORE_AND_AFTER: usize = 100;
 
 /// The timeout of waits that normally take seconds, with slack for a loaded machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,7 +86,7 @@ pub struct ScenarioRun {
     printed: Printed,
     initial_leader: Option<String>,
     observer: Observer,
-    front: Box<dyn LoadBalancer>,
+    load_balancer: Box<dyn LoadBalancer>,
     load: Load,
     spec: ScenarioSpec,
 }
@@ -103,8 +103,8 @@ impl ScenarioRun {
     /// Starts the built-in balancer, the observer and the load, and then the plan.
     pub async fn start(cluster: &Cluster, spec: ScenarioSpec) -> Result<Self, Error> {
         let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-        let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        let balancer = Balancer::start(any, backends, cluster.tools.clock)
+        let any_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+        let balancer = Balancer::start(any_port, backends, cluster.tools.clock)
             .await
             .map_err(Error::io("start", "the balancer"))?;
         Self::start_behind(Box::new(balancer), cluster, spec).await
@@ -112,7 +112,7 @@ impl ScenarioRun {
 
     /// Like `start`, but sends the load through the given balancer.
     pub async fn start_behind(
-        front: Box<dyn LoadBalancer>,
+        load_balancer: Box<dyn LoadBalancer>,
         cluster: &Cluster,
         spec: ScenarioSpec,
     ) -> Result<Self, Error> {
@@ -125,10 +125,10 @@ impl ScenarioRun {
         let observer =
             Observer::start(observed, clock).map_err(Error::io("start", "the observer"))?;
         wait_all_healthy(cluster, &observer).await?;
-        wait_all_in_rotation(cluster, front.as_ref()).await?;
+        wait_all_in_rotation(cluster, load_balancer.as_ref()).await?;
         let load = Load::start(
             &load::LoadConfig {
-                balancer: front.address(),
+                balancer: load_balancer.address(),
                 connections: CONNECTIONS,
                 rate_per_s: RATE_PER_S,
                 write_every: spec.write_every,
@@ -137,7 +137,7 @@ impl ScenarioRun {
             clock,
         );
         wait_until(WAIT_TIMEOUT, "the load generator is running", async || {
-            load.sent() > REQUESTS_AROUND
+            load.sent() > REQUESTS_BEFORE_AND_AFTER
         })
         .await?;
         let mut journal = Journal::new(cluster.api.clone());
@@ -158,7 +158,7 @@ impl ScenarioRun {
             },
             initial_leader,
             observer,
-            front,
+            load_balancer,
             load,
             spec,
         })
@@ -210,7 +210,7 @@ impl ScenarioRun {
         expected: Expected,
     ) -> Result<ScenarioResult, Error> {
         let after = self.load.sent();
-        let sent_more = async || self.load.sent() > after + REQUESTS_AROUND;
+        let sent_more = async || self.load.sent() > after + REQUESTS_BEFORE_AND_AFTER;
         wait_until(
             WAIT_TIMEOUT,
             "the load generator has sent more requests",
@@ -234,7 +234,7 @@ impl ScenarioRun {
             connections: CONNECTIONS,
             load: log,
             read_back,
-            balancer: self.front.events(),
+            balancer: self.load_balancer.events(),
             observations: seen,
             expected,
         })
@@ -252,18 +252,18 @@ impl ScenarioRun {
 
     /// Returns the plan's latest status in the journal.
     fn status(&self) -> String {
-        let of_plan = |fact: &Fact| match fact {
+        let plan_status = |fact: &Fact| match fact {
             Fact::PlanStatus { plan, to, .. } if *plan == self.plan => Some(to.clone()),
             _ => None,
         };
         let mut records = self.journal.records.iter();
-        let last = records.rfind(|record| of_plan(&record.fact).is_some());
-        last.and_then(|record| of_plan(&record.fact))
+        let last = records.rfind(|record| plan_status(&record.fact).is_some());
+        last.and_then(|record| plan_status(&record.fact))
             .unwrap_or_else(|| "Pending".to_owned())
     }
 
     fn show_traffic(&mut self) {
-        let events = self.front.events();
+        let events = self.load_balancer.events();
         for event in events
             .get(self.printed.balancer_events..)
             .unwrap_or_default()
@@ -299,11 +299,14 @@ pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) -> Result<
     wait_until(WAIT_TIMEOUT, what, async || names.iter().all(healthy)).await
 }
 
-async fn wait_all_in_rotation(cluster: &Cluster, front: &dyn LoadBalancer) -> Result<(), Error> {
+async fn wait_all_in_rotation(
+    cluster: &Cluster,
+    load_balancer: &dyn LoadBalancer,
+) -> Result<(), Error> {
     let count = cluster.hosts.len();
     let what = "every database is in rotation";
     wait_until(WAIT_TIMEOUT, what, async || {
-        front.in_rotation().len() == count
+        load_balancer.in_rotation().len() == count
     })
     .await
 }

@@ -65,47 +65,47 @@ impl Secrets {
     /// request.
     pub async fn search(&self, cluster: &Cluster) -> Result<Vec<TraceEvent>, Error> {
         // Send these first, so that anything they cause to be logged is searched below.
-        let mut lines = self.search_rejections(cluster).await?;
+        let mut events = self.search_rejections(cluster).await?;
         for path in API_PATHS {
             let response = cluster.api.get(path, REQUEST_TIMEOUT).await?;
-            lines.push(self.scan(path, response.to_string().as_bytes()));
+            events.push(self.scan(path, response.to_string().as_bytes()));
         }
         let mut journal = super::journal::Journal::new(cluster.api.clone());
         journal.fetch_new().await?;
         let records = format!("{:?}", journal.records);
-        lines.push(self.scan("the journal", records.as_bytes()));
+        events.push(self.scan("the journal", records.as_bytes()));
         for host in &cluster.hosts {
             let metrics =
                 http_client::get(&host.ports.probes.address(), "/metrics", REQUEST_TIMEOUT).await;
             let metrics = metrics.ok().filter(|(status, _)| status.is_success());
             let (_, metrics) = metrics.unwrap_or_default();
-            lines.push(self.scan(&format!("the metrics of {}", host.name), &metrics));
+            events.push(self.scan(&format!("the metrics of {}", host.name), &metrics));
             let others = files(&host.directory).into_iter();
             for path in others.filter(|path| !self.secret_files.contains(path)) {
                 // A store may have deleted the file since it was listed.
                 let bytes = fs::read(&path).unwrap_or_default();
                 if !bytes.is_empty() {
-                    lines.push(self.scan(&path.display().to_string(), &bytes));
+                    events.push(self.scan(&path.display().to_string(), &bytes));
                 }
             }
         }
-        Ok(lines)
+        Ok(events)
     }
 
     /// Sends requests that contain a secret and must be rejected, and searches the responses.
     async fn search_rejections(&self, cluster: &Cluster) -> Result<Vec<TraceEvent>, Error> {
         let admin = &cluster.api.token;
-        let own = self
+        let file_contents = self
             .secret_files
             .iter()
             .filter_map(|path| fs::read_to_string(path).ok());
-        let others = own
+        let others = file_contents
             .filter(|text| is_token(text))
             .map(|text| text.trim().to_owned());
         // None of these tokens has the admin role. The last is the administrator's token with a
         // typo.
         let tokens: Vec<String> = others.chain([format!("{admin}0")]).collect();
-        let (mut lines, mut responses) = (Vec::new(), String::new());
+        let (mut events, mut responses) = (Vec::new(), String::new());
         for (number, token) in tokens.into_iter().enumerate() {
             let members = cluster.api.members.clone();
             let (api, id) = (
@@ -123,7 +123,7 @@ impl Secrets {
             let response = response.map_err(|why| Error(why.to_string()))?;
             responses += &response.body.to_string();
             let (token, status) = (id, response.status.as_u16());
-            lines.push(TraceEvent::Write { token, status });
+            events.push(TraceEvent::TokenRequested { token, status });
         }
         let url = format!("http://admin:{admin}@127.0.0.1:1/release?token={admin}");
         let plan = json!({ "version": "9.0.0", "binary_url": url, "sha256": "0".repeat(64) });
@@ -135,18 +135,18 @@ impl Secrets {
             Err(refused) => responses += &refused.0,
             Ok(_) => return Err(Error("a plan with a foreign origin was made".to_owned())),
         }
-        lines.push(self.scan("the refusals", responses.as_bytes()));
-        Ok(lines)
+        events.push(self.scan("the refusals", responses.as_bytes()));
+        Ok(events)
     }
 
     /// Searches `bytes` for every secret. A hex secret is also searched for in decoded form.
     fn scan(&self, place: &str, bytes: &[u8]) -> TraceEvent {
-        let is_there = |text: &str| {
+        let is_present = |text: &str| {
             contains(bytes, text.as_bytes())
                 || hex::decode(text).is_ok_and(|raw| contains(bytes, &raw))
         };
-        let found = self.texts.iter().filter(|(_, text)| is_there(text));
-        TraceEvent::Searched {
+        let found = self.texts.iter().filter(|(_, text)| is_present(text));
+        TraceEvent::SecretSearch {
             place: place.to_owned(),
             bytes: bytes.len(),
             found: found.map(|(name, _)| name.clone()).collect(),
@@ -171,9 +171,11 @@ fn secret_part(text: &str) -> Option<&str> {
     }
     // Skip the algorithm identifier at the start of a key, and the public key that may follow the
     // private one.
-    let mut lines = text.lines();
-    lines.next().filter(|first| first.contains("PRIVATE KEY"))?;
-    lines.next()?.get(48..64)
+    let mut events = text.lines();
+    events
+        .next()
+        .filter(|first| first.contains("PRIVATE KEY"))?;
+    events.next()?.get(48..64)
 }
 
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -198,7 +200,7 @@ mod tests {
         let token = format!("aut_{}", "c3".repeat(32));
         let mut secrets = Secrets::default();
         secrets.add("it", secret_part(&token).unwrap());
-        let is_found = |bytes: &[u8]| matches!(secrets.scan("here", bytes), TraceEvent::Searched { found, .. } if found.contains("it"));
+        let is_found = |bytes: &[u8]| matches!(secrets.scan("here", bytes), TraceEvent::SecretSearch { found, .. } if found.contains("it"));
         assert!(is_found(format!("Bearer {token}\n").as_bytes()));
         assert!(is_found(&[0xc3; 40]));
         assert!(!is_found(&[0xc3; 31]));

@@ -96,14 +96,14 @@ pub async fn wait_for_fact(
     journal: &mut Journal,
     begin: usize,
     timeout: Duration,
-    is: impl Fn(&Fact) -> bool,
+    predicate: impl Fn(&Fact) -> bool,
 ) -> Result<Record, String> {
     let end = Instant::now() + timeout;
     loop {
         // A failed read is retried, because some member will respond again soon.
         let _ = journal.fetch_new().await;
         let mut records = journal.records.iter().skip(begin);
-        if let Some(found) = records.find(|record| is(&record.fact)) {
+        if let Some(found) = records.find(|record| predicate(&record.fact)) {
             return Ok(found.clone());
         }
         if Instant::now() >= end {
@@ -117,15 +117,15 @@ pub async fn wait_for_fact(
 
 /// Replaces `lines` in each host's configuration file with the result of `replacement`, and
 /// restarts its daemon.
-pub async fn configure(cluster: &mut Cluster, lines: &str, instead: impl Fn(&Host) -> String) {
+pub async fn configure(cluster: &mut Cluster, lines: &str, replacement: impl Fn(&Host) -> String) {
     for name in cluster.names() {
         let host = cluster.host_mut(&name).unwrap();
         let text = std::fs::read_to_string(host.config_path()).unwrap();
-        let (lines, instead) = (format!("{lines}\n"), format!("{}\n", instead(host)));
+        let (lines, replacement) = (format!("{lines}\n"), format!("{}\n", replacement(host)));
         assert!(text.contains(&lines), "{text}");
         // The supervisor rereads the file, and must not find it half written.
         let next = host.config_path().with_extension("next");
-        std::fs::write(&next, text.replace(&lines, &instead)).unwrap();
+        std::fs::write(&next, text.replace(&lines, &replacement)).unwrap();
         std::fs::rename(next, host.config_path()).unwrap();
         host.stop().await.unwrap();
         cluster.start_daemon(&name).unwrap();
@@ -151,22 +151,28 @@ pub fn signal(pid: u32, signal: Signal) {
 }
 
 /// Returns a CLI command, without arguments, that uses this host's control socket.
-pub fn command(cluster: &Cluster, on: &str) -> tokio::process::Command {
+pub fn command(cluster: &Cluster, host_name: &str) -> tokio::process::Command {
     let mut command = cluster.tools.command();
-    let socket = cluster.host(on).unwrap().directory.join("control.sock");
+    let socket = cluster
+        .host(host_name)
+        .unwrap()
+        .directory
+        .join("control.sock");
     command.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
     command
 }
 
 /// Runs the CLI on a host and returns its output.
-pub async fn run_cli(cluster: &Cluster, on: &str, arguments: &[&str]) -> Output {
-    let host = cluster.host(on).unwrap();
-    host.run(command(cluster, on), arguments).await.unwrap()
+pub async fn run_cli(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> Output {
+    let host = cluster.host(host_name).unwrap();
+    host.run(command(cluster, host_name), arguments)
+        .await
+        .unwrap()
 }
 
 /// Runs the CLI on a host and asserts that it succeeds.
-pub async fn run_cli_ok(cluster: &Cluster, on: &str, arguments: &[&str]) {
-    let done = run_cli(cluster, on, arguments).await;
+pub async fn run_cli_ok(cluster: &Cluster, host_name: &str, arguments: &[&str]) {
+    let done = run_cli(cluster, host_name, arguments).await;
     assert!(done.status.success(), "{arguments:?}: {done:?}");
 }
 

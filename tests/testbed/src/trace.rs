@@ -25,9 +25,11 @@ pub struct Header {
     pub max_unavailable: usize,
     pub quorum_loss_grace_ms: u64,
     /// How soon a plan must end or pause, measured from the last fault or from `from_ms`.
-    pub rest_within_ms: u64,
+    #[serde(rename = "rest_within_ms")]
+    pub settle_within_ms: u64,
     /// SHA-256 of the binary that every database ran initially.
-    pub installed: String,
+    #[serde(rename = "installed")]
+    pub initial_sha256: String,
     pub from_ms: u64,
     pub to_ms: u64,
 }
@@ -63,7 +65,8 @@ pub enum TraceEvent {
     #[serde(rename = "rest")]
     FinalState(FinalState),
     /// The longest time between two scans of the process list.
-    Gap {
+    #[serde(rename = "gap")]
+    ScanGap {
         ms: u64,
     },
     /// The log index at which a state snapshot raised its write fence, as reported by the API. The
@@ -74,7 +77,8 @@ pub enum TraceEvent {
     },
     /// A client requested a token with this name and got this HTTP status. Creating a token needs
     /// the admin role and is blocked by the write fence.
-    Write {
+    #[serde(rename = "write")]
+    TokenRequested {
         token: String,
         status: u16,
     },
@@ -88,8 +92,10 @@ pub enum TraceEvent {
         epoch: u64,
     },
     /// A member served a cached value from this cache epoch, for a request sent at `requested_us`.
-    Served {
-        asked_us: u64,
+    #[serde(rename = "served")]
+    CacheServed {
+        #[serde(rename = "asked_us")]
+        requested_us: u64,
         member: String,
         key: String,
         epoch: u64,
@@ -98,10 +104,12 @@ pub enum TraceEvent {
     #[serde(rename = "back")]
     RollbackRequested {
         plan: PlanId,
-        refused: Option<String>,
+        #[serde(rename = "refused")]
+        error_code: Option<String>,
     },
     /// A location was searched for secrets. `found` holds their names, never their values.
-    Searched {
+    #[serde(rename = "searched")]
+    SecretSearch {
         place: String,
         bytes: usize,
         found: BTreeSet<String>,
@@ -137,7 +145,8 @@ pub struct Plan {
     pub sha256: String,
     pub version: String,
     /// Whether the release works correctly and can be downloaded.
-    pub sound: bool,
+    #[serde(rename = "sound")]
+    pub release_works: bool,
     /// Whether the release crashes or breaks a serving database, so that client requests may fail.
     pub harms_clients: bool,
 }
@@ -177,7 +186,8 @@ pub struct Traffic {
     pub sent: usize,
     pub failed: usize,
     /// A sample of the failed requests.
-    pub quoted: Vec<String>,
+    #[serde(rename = "quoted")]
+    pub failure_samples: Vec<String>,
     pub acknowledged: usize,
     pub read_back: usize,
     pub lost: Vec<String>,
@@ -193,7 +203,8 @@ pub struct FinalState {
     /// Whether the API reported mixed versions.
     pub mixed: bool,
     /// The number of next steps that the API suggested.
-    pub next: usize,
+    #[serde(rename = "next")]
+    pub next_steps: usize,
     /// Whether each node's host reported ready.
     pub ready: BTreeMap<String, bool>,
 }

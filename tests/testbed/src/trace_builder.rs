@@ -31,7 +31,7 @@ impl Trace {
                 },
             });
         self.events.extend(changes);
-        self.events.push(TraceEvent::Gap {
+        self.events.push(TraceEvent::ScanGap {
             ms: observations.scan_gap_ms_max,
         });
     }

@@ -16,8 +16,8 @@ impl Trace {
             Err(why) => Err(Error(format!("failed to serialize the trace: {why}"))),
         };
         line(serde_json::to_string(&self.header))?;
-        for each in &self.events {
-            line(serde_json::to_string(each))?;
+        for event in &self.events {
+            line(serde_json::to_string(event))?;
         }
         fs::write(path, text).map_err(Error::io("write", path.display()))
     }

@@ -45,7 +45,7 @@ impl Trace {
     /// Returns the name and HTTP status of each token creation request.
     pub fn token_requests(&self) -> impl Iterator<Item = (&str, u16)> {
         self.events.iter().filter_map(|event| match event {
-            TraceEvent::Write { token, status } => Some((token.as_str(), *status)),
+            TraceEvent::TokenRequested { token, status } => Some((token.as_str(), *status)),
             _ => None,
         })
     }
@@ -68,7 +68,7 @@ impl Trace {
 
     pub fn final_states(&self) -> impl Iterator<Item = &FinalState> {
         self.events.iter().filter_map(|event| match event {
-            TraceEvent::FinalState(rest) => Some(rest),
+            TraceEvent::FinalState(state) => Some(state),
             _ => None,
         })
     }
@@ -78,7 +78,7 @@ impl Trace {
     /// rejoins.
     pub fn nodes_of(&self, plan: &str) -> BTreeSet<&str> {
         let ended = self.all_facts().filter(|entry| {
-            matches!(&entry.fact, Fact::PlanStatus { plan: of, .. } if of.to_string() == plan)
+            matches!(&entry.fact, Fact::PlanStatus { plan: fact_plan, .. } if fact_plan.to_string() == plan)
         });
         let ended = ended.last().map(|entry| (entry.index, entry.ordinal));
         let mut nodes: BTreeSet<&str> = self.header.nodes.iter().map(String::as_str).collect();

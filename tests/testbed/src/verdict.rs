@@ -83,19 +83,19 @@ fn updated_nodes(scenario: &ScenarioResult) -> Verdict {
 }
 
 fn order(scenario: &ScenarioResult) -> Verdict {
-    let passes = node_updates(&scenario.facts);
+    let all_updates = node_updates(&scenario.facts);
     // Ignore rollbacks unless there is nothing else. They depend on the node's own state and can
     // happen at any time.
-    let updates: Vec<&NodeUpdate> = passes
+    let updates: Vec<&NodeUpdate> = all_updates
         .iter()
         .filter(|update| !update.is_rollback())
         .collect();
     let updates = if updates.is_empty() {
-        passes.iter().collect()
+        all_updates.iter().collect()
     } else {
         updates
     };
-    let mut wrong: Vec<String> = updates
+    let mut problems: Vec<String> = updates
         .iter()
         .filter(|update| update.leader)
         .map(|update| {
@@ -108,23 +108,23 @@ fn order(scenario: &ScenarioResult) -> Verdict {
     if scenario.expected.order == UpdateOrder::LeaderLast {
         match (&scenario.initial_leader, updates.last()) {
             (Some(leader), Some(last)) => {
-                let leader_is_due = updates.iter().any(|update| update.node == *leader);
-                if leader_is_due && last.node != *leader {
-                    wrong.push(format!(
+                let leader_was_updated = updates.iter().any(|update| update.node == *leader);
+                if leader_was_updated && last.node != *leader {
+                    problems.push(format!(
                         "the initial leader {leader} was updated before {}",
                         last.node
                     ));
                 }
             }
-            (None, _) => wrong.push("the initial leader is unknown".to_owned()),
-            (Some(_), None) => wrong.push("no node was updated".to_owned()),
+            (None, _) => problems.push("the initial leader is unknown".to_owned()),
+            (Some(_), None) => problems.push("no node was updated".to_owned()),
         }
     }
-    let ok = wrong.is_empty();
+    let ok = problems.is_empty();
     let detail = if ok {
         "followers first, and no node while it was the leader".to_owned()
     } else {
-        wrong.join("; ")
+        problems.join("; ")
     };
     Verdict {
         name: "order",
@@ -230,7 +230,7 @@ fn writes(scenario: &ScenarioResult) -> Verdict {
 }
 
 fn availability(scenario: &ScenarioResult) -> Verdict {
-    let (most, at_ms) = scenario
+    let (peak, at_ms) = scenario
         .observations
         .max_unavailable(scenario.from_ms, scenario.to_ms);
     let limit = scenario.expected.max_unavailable;
@@ -238,13 +238,13 @@ fn availability(scenario: &ScenarioResult) -> Verdict {
         "+{:.2} s",
         at_ms.saturating_sub(scenario.from_ms) as f64 / 1_000.0
     );
-    let detail = match most {
+    let detail = match peak {
         0 => "every database stayed healthy".to_owned(),
-        _ => format!("at most {most} unhealthy at once (first at {at}; limit: {limit})"),
+        _ => format!("at most {peak} unhealthy at once (first at {at}; limit: {limit})"),
     };
     Verdict {
         name: "availability",
-        ok: most <= limit,
+        ok: peak <= limit,
         detail,
     }
 }
@@ -328,7 +328,7 @@ fn versions(scenario: &ScenarioResult) -> Verdict {
     let found = each_database(scenario, |name, expected| {
         let version = match scenario.observations.health_at(name, scenario.to_ms) {
             Some(Health::Healthy { version }) => version.clone(),
-            Some(Health::Unhealthy { response: answer }) => format!("unhealthy ({answer})"),
+            Some(Health::Unhealthy { response: body }) => format!("unhealthy ({body})"),
             Some(Health::Unreachable) | None => "unreachable".to_owned(),
         };
         (

@@ -32,7 +32,7 @@ fn passing_result() -> ScenarioResult {
         observations.changes.push(change(500, node, Some("1.0.0")));
         let ended_at_ms = nodes
             .iter()
-            .position(|taken| *taken == node)
+            .position(|updated| *updated == node)
             .map(|index| 12_000 + 5_000 * index as u64);
         observations
             .processes
@@ -138,14 +138,14 @@ fn process(
     ended_at_ms: Option<u64>,
     digest: &str,
 ) -> Process {
-    let life = ProcessInstance {
+    let instance = ProcessInstance {
         pid,
         start_ticks: started_at_ms / 10,
     };
     let digest = Some(digest.to_owned());
     Process {
         database: database.to_owned(),
-        instance: life,
+        instance,
         started_at_ms,
         ended_at_ms,
         digest,
@@ -255,13 +255,13 @@ fn each_defect_fails_its_check() {
         let found = failed_checks(&result);
         assert!(found.contains(&what), "{what} is not among {found:?}");
         // The `availability` defect leaves databases down at the end, which also fails `versions`.
-        let also: Vec<_> = found
+        let other_failures: Vec<_> = found
             .iter()
             .filter(|found| **found != what && **found != "versions")
             .collect();
         assert!(
-            also.is_empty(),
-            "the defect for {what} also failed {also:?}"
+            other_failures.is_empty(),
+            "the defect for {what} also failed {other_failures:?}"
         );
         assert!(render(&[result]).contains(&format!("FAIL  {what}")));
     }

@@ -83,7 +83,7 @@ pub struct Client {
 struct Member {
     /// The socket path or URL, for error messages.
     name: String,
-    base: String,
+    base_url: String,
     http: reqwest::Client,
 }
 
@@ -132,15 +132,15 @@ impl Client {
     /// leader.
     pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let with = |consistency: Consistency| {
+        let path_with = |consistency: Consistency| {
             let value = consistency.to_possible_value();
             let value = value.as_ref().map_or("", |value| value.get_name());
             format!("{path}{separator}consistency={value}")
         };
         if let Some(consistency) = self.settings.consistency {
-            return self.get_plain(&with(consistency)).await;
+            return self.get_plain(&path_with(consistency)).await;
         }
-        let local = with(Consistency::Local);
+        let local = path_with(Consistency::Local);
         // Without a leader, a linearizable read waits out each member's read timeout. Pay that cost
         // only once.
         if self.was_leaderless() {
@@ -362,7 +362,7 @@ impl Client {
             let left = end.saturating_duration_since(sent_at) / untried.max(1);
             untried = untried.saturating_sub(1);
             let sent = self.attempt(member, &request).timeout(left).send().await;
-            let (error, pause, took) = match sent {
+            let (error, pause, elapsed) = match sent {
                 Ok(response) if response.status().is_success() => {
                     let why = |error: reqwest::Error| Error::NotUnderstood {
                         member: member.name.clone(),
@@ -405,10 +405,10 @@ impl Client {
                 }
                 _ => self.next_member(),
             }
-            let given_up = !reached && started.elapsed() >= UNREACHABLE_TIMEOUT;
+            let is_unreachable = !reached && started.elapsed() >= UNREACHABLE_TIMEOUT;
             // Stop if there is no time to wait for another response. A timed-out attempt would
             // replace the server's definite error with an unknown outcome.
-            if given_up || Instant::now() + pause + took >= end {
+            if is_unreachable || Instant::now() + pause + elapsed >= end {
                 return Err(unknown_outcome.unwrap_or(error));
             }
             sleep(pause).await;
@@ -429,7 +429,7 @@ impl Client {
     }
 
     fn request(&self, member: &Member, method: Method, path: &str) -> reqwest::RequestBuilder {
-        let url = format!("{}{PREFIX}{path}", member.base);
+        let url = format!("{}{PREFIX}{path}", member.base_url);
         let mut request = member.http.request(method, url);
         if let Some(token) = &self.settings.token {
             request = request.bearer_auth(token);
@@ -489,7 +489,11 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
             error_chain(&error)
         ))
     })?;
-    Ok(Member { name, base, http })
+    Ok(Member {
+        name,
+        base_url: base,
+        http,
+    })
 }
 
 fn retry_after(response: &Response) -> Duration {

@@ -81,8 +81,12 @@ const EPOCHS: &[Column<Epochs>] = columns![Epochs:
 ];
 
 fn format_replacements(replacements: &[Replacement]) -> String {
-    let describe =
-        |one: &Replacement| format!("{} with {} at epoch {}", one.old, one.new, one.epoch);
+    let describe = |replacement: &Replacement| {
+        format!(
+            "{} with {} at epoch {}",
+            replacement.old, replacement.new, replacement.epoch
+        )
+    };
     output::cell(&replacements.iter().map(describe).collect::<Vec<_>>())
 }
 
@@ -142,7 +146,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
             for due in epochs
                 .replacements
                 .iter()
-                .filter(|one| one.epoch == from + 1)
+                .filter(|replacement| replacement.epoch == from + 1)
             {
                 note!("replaced administrator {} with {}", due.old, due.new);
             }

@@ -75,8 +75,8 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
         signature: signature.await.map_err(Failure::usage)?.into(),
     };
     let path = format!("{path}/approvals");
-    let answer: PlanWriteResponse = session.client.post(&path, &body).await?;
-    if let PlanRef::Whole(plan) = answer.plan {
+    let response: PlanWriteResponse = session.client.post(&path, &body).await?;
+    if let PlanRef::Whole(plan) = response.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
         if given < needed || !plan.approvals_missing.is_empty() {
             note!("approved; the plan has {given} of {needed} required approvals")
@@ -143,18 +143,18 @@ pub async fn wait_for_approval(
         }
     };
     tokio::select! {
-        approved = approved(session, id) => approved.map(|()| true),
+        poll_until_approved = poll_until_approved(session, id) => poll_until_approved.map(|()| true),
         () = timed_out => leave_pending(),
         _ = tokio::signal::ctrl_c() => leave_pending(),
     }
 }
 
 /// Polls until the plan has all its approvals or is no longer pending. Prints each new approver.
-async fn approved(session: &Session, id: &str) -> Result<(), Failure> {
+async fn poll_until_approved(session: &Session, id: &str) -> Result<(), Failure> {
     let mut announced: Vec<String> = Vec::new();
     loop {
-        let shown: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
-        let plan = shown.plan;
+        let response: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
+        let plan = response.plan;
         for name in plan
             .approved_by
             .iter()

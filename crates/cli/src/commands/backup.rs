@@ -59,15 +59,15 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
 
 async fn backup(session: &Session) -> Result<(), Failure> {
     if io::stdout().is_terminal() {
-        let how = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
+        let message = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
                    `aegis-updates cluster backup | age -r KEY > FILE` to encrypt it";
-        return Err(Failure::usage(how));
+        return Err(Failure::usage(message));
     }
     let backup = fetch_verified_state(session).await?;
     let (cluster, epoch) = (backup.cluster.clone(), backup.epoch);
-    let head = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
-    let head = head.map_err(|error| Failure::usage(error.to_string()))?;
-    term::written(&head)
+    let header = serde_json::to_string(&Versioned::new(BackupHeader { backup }));
+    let header = header.map_err(|error| Failure::usage(error.to_string()))?;
+    term::written(&header)
         .map_err(|error| Failure::usage(format!("failed to write the backup: {error}")))?;
     journal::export(session).await?;
     note!(
@@ -134,9 +134,9 @@ fn read_backup(file: &Path) -> Result<Records, Failure> {
         .map_err(|error| invalid(error.to_string()))?;
     let first = first.unwrap_or_default();
     format::check(first.as_bytes()).map_err(|newer| invalid(newer.to_string()))?;
-    let head = serde_json::from_str(&first);
+    let header = serde_json::from_str(&first);
     let BackupHeader { backup } =
-        head.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
+        header.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
     let export = verify_export(file, &[])?
         .map_err(|what| invalid(format!("the backup was modified: {what}")))?;

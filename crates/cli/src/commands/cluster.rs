@@ -207,7 +207,7 @@ const LEADER: &[Column<Cluster>] = columns![Cluster:
 ];
 const MEMBERS: &[Column<Member>] = columns![Member:
     "NODE" node, "MEMBER" member, "ROLE" role, "LEADER" leads, "PEER" peer, "API" api, "ZONE" zone,
-    "MAX VERSION" supports as newest,
+    "MAX VERSION" supports as format_max_version,
 ];
 
 pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResult {
@@ -308,24 +308,24 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
     let path = "/cluster/settings";
     let api::WriteOutcome { changed } = session.client.post(path, &body).await?;
     let cluster: Cluster = session.client.get("/cluster").await?;
-    let Some(now) = cluster.settings else {
+    let Some(current) = cluster.settings else {
         return Ok(());
     };
     if !changed {
         note!("no change: the settings already have these values");
     }
     if body.url_allow.is_some() {
-        note!("allowed release URLs: {}", now.url_allow.join(", "));
+        note!("allowed release URLs: {}", current.url_allow.join(", "));
     }
     if body.max_voters.is_some() {
-        note!("maximum number of voters: {}", now.voters_max);
+        note!("maximum number of voters: {}", current.voters_max);
     }
     if body.release_source.is_some()
-        && let Some(source) = &now.release_source
+        && let Some(source) = &current.release_source
     {
         note!("`aegis-updates roll VERSION` downloads releases from {source}");
     }
-    match now.approvals {
+    match current.approvals {
         _ if body.approvals.is_none() => {}
         0 => note!("updates do not require approval"),
         1 => note!("updates require 1 approval from someone other than their author"),
@@ -342,17 +342,20 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
 }
 
 /// Starts a CA rotation, with the given certificate and key files or else with a generated CA.
-async fn rotate_ca(session: &Session, own: Option<(PathBuf, PathBuf)>) -> Result<(), Failure> {
+async fn rotate_ca(
+    session: &Session,
+    provided_ca: Option<(PathBuf, PathBuf)>,
+) -> Result<(), Failure> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
         text.map_err(|error| Failure::usage(format!("failed to read {}: {error}", path.display())))
     };
-    let own = own.map(|(certificate, key)| {
+    let provided_ca = provided_ca.map(|(certificate, key)| {
         let (certificate, key) = (read(&certificate)?, read(&key)?);
         Ok::<_, Failure>(ProvidedCa { certificate, key })
     });
     let body = ReplaceCa {
-        ca: own.transpose()?,
+        ca: provided_ca.transpose()?,
     };
     let api::WriteOutcome { changed } = session.client.post("/cluster/ca", &body).await?;
     if changed {
@@ -413,6 +416,6 @@ fn approvals(settings: &Option<machine::Settings>) -> String {
     output::cell(&settings.as_ref().map(|settings| settings.approvals))
 }
 
-fn newest(supports: &Option<Supported>) -> String {
+fn format_max_version(supports: &Option<Supported>) -> String {
     output::cell(&supports.map(|supports| supports.newest))
 }

@@ -53,7 +53,7 @@ pub async fn explain(session: &Session, summary: &Summary) -> Value {
 
 async fn current_plan(session: &Session) -> Result<(Cluster, Option<Plan>), Failure> {
     let cluster: Cluster = session.client.get("/cluster").await?;
-    let plan = plan::current(session, &cluster).await?;
+    let plan = plan::active_or_newest(session, &cluster).await?;
     Ok((cluster, plan))
 }
 

@@ -88,7 +88,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
             Err(Failure::Client(Error::Refused(refused))) if refused.status == CONFLICT => {
                 refused.body.to_string()
             }
-            done => return done,
+            outcome => return outcome,
         };
         if last_reason.as_ref() != Some(&why) {
             note!("waiting: {why}");
@@ -101,9 +101,13 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
 /// Returns whether the current plan is a drain of this node that has not ended.
 async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
     let cluster = session.client.get("/cluster").await?;
-    let current = plan::current(session, &cluster).await?;
+    let current = plan::active_or_newest(session, &cluster).await?;
     let drain = current.filter(|plan| plan.kind == Kind::Drain && plan.ended_at.is_none());
-    Ok(drain.is_some_and(|plan| plan.nodes.iter().any(|one| one.node.as_str() == node)))
+    Ok(drain.is_some_and(|plan| {
+        plan.nodes
+            .iter()
+            .any(|plan_node| plan_node.node.as_str() == node)
+    }))
 }
 
 /// Builds the plan request for a drain.
@@ -112,7 +116,7 @@ pub fn drain_request(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
         nodes: Some(vec![node.to_owned()]),
         ttl: Some(lasts.to_string()),
         strategy: Some(strategy),
-        ..CreatePlan::of(Kind::Drain)
+        ..CreatePlan::new(Kind::Drain)
     }
 }
 
@@ -130,19 +134,19 @@ fn describe_preview(preview: &Preview, node: &str, lasts: Millis) -> Result<Stri
 /// Ends a drain and follows the plan until the node is back in rotation.
 pub async fn undrain(session: &Session, node: &str) -> CommandResult {
     let path = format!("/nodes/{node}/undrain");
-    let done =
+    let outcome =
         watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::Completed).await;
     // The leader learns of the node's readiness shortly after the plan ends. Wait for that, so that
     // the next command does not show the node as still drained.
     let path = format!("/nodes/{node}");
     for _ in 0..POLL_ATTEMPTS {
-        let shown: NodeResponse = session.client.get(&path).await?;
-        if shown.node.ready != Some(false) && shown.node.drained != Some(true) {
+        let response: NodeResponse = session.client.get(&path).await?;
+        if response.node.ready != Some(false) && response.node.drained != Some(true) {
             break;
         }
         sleep(POLL_INTERVAL).await;
     }
-    done
+    outcome
 }
 
 /// Renders the message that the node is drained and its host is ready for maintenance.

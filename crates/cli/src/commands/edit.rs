@@ -122,7 +122,9 @@ pub async fn compare(session: &Session, plans: [&str; 2]) -> CommandResult {
         first: first.get(field).cloned().unwrap_or_default(),
         second: second.get(field).cloned().unwrap_or_default(),
     });
-    let differences: &Vec<_> = &compared.filter(|one| one.first != one.second).collect();
+    let differences: &Vec<_> = &compared
+        .filter(|difference| difference.first != difference.second)
+        .collect();
     let document = Differences { plans, differences };
     match session.globals.output {
         Format::Table if differences.is_empty() => {

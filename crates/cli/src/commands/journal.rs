@@ -254,7 +254,7 @@ fn format_record(format: Format, record: &Record) -> String {
     match format {
         Format::Table => records::line(record),
         Format::Name => record.cursor().to_string(),
-        Format::Json | Format::Yaml => json(record),
+        Format::Json | Format::Yaml => to_json_line(record),
     }
 }
 
@@ -289,7 +289,7 @@ pub(crate) async fn export(session: &Session) -> CommandResult {
 }
 
 /// Serializes a record as one line. The record was parsed from JSON, so this cannot fail.
-fn json(record: &Record) -> String {
+fn to_json_line(record: &Record) -> String {
     serde_json::to_string(record).unwrap_or_default()
 }
 
@@ -350,12 +350,12 @@ fn verify(path: &Path) -> CommandResult {
 /// `keep` older than the latest snapshot.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
     let known: Snapshots = session.client.get("/snapshots").await?;
-    let ended = |one: &Snapshot| one.ended_at.as_deref().and_then(wall_ms);
+    let ended = |snapshot: &Snapshot| snapshot.ended_at.as_deref().and_then(wall_ms);
     let newest = known.snapshots.iter().filter_map(ended).max();
     let until = newest.unwrap_or_default().saturating_sub(keep.0);
     let old = known.snapshots.iter();
-    let old = old.filter(|one| ended(one).is_some_and(|ended| ended <= until));
-    let chains: Vec<Digest> = old.filter_map(|one| one.chain).collect();
+    let old = old.filter(|snapshot| ended(snapshot).is_some_and(|ended| ended <= until));
+    let chains: Vec<Digest> = old.filter_map(|snapshot| snapshot.chain).collect();
     if chains.is_empty() {
         note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
         return Ok(Exit::Reached);
@@ -367,7 +367,7 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
             return Ok(Exit::Refused);
         }
     };
-    let Some(chain) = export.found else {
+    let Some(chain) = export.matched_chain else {
         note!(
             "nothing was pruned: the export contains no state snapshot that is at least {keep} \
              older than the newest one"

@@ -36,7 +36,7 @@ pub struct VerifiedExport {
     pub approvals: u64,
     pub snapshots: Vec<ExportedSnapshot>,
     /// The newest of the `wanted` chain hashes that occurs in the export.
-    pub found: Option<Digest>,
+    pub matched_chain: Option<Digest>,
 }
 
 /// A completed state snapshot that was found in an export.
@@ -60,14 +60,14 @@ const VERIFIED: &[Column<JournalVerification>] = columns![JournalVerification: "
 
 /// Asks the connected member to verify its own journal, and prints the result.
 pub async fn verify_on_member(session: &Session) -> CommandResult {
-    let found: JournalVerification = session.client.get("/journal/verify").await?;
+    let verification: JournalVerification = session.client.get("/journal/verify").await?;
     let JournalVerification {
         node,
         records,
         chain,
         ..
-    } = &found;
-    match (session.globals.output, &found.broken) {
+    } = &verification;
+    match (session.globals.output, &verification.broken) {
         (Format::Table, None) => data(&format!(
             "verified {records} records on {node}: none modified or missing\nchain: {chain}"
         )),
@@ -75,9 +75,9 @@ pub async fn verify_on_member(session: &Session) -> CommandResult {
             "the journal on {node} is corrupt: {what}\n  help: export the journal from another member, \
              then run `aegis-updates cluster remove {node}` and rejoin the host"
         ),
-        (format, _) => output::print_fields(format, &found, &found, VERIFIED),
+        (format, _) => output::print_fields(format, &verification, &verification, VERIFIED),
     }
-    Ok(if found.intact {
+    Ok(if verification.intact {
         Exit::Reached
     } else {
         Exit::Refused
@@ -108,16 +108,16 @@ pub fn verify_export(
         chain: start,
         approvals: 0,
         snapshots: Vec::new(),
-        found: None,
+        matched_chain: None,
     };
     for record in std::iter::once(Ok(first)).chain(records) {
         if let Err(what) = export.add(&record?) {
             return Ok(Err(format!("line {}: {what}", export.count + 1)));
         }
-        export.found = if wanted.contains(&export.chain) {
+        export.matched_chain = if wanted.contains(&export.chain) {
             Some(export.chain)
         } else {
-            export.found
+            export.matched_chain
         };
     }
     Ok(Ok(export))
@@ -126,10 +126,10 @@ pub fn verify_export(
 /// Returns the chain hash that precedes the first record: the initial hash, or one that a later
 /// `JournalPruned` record names. Returns `None` if neither matches.
 fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
-    let follows = |chain: &Digest| first.link(chain) == first.chain;
-    let none = JournalHead::default().chain;
-    if follows(&none) {
-        return Ok(Some(none));
+    let follows = |chain: &Digest| first.chain_hash_after(chain) == first.chain;
+    let empty_chain = JournalHead::default().chain;
+    if follows(&empty_chain) {
+        return Ok(Some(empty_chain));
     }
     for record in read_records(path)? {
         if let Some(Fact::JournalPruned { chain, .. }) = record?.fact.to_fact()
@@ -161,10 +161,10 @@ fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failu
 impl VerifiedExport {
     /// Verifies a record's hash and signatures, and adds it to the summary.
     fn add(&mut self, record: &Record) -> Result<(), String> {
-        if record.link(&self.chain) != record.chain {
-            let place = record.cursor();
+        if record.chain_hash_after(&self.chain) != record.chain {
+            let cursor = record.cursor();
             return Err(format!(
-                "record {place} was modified, or an earlier record is missing"
+                "record {cursor} was modified, or an earlier record is missing"
             ));
         }
         match record.fact.to_fact() {
@@ -192,7 +192,7 @@ impl VerifiedExport {
             }) => {
                 let statement = statement(&cluster, snapshot, epoch, &digest);
                 let mut all = signatures.iter();
-                if let Some((node, _)) = all.find(|(_, signed)| !signed.verifies(&statement)) {
+                if let Some((node, _)) = all.find(|(_, signed)| !signed.is_valid_for(&statement)) {
                     return Err(format!(
                         "invalid signature from {node} on state snapshot {snapshot}"
                     ));

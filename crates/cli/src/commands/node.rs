@@ -130,9 +130,9 @@ const NODE: &[Column<Node>] = columns![Node:
     "digest" digest, "installed" installed, "healthy" healthy, "ready" ready, "drained" drained,
     "leader" leads, "voter" voter, "reachable" reachable, "last seen (ms ago)" age_ms,
     "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
-    "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.updater, "drifted" drifted,
+    "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.daemon_version, "drifted" drifted,
     "observe-only" watched,
-    "health error" remarks.unwell, "pending changes" remarks.pending, "attention" remarks.trouble,
+    "health error" remarks.unhealthy_reason, "pending changes" remarks.pending_changes, "attention" remarks.problem,
 ];
 const NODES: &[Column<Node>] = columns![Node:
     "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
@@ -213,15 +213,15 @@ async fn label(
 ) -> Result<(), Failure> {
     const LABELS: &[Column<Node>] = columns![Node: "NODE" node, "LABELS" labels,];
     let mut body = LabelNode::default();
-    for word in label_args {
-        let invalid = |why| Failure::usage(format!("invalid label `{word}`: {why}"));
-        match (word.strip_suffix('-'), word.contains('=')) {
+    for label_arg in label_args {
+        let invalid = |why| Failure::usage(format!("invalid label `{label_arg}`: {why}"));
+        match (label_arg.strip_suffix('-'), label_arg.contains('=')) {
             (Some(key), _) => {
                 let malformed =
                     |_| invalid("to remove a label, give only its key and a dash, such as `role-`");
                 body.remove.push(key.parse().map_err(malformed)?);
             }
-            (None, true) => body.set.push(word.parse().map_err(invalid)?),
+            (None, true) => body.set.push(label_arg.parse().map_err(invalid)?),
             (None, false) => {
                 return Err(invalid(
                     "expected one node followed by KEY=VALUE labels, such as `role=replica`",
@@ -291,8 +291,8 @@ async fn skip(session: &Session, node: &str, plan_id: Option<String>) -> Command
         )));
     }
     let id = plan::resolve_id(session, plan_id).await?;
-    let known: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
-    if known.node.in_hand && known.node.reachable {
+    let response: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    if response.node.in_hand && response.node.reachable {
         let question = format!(
             "{node} is in progress and out of service. If you skip it, it stays on the release that it runs now, even if it is \
              unhealthy. To roll it back instead, run `aegis-updates rollback {id}`. Skip it anyway?"

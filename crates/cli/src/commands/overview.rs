@@ -96,7 +96,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 async fn all(session: &Session) -> CommandResult {
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Nodes { nodes, .. } = session.client.get("/nodes").await?;
-    let plan = plan::current(session, &cluster).await?;
+    let plan = plan::active_or_newest(session, &cluster).await?;
     let document = VerboseStatus {
         cluster: &cluster,
         nodes: &nodes,

@@ -128,7 +128,7 @@ pub enum PlanVerb {
         plan: String,
         /// Check to override: outsiders, previous_wave, window or snapshot
         ///
-        /// `outsiders` waits while another node is unhealthy or unknown. `previous_wave` waits for
+        /// `outsiders` waits while another node is unhealthy or unknown. `check_earlier_zones` waits for
         /// the earlier zones. `window` waits for the update window. `snapshot` waits for the
         /// backups of --snapshot.
         #[arg(value_name = "CHECK")]
@@ -357,8 +357,8 @@ pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
             );
             plan.nodes.len() > MAX_LISTED_NODES && is_idle && node.healthy == Some(true)
         };
-        let (omitted, others): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_omitted);
-        output::print_rows(format, response, &others, PLAN_NODES);
+        let (omitted, listed): (Vec<_>, Vec<_>) = plan.nodes.iter().cloned().partition(is_omitted);
+        output::print_rows(format, response, &listed, PLAN_NODES);
         let was_staging = |node: &PlanNode| node.status == NodeStatus::Staging;
         if plan.ended_at.is_some() && plan.nodes.iter().any(was_staging) {
             output::line(" The plan has ended. Nodes that were still staging were not changed.");
@@ -458,7 +458,7 @@ pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<St
             "several plans are active; specify one of: {live}"
         )));
     }
-    let plan = current(session, &cluster).await?;
+    let plan = active_or_newest(session, &cluster).await?;
     let id = plan.map(|plan| plan.id.to_string());
     id.ok_or_else(|| {
         Failure::usage("no plan exists yet. To create one, run `aegis-updates roll VERSION`")
@@ -466,7 +466,10 @@ pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<St
 }
 
 /// Returns the first active plan, or else the newest. Returns `None` if no plan exists.
-pub async fn current(session: &Session, cluster: &Cluster) -> Result<Option<Plan>, Failure> {
+pub async fn active_or_newest(
+    session: &Session,
+    cluster: &Cluster,
+) -> Result<Option<Plan>, Failure> {
     if let Some(live) = cluster.live_plans.first() {
         let response: PlanResponse = session.client.get(&format!("/plans/{live}")).await?;
         return Ok(Some(response.plan));

@@ -126,11 +126,11 @@ impl Release {
     pub(crate) async fn into_request(self, session: &Session) -> Result<CreatePlan, Failure> {
         let (url, sha256, archive_sha256) = match self.file {
             Some(file) => {
-                let sent = upload::upload_file(session, file, &self.version).await?;
+                let uploaded = upload::upload_file(session, file, &self.version).await?;
                 (
-                    Some(sent.url),
-                    Some(sent.binary_sha256),
-                    sent.archive_sha256,
+                    Some(uploaded.url),
+                    Some(uploaded.binary_sha256),
+                    uploaded.archive_sha256,
                 )
             }
             None => (self.url, self.sha256, None),
@@ -433,35 +433,35 @@ pub(crate) fn blocking_reasons(preview: &Preview) -> Vec<String> {
 
 /// Formats the obstacles to a previewed plan, which replaces the `superseded` plan if one is given.
 fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<String> {
-    let (mut found, mut gates) = (Vec::new(), [].as_slice());
+    let (mut reasons, mut gates) = (Vec::new(), [].as_slice());
     let rejection = preview.refused.as_ref();
     for obstacle in find_obstacles(rejection, &preview.waves, &preview.blocked, superseded) {
         match obstacle {
             Obstacle::Rejected(refused) => {
                 return vec![format!("{refused}\n  help: {}", refused.remedy)];
             }
-            Obstacle::Unfetchable { nodes, why } => found.push(format!(
+            Obstacle::Unfetchable { nodes, why } => reasons.push(format!(
                 "{} cannot fetch the release: {why}",
                 format_names(&nodes)
             )),
             Obstacle::Blocked(blocked) => gates = blocked,
         }
     }
-    if !found.is_empty() {
-        found.push(
+    if !reasons.is_empty() {
+        reasons.push(
             "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
              signed releases with `aegis-updates release archive import ARCHIVE`"
                 .to_owned(),
         );
     }
-    found.extend(gates.iter().map(|blocked| match blocked.gate {
+    reasons.extend(gates.iter().map(|blocked| match blocked.gate {
         Gate::Hold => format!(
             "{}\n  to release your hold, run `aegis-updates cluster release-hold`. Add `--all` to release other operators' holds too",
             blocked.detail
         ),
         _ => blocked.detail.clone(),
     }));
-    found
+    reasons
 }
 
 /// Starts a plan, first waiting for approvals if it needs them. Returns `false` if the command

@@ -71,9 +71,9 @@ pub(crate) async fn rollback(
     let id = match (selected, plan_id.as_ref()) {
         (None, Some(id)) => {
             let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
-            if let Some(left) = plan.takes_back {
+            if let Some(original) = plan.takes_back {
                 let what = format!(
-                    "{id} is itself the rollback of {left}. To update again, run `aegis-updates roll VERSION`"
+                    "{id} is itself the rollback of {original}. To update again, run `aegis-updates roll VERSION`"
                 );
                 return Err(Failure::usage(what));
             }
@@ -107,7 +107,7 @@ pub(crate) async fn rollback(
             update.plan.to_string()
         }
     };
-    request_rollback(session, &id, &data.rollback()).await
+    request_rollback(session, &id, &data.into_rollback_request()).await
 }
 
 /// Runs `rollback --restore`. An update that is still active is cancelled first.
@@ -159,11 +159,11 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
     let was_active = is_active(session, id).await;
     loop {
         // If the plan has ended, the response contains a new plan that performs the rollback.
-        let back = |_: &_| PlanStatus::RolledBack;
-        let done = watch::post_and_watch(session, &path, body, back).await;
+        let expected_status = |_: &_| PlanStatus::RolledBack;
+        let outcome = watch::post_and_watch(session, &path, body, expected_status).await;
         // The rollback of an active plan omits nodes that were skipped. A second request, after the
         // plan has ended, includes them.
-        if matches!(done, Ok(Exit::PlanFailed))
+        if matches!(outcome, Ok(Exit::PlanFailed))
             && was_active
             && !retried
             && has_remaining_nodes(session, id).await
@@ -172,14 +172,14 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
             retried = true;
             continue;
         }
-        let why = match &done {
+        let why = match &outcome {
             Err(Failure::Client(Error::Refused(refused))) if refused.is_not_ready() => {
                 refused.body.error.clone()
             }
-            _ => return done,
+            _ => return outcome,
         };
         if Instant::now() >= until {
-            return done;
+            return outcome;
         }
         if why != last_reason {
             note!("waiting to start the rollback: {why}");
@@ -211,8 +211,8 @@ fn check_unambiguous(summary: &Summary, update: Option<&NewestUpdate>) -> Result
 
 /// Returns whether the plan has not ended yet. Returns `true` if the plan cannot be read.
 async fn is_active(session: &Session, id: &str) -> bool {
-    let shown: Result<PlanResponse, _> = session.client.get(&format!("/plans/{id}")).await;
-    !shown.is_ok_and(|shown| shown.plan.ended_at.is_some())
+    let response: Result<PlanResponse, _> = session.client.get(&format!("/plans/{id}")).await;
+    !response.is_ok_and(|response| response.plan.ended_at.is_some())
 }
 
 /// Returns whether `id` is the newest update and a node still runs its release.
@@ -247,12 +247,12 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     let (nodes, takes) = (format_names(&nodes), format_duration(update.back_takes_ms));
     // Warn only about problems on individual nodes. The rollback itself is the remedy for
     // cluster-wide ones.
-    let is_of_node = |wait: &Wait| {
+    let is_about_node = |wait: &Wait| {
         let mut nodes = summary.nodes.iter();
         nodes.any(|node| wait.subject.as_deref() == Some(node.node.as_str()))
     };
     let urgent = summary.waits.iter();
-    let urgent = urgent.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_of_node(wait));
+    let urgent = urgent.filter(|wait| wait.kind == WaitKind::NeedsPerson && is_about_node(wait));
     let mut cautions: Vec<String> = urgent.map(|wait| wait.detail.clone()).collect();
     if !update.gives_up_writes_on.is_empty() {
         let nodes: Vec<&str> = update

@@ -182,11 +182,13 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
     let path = format!("/scopes/{name}/partitions");
-    let found: Partitions = session.client.get(&path).await?;
+    let response: Partitions = session.client.get(&path).await?;
     match session.globals.output {
-        Format::Table if found.records.is_empty() => note!("no host was unreachable during {id}"),
-        Format::Table => output::line(&records::lines(&found.records).join("\n")),
-        format => output::print_rows(format, &found, &found.records, records::PLACES),
+        Format::Table if response.records.is_empty() => {
+            note!("no host was unreachable during {id}")
+        }
+        Format::Table => output::line(&records::lines(&response.records).join("\n")),
+        format => output::print_rows(format, &response, &response.records, records::PLACES),
     }
     Ok(())
 }

@@ -81,16 +81,16 @@ async fn send(
     let (extracted, digest) =
         read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     if extracted.is_none() && offline::metadata(&file).is_ok() {
-        let (shown, is_known) = (file.display(), signed_digest.is_some());
+        let (display_path, is_known) = (file.display(), signed_digest.is_some());
         return Err(Failure::usage(if is_known {
             format!(
-                "{shown} does not contain the file of release {version}; \
+                "{display_path} does not contain the file of release {version}; \
                  include the repository's `targets` directory in the archive"
             )
         } else {
             format!(
-                "{shown} is a release repository, but the cluster has no signed release {version}; \
-                 run `aegis-updates release archive import {shown}`. If the repository is not \
+                "{display_path} is a release repository, but the cluster has no signed release {version}; \
+                 run `aegis-updates release archive import {display_path}`. If the repository is not \
                  trusted yet, first run `aegis-updates release trust ROOT --at URL`"
             )
         }));

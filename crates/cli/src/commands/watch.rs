@@ -231,7 +231,7 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let versions: Vec<&str> = plan.versions.keys().map(String::as_str).collect();
     let versions = versions.join(" and ");
     let is_done = matches!(plan.status, PlanStatus::Completed | PlanStatus::RolledBack);
-    let came = match plan.status {
+    let outcome_text = match plan.status {
         PlanStatus::Completed if plan.kind == Kind::Drain => {
             format!("Done{took}: {} back in rotation.", format_nodes(plan))
         }
@@ -253,20 +253,20 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         PlanStatus::Paused => format!("{id} is paused{why}"),
         status => format!("{id} is {status:?}{why}"),
     };
-    let mut lines = status::wrapped(&came, status::WIDTH, "    ");
+    let mut lines = status::wrapped(&outcome_text, status::WIDTH, "    ");
     lines.extend(crate::options::data_policy::notes(plan));
     let cost = &plan.cost;
     // `away_most` is the largest number of nodes that were out of rotation at once.
     // The figures omit a node that is still out of rotation until the plan ends.
-    if cost.away_most > 0 && plan.ended_at.is_some() {
-        let most = cost.away_most;
-        let longest = format_duration(cost.away_longest_ms);
+    if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
+        let most = cost.max_out_of_rotation;
+        let longest = format_duration(cost.longest_out_of_rotation_ms);
         lines.push(format!(
             "Out of rotation: at most {most} at a time, for up to {longest}."
         ));
     }
     let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
-    if plan.status == PlanStatus::Completed && can_be_undone && cost.away_most > 0 {
+    if plan.status == PlanStatus::Completed && can_be_undone && cost.max_out_of_rotation > 0 {
         let flags = crate::options::data_policy::rollback_flags(plan);
         lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
     }
@@ -486,8 +486,8 @@ fn format_nodes(plan: &Plan) -> String {
 /// Returns whether a fact is shown as progress: it concerns a plan, or it reports a revert, an
 /// external change, an action by an isolated host, a failed leadership transfer or an alarm.
 fn is_relevant(fact: &Fact) -> bool {
-    let of_plan = fact.about().0.is_some();
-    of_plan
+    let concerns_plan = fact.about().0.is_some();
+    concerns_plan
         || matches!(
             fact,
             Fact::Reverted { .. }

@@ -94,7 +94,7 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
             }
         })
         .mut_subcommands(|child| lay_out(child, path, globals, detail));
-    let examples = examples::of(path);
+    let examples = examples::for_command(path);
     if let Some((_, instead)) = DUPLICATES.iter().find(|(name, _)| *name == path) {
         let note =
             format!("This command remains for compatibility. Use `aegis-updates {instead}`.");
@@ -164,7 +164,9 @@ mod tests {
     #[test]
     fn every_visible_command_is_in_one_group() {
         let root = command(Detail::Common);
-        let visible = root.get_subcommands().filter(|one| !one.is_hide_set());
+        let visible = root
+            .get_subcommands()
+            .filter(|subcommand| !subcommand.is_hide_set());
         let mut visible: Vec<_> = visible.map(Command::get_name).collect();
         let mut grouped: Vec<_> = GROUPS.iter().flat_map(|group| group.1).copied().collect();
         visible.sort_unstable();

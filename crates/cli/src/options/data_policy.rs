@@ -40,7 +40,7 @@ impl DataArgs {
     }
 
     /// Builds a request to roll back all of a plan's nodes with these flags.
-    pub fn rollback(self) -> RollBack {
+    pub fn into_rollback_request(self) -> RollBack {
         RollBack {
             nodes: None,
             accept_loss: self.accept_loss,

@@ -26,7 +26,7 @@ impl NodeSelector {
             nodes: self.nodes,
             scope: self.scope,
             labels: self.labels,
-            ..CreatePlan::of(kind)
+            ..CreatePlan::new(kind)
         }
     }
 }

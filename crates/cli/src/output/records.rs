@@ -50,8 +50,8 @@ pub fn whole(records: &[Record]) {
             .iter()
             .map(|reason| format!(" reason={reason}"));
         let fact = fields(&record.fact) + &reason.collect::<String>();
-        let place = record.cursor().to_string();
-        table.add_row([place, time(record), record.actor.clone(), fact]);
+        let cursor = record.cursor().to_string();
+        table.add_row([cursor, time(record), record.actor.clone(), fact]);
     }
     output::line(&table.to_string());
 }

@@ -36,17 +36,17 @@ pub fn tell(text: &str) {
 /// with `aegis-updates` and text in backticks are never split.
 fn wrap_message(text: &str) -> String {
     // Stands in for the spaces inside backticks, so that no line breaks there.
-    const GLUE: &str = "\0";
+    const SPACE_PLACEHOLDER: &str = "\0";
     let fit = |line: &str| {
         if line.trim_start().starts_with("aegis-updates ") {
             return line.to_owned();
         }
         let glued = line.split('`').enumerate().map(|(at, part)| match at % 2 {
             0 => part.to_owned(),
-            _ => part.replace(' ', GLUE),
+            _ => part.replace(' ', SPACE_PLACEHOLDER),
         });
         let lines = wrapped(&glued.collect::<Vec<_>>().join("`"), WIDTH, "    ");
-        lines.join("\n").replace(GLUE, " ")
+        lines.join("\n").replace(SPACE_PLACEHOLDER, " ")
     };
     text.lines().map(fit).collect::<Vec<_>>().join("\n")
 }

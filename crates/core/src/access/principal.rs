@@ -32,7 +32,8 @@ pub enum Principal {
     Host {
         member: MemberId,
         #[serde(default, skip_serializing_if = "Option::is_none")]
-        person: Option<String>,
+        #[serde(rename = "person")]
+        login: Option<String>,
     },
     /// A daemon acting on its own, as a host's agent or as the leader.
     Member { member: MemberId },
@@ -103,11 +104,11 @@ impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Token { id, .. } => write!(f, "token {id}"),
-            Self::Host { member, person } => {
-                let person = person
+            Self::Host { member, login } => {
+                let login = login
                     .as_ref()
-                    .map_or_else(String::new, |person| format!("{person} on the "));
-                write!(f, "{person}host of member {member}")
+                    .map_or_else(String::new, |login| format!("{login} on the "));
+                write!(f, "{login}host of member {member}")
             }
             Self::Member { member } => write!(f, "member {member}"),
         }

@@ -29,11 +29,11 @@ pub fn statement(
     cluster: &str,
     old: &str,
     new: &str,
-    replaced: u64,
+    earlier_replacements: u64,
     at_epoch: Option<u64>,
 ) -> String {
     let when = at_epoch.map_or_else(String::new, |epoch| format!("at epoch {epoch}\n"));
     format!(
-        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {replaced}\n{when}"
+        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {earlier_replacements}\n{when}"
     )
 }

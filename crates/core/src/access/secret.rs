@@ -20,7 +20,7 @@ pub struct JoinTicket {
     pub secret: Digest,
     pub ca_fingerprint: Digest,
     /// The SHA-256 of the root metadata of the cluster's release repository, if it has one.
-    pub releases: Option<Digest>,
+    pub repository_root: Option<Digest>,
     /// The Raft listener of an existing member: `host:port`.
     pub peer: String,
 }
@@ -62,7 +62,7 @@ impl JoinTicket {
         let Self {
             secret,
             ca_fingerprint,
-            releases,
+            repository_root: releases,
             peer,
         } = self;
         let releases = releases.map_or_else(String::new, |root| format!("{root}."));
@@ -90,7 +90,7 @@ impl FromStr for JoinTicket {
         Ok(Self {
             secret,
             ca_fingerprint,
-            releases,
+            repository_root: releases,
             peer: peer.ok_or(MalformedTicket)?.to_owned(),
         })
     }
@@ -127,11 +127,11 @@ mod tests {
         let mut ticket = JoinTicket {
             secret: Digest::of(b"secret"),
             ca_fingerprint: Digest::of(b"ca"),
-            releases: None,
+            repository_root: None,
             peer: "10.0.0.1:7461".into(),
         };
         assert_eq!(ticket.reveal().parse(), Ok(ticket.clone()));
-        ticket.releases = Some(Digest::of(b"root"));
+        ticket.repository_root = Some(Digest::of(b"root"));
         assert_eq!(ticket.reveal().parse(), Ok(ticket.clone()));
         for bad in ["", "auj_", "auj_a.b.c:1", &ticket.reveal()[1..]] {
             assert_eq!(bad.parse::<JoinTicket>(), Err(MalformedTicket), "{bad}");

@@ -13,13 +13,16 @@ pub struct Token {
     pub id: String,
     /// The SHA-256 of the secret. It needs no salt, because 256 random bits cannot be guessed.
     pub hash: Digest,
-    pub grants: Permission,
+    #[serde(rename = "grants")]
+    pub permission: Permission,
     pub expires_wall_ms: u64,
     pub revoked: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub made: Option<TokenEvent>,
+    #[serde(rename = "made")]
+    pub created: Option<TokenEvent>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ended: Option<TokenEvent>,
+    #[serde(rename = "ended")]
+    pub revocation: Option<TokenEvent>,
     /// The public key that verifies the holder's signatures.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Base64>,

@@ -37,7 +37,7 @@ pub struct TooNew {
 }
 
 /// Returns the format number of a JSON document, if it has one.
-pub fn of(json: &[u8]) -> Option<u64> {
+pub fn read_number(json: &[u8]) -> Option<u64> {
     #[derive(Deserialize)]
     struct Header {
         format: Option<u64>,
@@ -47,7 +47,7 @@ pub fn of(json: &[u8]) -> Option<u64> {
 
 /// Rejects a document in a newer format. Malformed JSON passes, so that its parser can report it.
 pub fn check(json: &[u8]) -> Result<(), TooNew> {
-    match of(json) {
+    match read_number(json) {
         Some(found) if found > u64::from(CURRENT) => Err(TooNew { found }),
         _ => Ok(()),
     }
@@ -60,7 +60,7 @@ mod tests {
     #[test]
     fn only_a_newer_format_is_rejected() {
         let current = serde_json::to_vec(&Versioned::new(serde_json::json!({ "a": 1 }))).unwrap();
-        assert_eq!(of(&current), Some(u64::from(CURRENT)));
+        assert_eq!(read_number(&current), Some(u64::from(CURRENT)));
         assert_eq!(check(&current), Ok(()));
         assert_eq!(check(br#"{"a":1}"#), Ok(()));
         assert_eq!(check(br#"{"a":[],"format":99}"#), Err(TooNew { found: 99 }));

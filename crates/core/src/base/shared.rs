@@ -63,7 +63,7 @@ impl<K, V> Map<K, V> {
 
     /// Returns, in key order, every row that may differ from `copy`. Groups that both maps share
     /// are skipped, so `copy.unshared_rows(self)` skips the same rows.
-    pub fn unshared<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+    pub fn unshared_rows<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let mut other_groups = copy.0.iter();
         self.0
             .iter()
@@ -334,10 +334,10 @@ mod tests {
         let before = thousand_rows();
         let mut now = before.clone();
         now.remove(&500);
-        let unshared_rows: Vec<_> = before.unshared(&now).collect();
+        let unshared_rows: Vec<_> = before.unshared_rows(&now).collect();
         assert!(unshared_rows.len() <= GROUP_MAX && unshared_rows.iter().any(|row| *row.0 == 500));
         assert!(
-            now.unshared(&before)
+            now.unshared_rows(&before)
                 .eq(unshared_rows.into_iter().filter(|row| *row.0 != 500))
         );
     }

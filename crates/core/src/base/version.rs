@@ -35,7 +35,7 @@ impl Default for Cluster {
 
 impl Supported {
     /// The range that this build supports.
-    pub const OURS: Self = Self {
+    pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
         newest: Cluster::SECOND,
     };

@@ -88,8 +88,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
 /// rollback suggestions, which would be rejected.
 fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
-    for plan in state.live_plans().filter(|plan| plan.is_irreversible()) {
-        if plan.past_no_return {
+    for plan in state.active_plans().filter(|plan| plan.is_irreversible()) {
+        if plan.past_point_of_no_return {
             let rollback_commands = [
                 "aegis-updates rollback".to_owned(),
                 format!("aegis-updates rollback {}", plan.id),
@@ -110,12 +110,16 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
         when: when.to_owned(),
         command: format!("aegis-updates rollback {plan} --restore"),
     };
-    let idle_nodes = state.nodes.values().filter(|_| state.live_plan().is_none());
+    let idle_nodes = state
+        .nodes
+        .values()
+        .filter(|_| state.active_plan().is_none());
     let failed = idle_nodes
         .filter_map(|node| Some((node, failed_restore(state, node)?)))
         .next();
-    let newest = newest_update(state)
-        .filter(|plan| plan.past_no_return && restore_backups::backups(state, plan).is_ok());
+    let newest = newest_update(state).filter(|plan| {
+        plan.past_point_of_no_return && restore_backups::backups(state, plan).is_ok()
+    });
     for wait in waits {
         let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
         if let Some((node, (plan, ended))) = failed {
@@ -144,12 +148,12 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
 fn add_degraded_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
     for help in helps.filter(|help| help.command == ROLL_FORWARD_COMMAND) {
-        let down = view
+        let database_down_wait = view
             .hosts
             .values()
             .filter(|host| host.fresh_health() == Some(false))
             .count();
-        let left = state.nodes.len().saturating_sub(down);
+        let left = state.nodes.len().saturating_sub(database_down_wait);
         if left < majority(state.nodes.len()) {
             help.command += &format!(" --min-available {left} --allow-downtime");
         }
@@ -177,7 +181,7 @@ fn mentioned_names(wait: &Wait) -> impl Iterator<Item = &str> {
 fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) -> Vec<Wait> {
     // If the next node is unreachable, replace its blocked checks with a wait that also says what
     // happens next.
-    for plan in state.live_plans() {
+    for plan in state.active_plans() {
         for wait in waits
             .iter_mut()
             .filter(|wait| wait.code.starts_with("gate_"))
@@ -215,7 +219,7 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
 
 /// Describes what a plan that has not been executed is waiting for.
 pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
-    if let Err(fenced) = preconditions::epoch_fence(state, plan) {
+    if let Err(fenced) = preconditions::check_identity_epoch(state, plan) {
         let cancel = format!("aegis-updates plan cancel {}", plan.id);
         let wait = Wait::new(
             WaitKind::Offer,
@@ -249,39 +253,49 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let host = view.hosts.get(name)?;
     let Some(sample) = host.fresh_sample() else {
         // A newly elected leader has no samples yet, so allow time for them to arrive.
-        let silent = host.unreachable_for > HEALTH_AGE_MAX;
-        return silent.then(|| {
-            wait_reasons::daemon_unreachable(name, host.probed).since(host.unreachable_for.0)
+        let is_unreachable = host.unreachable_for > HEALTH_AGE_MAX;
+        return is_unreachable.then(|| {
+            wait_reasons::daemon_unreachable(name, host.probe_result).since(host.unreachable_for.0)
         });
     };
     if !sample.healthy {
-        return Some(down(state, view, node, host, sample));
+        return Some(database_down_wait(state, view, node, host, sample));
     }
-    if let Some(what) = &node.drifted {
+    if let Some(what) = &node.drift {
         return Some(wait_reasons::drifted(name, what));
     }
-    if let Some(what) = &sample.remarks.trouble {
+    if let Some(what) = &sample.remarks.problem {
         return Some(wait_reasons::host_trouble(name, what));
     }
     let is_out_of_rotation = sample.drained || !sample.ready;
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
 }
 
-fn down(state: &State, view: &ClusterView, node: &Node, host: &Host, sample: &Sample) -> Wait {
-    let why = sample.remarks.unwell.as_deref().unwrap_or("no response");
+fn database_down_wait(
+    state: &State,
+    view: &ClusterView,
+    node: &Node,
+    host: &Host,
+    sample: &Sample,
+) -> Wait {
+    let why = sample
+        .remarks
+        .unhealthy_reason
+        .as_deref()
+        .unwrap_or("no response");
     let mut wait = wait_reasons::database_down(&node.name, why);
     wait.for_ms = host.unhealthy_for.map(|unhealthy_for| unhealthy_for.0);
     let is_installed = |release: &Release| node.database.installed == Some(release.sha256);
-    if no_return::passed(state).any(is_installed) && state.live_plan().is_none() {
-        wait = wait.help_forward();
+    if no_return::passed(state).any(is_installed) && state.active_plan().is_none() {
+        wait = wait.help_roll_forward();
     }
-    let releases = match state.live_plan() {
+    let releases = match state.active_plan() {
         Some(plan) if plan.cancelling => vec![Help {
             when: "to roll it back now".to_owned(),
             command: format!("aegis-updates rollback {}", plan.id),
         }],
         Some(_) => Vec::new(),
-        None if sample.remarks.trouble.is_some() => Vec::new(),
+        None if sample.remarks.problem.is_some() => Vec::new(),
         None => mixed_versions::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
     // The release is not necessarily the cause of the failure.
@@ -298,7 +312,7 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
         .values()
         .filter_map(|node| node_wait(state, view, node));
     let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
-    let approvers = match approvals::needed(state) {
+    let approvers = match approvals::required_count(state) {
         0 => None,
         1 => Some("the plan needs one approval from another approver to start".to_owned()),
         more => Some(format!(
@@ -316,7 +330,7 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
 fn settings_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let changed = changed_settings(state, view).map(|(name, _)| name.as_str());
     let changed: Vec<&str> = changed.collect();
-    let should_report = !changed.is_empty() && state.live_plan().is_none();
+    let should_report = !changed.is_empty() && state.active_plan().is_none();
     should_report.then(|| wait_reasons::new_settings(&changed))
 }
 
@@ -326,7 +340,7 @@ fn changed_settings<'a>(
 ) -> impl Iterator<Item = (&'a NodeName, &'a str)> {
     state.nodes.keys().filter_map(|name| {
         let sample = view.hosts.get(name).and_then(Host::fresh_sample)?;
-        Some((name, sample.remarks.pending.as_deref()?))
+        Some((name, sample.remarks.pending_changes.as_deref()?))
     })
 }
 
@@ -337,7 +351,7 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     for (name, digest) in &running_digests {
         versions.entry(*digest).or_default().push(name.as_str());
     }
-    if versions.len() < 2 || state.live_plan().is_some() {
+    if versions.len() < 2 || state.active_plan().is_some() {
         return None;
     }
     let summary = versions.iter().map(|(digest, nodes)| {
@@ -390,10 +404,10 @@ fn diverged_state_waits(state: &State) -> Vec<Wait> {
     let mut all_snapshots = state.snapshots.values().rev();
     let newest = all_snapshots
         .find(|snapshot| matches!(snapshot.status, snapshots::Status::Committed { .. }));
-    let differ = newest
+    let diverged = newest
         .into_iter()
         .flat_map(|snapshot| snapshot.diverged_members());
-    let members = differ.filter(|name| state.nodes.contains_key(*name));
+    let members = diverged.filter(|name| state.nodes.contains_key(*name));
     members.map(wait_reasons::state_diverged).collect()
 }
 
@@ -419,7 +433,7 @@ fn revoked_release_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
         })
     };
     let known = state.quarantine.values();
-    let known = known.filter(|known| known.is_revoked() && state.live_plan().is_none());
+    let known = known.filter(|known| known.is_revoked() && state.active_plan().is_none());
     known.filter_map(wait).collect()
 }
 
@@ -436,13 +450,13 @@ fn disputed_release_waits(state: &State) -> impl Iterator<Item = Wait> {
 
 /// Returns the binary that each node runs or, if its database is down, would start.
 fn running_digests<'a>(state: &'a State, view: &ClusterView) -> BTreeMap<&'a NodeName, Digest> {
-    let of = |node: &'a Node| {
+    let running_digest = |node: &'a Node| {
         let sample = view.hosts.get(&node.name).and_then(Host::fresh_sample);
         let running = sample.and_then(|sample| sample.digest);
         let reported = || node.database.digest.or(node.database.installed);
         Some((&node.name, running.or_else(reported)?))
     };
-    state.nodes.values().filter_map(of).collect()
+    state.nodes.values().filter_map(running_digest).collect()
 }
 
 /// Returns the version of a binary according to a node that runs it, or else a plan. Falls back to
@@ -465,14 +479,14 @@ fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
 /// Reports a release in the repository that is newer than what every node runs.
 fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let repository = state.repositories.get(&())?;
-    let newest = roll_newest::offered(state)?;
+    let newest = roll_newest::newest_installable(state)?;
     let is_older = |node: &Node| {
         let running = node.database.version.as_deref();
         running.is_some_and(|running| version::is_newer(&newest.version, running))
     };
     let is_new = !state.nodes.is_empty()
         && state.nodes.values().all(is_older)
-        && state.live_plan().is_none()
+        && state.active_plan().is_none()
         && !state.quarantine.contains_key(&newest.sha256)
         && !was_rolled_back(state, newest.sha256);
     let blockers = automatic::blockers(state, view);

@@ -35,7 +35,7 @@ pub fn unhealthy_nodes<'a>(
 ) -> impl Iterator<Item = Reason> {
     let is_healthy = move |node: &&Node| {
         let serves = sample(&node.name).is_some_and(|sample| sample.healthy && sample.ready);
-        serves && node.drifted.is_none()
+        serves && node.drift.is_none()
     };
     let unhealthy_nodes = state.nodes.values().filter(move |node| !is_healthy(node));
     unhealthy_nodes.map(|node| Reason::Unwell(node.name.clone()))

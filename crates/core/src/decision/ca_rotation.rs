@@ -11,7 +11,7 @@ use crate::state_machine::state::State;
 
 /// Returns the command that advances the rotation, if every member is ready.
 pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
-    let step = state.head.authority.as_ref()?.step;
+    let step = state.head.ca_rotation.as_ref()?.step;
     let is_due = lagging_members(state, view, step).is_empty();
     is_due.then(|| {
         let ready = state.nodes.keys().cloned().collect();
@@ -21,7 +21,7 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
 
 /// Describes a rotation in progress, naming the members that it is waiting for.
 pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
-    let step = state.head.authority.as_ref()?.step;
+    let step = state.head.ca_rotation.as_ref()?.step;
     Some(wait_reasons::ca_rotation(
         step.phase,
         &lagging_members(state, view, step),

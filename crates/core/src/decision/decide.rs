@@ -84,8 +84,8 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
         return Decision::propose(command);
     }
     let mut waits = Vec::new();
-    let has_several_plans = state.live_plans().count() > 1;
-    for plan in state.live_plans() {
+    let has_several_plans = state.active_plans().count() > 1;
+    for plan in state.active_plans() {
         let decision = for_plan(state, view, plan);
         if decision.proposal.is_some() || decision.handoff.is_some() {
             return decision;
@@ -98,10 +98,10 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
             }
         }));
     }
-    let unattended = || automatic::next(state, view);
+    let automatic_plan = || automatic::next(state, view);
     Decision {
         proposal: ca_rotation::next(state, view)
-            .or_else(unattended)
+            .or_else(automatic_plan)
             .or_else(|| housekeeping::record_reachability(state, view)),
         ..Decision::wait(waits)
     }
@@ -122,7 +122,7 @@ fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 /// Explains why a plan in progress starts no more nodes: it is about to roll back, or is being
 /// cancelled.
 fn stopping_wait(state: &State, plan: &Plan) -> Wait {
-    match plan.notice_until_run_ms {
+    match plan.rollback_notice_until_run_ms {
         Some(until) => {
             wait_reasons::rollback_notice(plan).within(until.saturating_sub(state.run_ms()))
         }

@@ -13,7 +13,7 @@ use crate::state_machine::state::State;
 
 /// Returns whether leadership must move before `node` can be disrupted.
 pub fn is_required(state: &State, view: &ClusterView, node: &Node) -> bool {
-    gates::handoff(state, view.me, node).is_err()
+    gates::check_leadership_transferred(state, view.local_member, node).is_err()
 }
 
 /// Returns a caught-up voter that holds no slot (a share of the limit on unavailable nodes), and so
@@ -24,13 +24,17 @@ pub fn target(state: &State, view: &ClusterView, plan: &Plan) -> Option<MemberId
         .membership
         .voters
         .iter()
-        .filter(|member| view.me != Some(**member))
+        .filter(|member| view.local_member != Some(**member))
         .filter(|member| view.voters.get(member).is_some_and(|voter| voter.caught_up))
         .filter_map(|member| state.node_of_member(*member))
         .filter(|node| node.slot.is_none())
         .map(|node| (is_unfinished(plan, node), node))
         .collect();
-    targets.sort_by(|(due_a, a), (due_b, b)| due_a.cmp(due_b).then_with(|| a.name.cmp(&b.name)));
+    targets.sort_by(|(unfinished_a, a), (unfinished_b, b)| {
+        unfinished_a
+            .cmp(unfinished_b)
+            .then_with(|| a.name.cmp(&b.name))
+    });
     targets.first().map(|(_, node)| node.member)
 }
 

@@ -45,14 +45,14 @@ pub fn revert_unwanted(state: &State) -> Option<Command> {
     let node = state.nodes.values().find(unwanted)?;
     Some(Command::RevertNode(RevertNode {
         node: node.name.clone(),
-        after: node.generation,
+        expected_generation: node.generation,
     }))
 }
 
 /// Returns whether the node's status in the plan still matches `goal`. It does not if the node was
 /// skipped or failed while the plan continues.
 fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
-    let fits = |status: &progress::Status| match goal {
+    let matches_goal = |status: &progress::Status| match goal {
         Goal::Rollback { .. } if !plan.is_running_rollback_plan() => {
             matches!(status, progress::Status::RollingBack { .. })
         }
@@ -60,13 +60,13 @@ fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
     };
     plan.nodes
         .get(&node.name)
-        .is_some_and(|progress| fits(&progress.status))
+        .is_some_and(|progress| matches_goal(&progress.status))
 }
 
 /// Returns the command for the first failure found in `plan`: a loss of quorum, or a node that is
 /// unhealthy, overdue or unreachable.
 pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
-    if plan.notice_until_run_ms.is_none()
+    if plan.rollback_notice_until_run_ms.is_none()
         && let Some(lost) = quorum::declare_loss(state, view, plan)
         && matches!(
             plan.status,
@@ -87,7 +87,7 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
             if progress.is_drained() {
                 // A drained host may be off and its database down until the drain period ends.
                 let is_over = plan
-                    .until
+                    .drain_expiry
                     .is_some_and(|until| until.run_ms <= state.run_ms());
                 return give_up_if_unreachable(plan, node, host, progress).filter(|_| is_over);
             }
@@ -113,9 +113,9 @@ fn fail_if_unhealthy(
         Some(_) => host.unhealthy_for,
     };
     let unhealthy_duration = unhealthy_duration.filter(|since| *since > grace)?;
-    let counts = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
+    let is_updated = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
     // If too few databases are serving, the quorum-loss handling applies instead.
-    if !counts || quorum::check_database_quorum(state, view, plan).is_err() {
+    if !is_updated || quorum::check_database_quorum(state, view, plan).is_err() {
         return None;
     }
     let detail = format!(
@@ -137,8 +137,8 @@ fn fail_if_overdue(
     let sample = host.fresh_sample()?;
     // The host's configured checks can keep a healthy node soaking for a long time. If the soak
     // never finishes, `progress_deadline` pauses the plan.
-    let soaks = sample.healthy && sample.step == Some(Step::Soaking);
-    if soaks
+    let is_soaking = sample.healthy && sample.step == Some(Step::Soaking);
+    if is_soaking
         && matches!(&progress.status, progress::Status::Updating { step } if *step == sample.step)
     {
         return None;
@@ -186,7 +186,7 @@ fn fail_if_overdue(
 /// Records that a host in an active plan became unreachable or reachable again. Each change is
 /// recorded once.
 pub fn record_reachability(state: &State, view: &ClusterView) -> Option<Command> {
-    state.live_plans().find_map(|plan| {
+    state.active_plans().find_map(|plan| {
         let mut host = sorted_lookup(&view.hosts);
         plan.nodes.iter().find_map(|(node, progress)| {
             let host = host(node)?;
@@ -198,7 +198,7 @@ pub fn record_reachability(state: &State, view: &ClusterView) -> Option<Command>
                 Command::RecordUnreachable(RecordUnreachable {
                     plan: plan.id,
                     node: node.clone(),
-                    is_heard: is_reachable,
+                    is_reachable,
                 })
             })
         })
@@ -229,7 +229,7 @@ fn give_up_if_unreachable(
         Command::HandleUnreachable(HandleUnreachable {
             plan: plan.id,
             node: node.name.clone(),
-            after: node.generation,
+            expected_generation: node.generation,
         })
     })
 }
@@ -238,10 +238,10 @@ fn fail(plan: &Plan, node: &Node, class: Class, detail: String) -> Command {
     Command::FailNode(FailNode {
         plan: plan.id,
         node: node.name.clone(),
-        after: node.generation,
+        expected_generation: node.generation,
         class,
         detail,
-        seen_run_ms: plan.nodes.get(&node.name).map(|node| node.since_run_ms),
+        last_progress_run_ms: plan.nodes.get(&node.name).map(|node| node.since_run_ms),
     })
 }
 

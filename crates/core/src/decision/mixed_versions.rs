@@ -131,7 +131,7 @@ fn roll_forward_remedy(
     let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
     let rank = match newest {
         // Only the newest plan counts. An older release has been superseded since it succeeded.
-        Some(plan) if only_skipped_are_missing(plan) && plan.id == newest_id => RemedyRank::Proven,
+        Some(plan) if is_updated_except_skipped(plan) && plan.id == newest_id => RemedyRank::Proven,
         _ if updates
             .iter()
             .filter(has_release)
@@ -189,7 +189,7 @@ fn running_releases<'a>(
 }
 
 /// Returns whether every node of the plan was either updated or skipped.
-fn only_skipped_are_missing(plan: &Plan) -> bool {
+fn is_updated_except_skipped(plan: &Plan) -> bool {
     let done = |node: &progress::Progress| {
         matches!(
             node.status,
@@ -202,7 +202,7 @@ fn only_skipped_are_missing(plan: &Plan) -> bool {
 /// Returns whether the plan failed or was rolled back without an operator's request, which suggests
 /// a faulty release.
 fn has_failed(plan: &Plan) -> bool {
-    let rollback_class = plan.rollback.as_ref().map(|turn| turn.class);
+    let rollback_class = plan.rollback.as_ref().map(|cause| cause.class);
     let is_manual = rollback_class == Some(Class::ManualRollbackRequested);
     let failed = matches!(plan.status, Status::Failed | Status::RolledBack);
     failed && !is_manual

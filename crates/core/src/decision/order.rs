@@ -87,5 +87,5 @@ pub fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
 }
 
 pub fn is_leader_node(view: &ClusterView, node: &Node) -> bool {
-    view.is_leader && view.me == Some(node.member)
+    view.is_leader && view.local_member == Some(node.member)
 }

@@ -45,7 +45,7 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             || (!in_progress && (is_unhealthy || holds_slot))
     };
     let is_in_other_plan = |node: &&Node| {
-        let live = state.live_plan_of(&node.name);
+        let live = state.active_plan_of(&node.name);
         live.is_some_and(|live| live.id != plan.id)
     };
     let nodes = || state.nodes.values().filter(|node| !is_in_other_plan(node));
@@ -60,7 +60,7 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             .as_ref()
             .is_some_and(|release| state.quarantine.contains_key(&release.sha256)),
     };
-    paused(plan, &obstacles)
+    build_wait(plan, &obstacles)
 }
 
 fn is_unreachable(view: &ClusterView, name: &NodeName) -> bool {
@@ -75,15 +75,18 @@ pub fn can_continue_without(
     plan: &Plan,
     name: &NodeName,
 ) -> bool {
-    let skips = |status: &Status| status.skip(String::new()).is_ok();
-    let can_be_skipped = plan.nodes.get(name).is_some_and(|node| skips(&node.status));
-    let is_out = state
+    let is_skippable = |status: &Status| status.skip(String::new()).is_ok();
+    let can_be_skipped = plan
+        .nodes
+        .get(name)
+        .is_some_and(|node| is_skippable(&node.status));
+    let holds_slot = state
         .nodes
         .get(name)
         .is_some_and(|node| node.slot.is_some());
     let mut others = plan.nodes.iter().filter(|(other, _)| *other != name);
-    let is_last = others.all(|(_, other)| !skips(&other.status));
-    let can_continue = is_last || (!is_out && has_one_to_spare(state, view, plan));
+    let is_last = others.all(|(_, other)| !is_skippable(&other.status));
+    let can_continue = is_last || (!holds_slot && has_one_to_spare(state, view, plan));
     can_be_skipped && plan.may_skip_nodes() && can_continue
 }
 
@@ -118,7 +121,7 @@ struct UnreachableNode {
 }
 
 /// Builds the wait, choosing the suggestions that `obstacles` leave useful.
-fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
+fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let id = plan.id;
     let why = plan.detail.as_deref().unwrap_or("an operator paused it");
     let detail = format!("{} is paused: {why}", describe_plan(plan));
@@ -139,23 +142,23 @@ fn paused(plan: &Plan, obstacles: &Obstacles) -> Wait {
             )
             .help_lost_host(node);
     }
-    let of = match plan.status {
-        PlanStatus::Paused { of, .. } => of,
+    let direction = match plan.status {
+        PlanStatus::Paused { direction, .. } => direction,
         _ => Direction::Forward,
     };
-    let can_roll_back = of == Direction::Forward && plan.can_roll_back();
+    let can_roll_back = direction == Direction::Forward && plan.can_roll_back();
     // A blocked plan would pause again as soon as it was resumed.
     let is_blocked = obstacles.is_quarantined || !obstacles.failed.is_empty();
     if obstacles.unreachable.is_empty() && !(is_blocked && can_roll_back) {
         let when = if plan.cancelling {
             "to finish cancelling it".to_owned()
         } else {
-            format!("to continue to {}", describe_destination(plan, of))
+            format!("to continue to {}", describe_destination(plan, direction))
         };
         wait = wait.help(when, resume_command(plan));
     }
-    if plan.past_no_return {
-        wait = wait.help_forward();
+    if plan.past_point_of_no_return {
+        wait = wait.help_roll_forward();
     } else if can_roll_back {
         let when = format!(
             "to roll back to {}",
@@ -191,7 +194,7 @@ fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
     let id = plan.id;
     let override_command = format!("aegis-updates plan override {id} snapshot --reason TEXT");
     match plan.overridden.contains(&Gate::Snapshot) {
-        true if is_blocked && plan.cost.began_run_ms.is_none() => {
+        true if is_blocked && plan.cost.first_drain_run_ms.is_none() => {
             wait.help("to continue without database backups", resume_command(plan))
         }
         true => wait,
@@ -207,15 +210,15 @@ fn resume_command(plan: &Plan) -> String {
     match plan.status {
         // After a loss of quorum, the operator must choose the direction.
         PlanStatus::Paused {
-            of: Direction::Forward,
+            direction: Direction::Forward,
             quorum_lost: true,
         } if plan.can_roll_back() => format!("aegis-updates plan resume {id} --forward"),
         _ => format!("aegis-updates plan resume {id}"),
     }
 }
 
-fn describe_destination(plan: &Plan, of: Direction) -> String {
-    match of {
+fn describe_destination(plan: &Plan, direction: Direction) -> String {
+    match direction {
         Direction::Forward => target_versions(plan),
         Direction::Back => "the previous version".to_owned(),
     }

@@ -12,7 +12,7 @@ use crate::fleet::intent::{Goal, Permit};
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::progress::{Progress, Status, Step};
-use crate::state_machine::gates::databases;
+use crate::state_machine::gates::check_min_available;
 use crate::state_machine::permits;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
@@ -48,7 +48,7 @@ pub fn check_permit(
         _ if order::is_unhealthy(view, node) => return Ok(()),
         _ => {}
     }
-    databases(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)
+    check_min_available(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)
 }
 
 /// Delays a database's stop until the other members have applied the cache invalidations up to log
@@ -64,7 +64,7 @@ pub fn cache_barrier(
     required_index: u64,
 ) -> Result<(), Refusal> {
     let plan = state
-        .live_plan_of(name)
+        .active_plan_of(name)
         .filter(|plan| plan.is_advancing() && !plan.is_rollback_plan());
     let has_waited = |node: &Progress| {
         let step = Some(Step::Swapping);

@@ -23,12 +23,12 @@ pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Co
     let grace = state.head.cluster.as_ref()?.settings.quorum_loss_grace_ms;
     let lost = lost(state, view);
     // This is the database whose loss crossed the threshold.
-    let last = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
-    let since = last.1;
+    let threshold_loss = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
+    let since = threshold_loss.1;
     let names = lost.iter().map(|(name, _)| name.clone()).collect();
     (since.0 > grace).then_some(Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: plan.id,
-        lost: names,
+        down_nodes: names,
     }))
 }
 
@@ -78,8 +78,10 @@ fn down_for(host: &Host) -> Option<Millis> {
         return host.unhealthy_for;
     }
     // A successful probe restarts the count.
-    let since = host.served_ago.map_or(host.unreachable_for, |served_ago| {
-        served_ago.min(host.unreachable_for)
-    });
-    (host.probed == Some(false)).then_some(since)
+    let since = host
+        .since_last_serving
+        .map_or(host.unreachable_for, |served_ago| {
+            served_ago.min(host.unreachable_for)
+        });
+    (host.probe_result == Some(false)).then_some(since)
 }

@@ -56,10 +56,10 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
         if handoff::is_required(state, view, node) {
             return transfer_leadership(state, view, plan);
         }
-        let marked = order::is_unhealthy(view, node);
+        let is_unhealthy = order::is_unhealthy(view, node);
         return Decision {
             waits,
-            ..Decision::propose(grant(view, plan, node, Purpose::Rollback { marked }))
+            ..Decision::propose(grant(view, plan, node, Purpose::Rollback { is_unhealthy }))
         };
     }
     Decision::wait(waits)

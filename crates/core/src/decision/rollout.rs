@@ -76,7 +76,7 @@ fn grant_checks(
     node: &Node,
 ) -> (Purpose, Vec<BlockedGate>) {
     if plan.is_running_rollback_plan() && order::is_unhealthy(view, node) {
-        let purpose = Purpose::Rollback { marked: true };
+        let purpose = Purpose::Rollback { is_unhealthy: true };
         return (purpose, gates::for_rollback(state, view, plan, node));
     }
     let blocked = gates::for_update(state, view, plan, node);
@@ -89,7 +89,7 @@ pub fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     let Some(granted) = node
         .intent
         .as_ref()
-        .and_then(|intent| intent.granted.as_ref())
+        .and_then(|intent| intent.grant.as_ref())
     else {
         return false;
     };
@@ -146,7 +146,7 @@ pub fn grant(view: &ClusterView, plan: &Plan, node: &Node, purpose: Purpose) -> 
         plan: plan.id,
         revision: plan.revision,
         node: node.name.clone(),
-        after: node.generation,
+        expected_generation: node.generation,
         purpose,
         others: OthersHealthy::summarize(&mut evidence, &node.name, view.hosts.keys()),
         evidence,
@@ -161,7 +161,7 @@ const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 /// database stays unhealthy.
 pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
-        let until = plan.until.map_or(0, |until| until.run_ms);
+        let until = plan.drain_expiry.map_or(0, |until| until.run_ms);
         let left_ms = until.saturating_sub(state.run_ms());
         let reachable = view
             .hosts
@@ -182,13 +182,17 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
     let (Status::Updating { step } | Status::RollingBack { step }) = progress.status else {
         return wait_reasons::host_working(&node.name, None, None);
     };
-    if let Some(what) = sample.remarks.trouble.as_deref()
+    if let Some(what) = sample.remarks.problem.as_deref()
         && step == Some(Step::Soaking)
         && sample.healthy
     {
         return wait_reasons::host_check_failing(&node.name, what);
     }
-    let health_error = sample.remarks.unwell.as_deref().filter(|_| !sample.healthy);
+    let health_error = sample
+        .remarks
+        .unhealthy_reason
+        .as_deref()
+        .filter(|_| !sample.healthy);
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     let wait = wait_reasons::host_working(&node.name, step, health_error).since(for_ms);
     let timeout = step.and_then(|step| step_timeout(plan, node, step));
@@ -205,7 +209,7 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
         matches!(progress.status, Status::Updating { .. }) && !plan.is_rollback_plan();
     let rollback_to = rollback_to.filter(|_| is_updating);
     let left_ms = timeout.0.saturating_sub(for_ms);
-    let on_failure = if plan.past_no_return {
+    let on_failure = if plan.past_point_of_no_return {
         OnNodeFailure::Pause
     } else {
         plan.strategy.on_node_failure

@@ -119,7 +119,7 @@ impl Wait {
     }
 
     /// Suggests rolling forward, for an irreversible plan that can no longer be rolled back.
-    pub fn help_forward(self) -> Self {
+    pub fn help_roll_forward(self) -> Self {
         self.help("to roll forward to a newer release", ROLL_FORWARD_COMMAND)
     }
 

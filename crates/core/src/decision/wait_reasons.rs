@@ -214,7 +214,7 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
 
 pub fn no_return(plan: &Plan) -> Wait {
     let target_versions = target_versions(plan);
-    let detail = if plan.past_no_return {
+    let detail = if plan.past_point_of_no_return {
         format!("past the point of no return: {target_versions} changes the data irreversibly")
     } else {
         format!(
@@ -280,8 +280,8 @@ pub fn behind(plan: PlanId, live: PlanId) -> Wait {
 }
 
 /// `is_serving` is the result of the leader's own probe of the database, if it has one.
-pub fn daemon_unreachable(node: &NodeName, serves: Option<bool>) -> Wait {
-    let detail = match serves {
+pub fn daemon_unreachable(node: &NodeName, is_serving: Option<bool>) -> Wait {
+    let detail = match is_serving {
         Some(true) => format!("the daemon on {node} is unreachable; its database is still serving"),
         Some(false) => {
             format!("the daemon and the database on {node} are both unreachable")
@@ -334,8 +334,8 @@ pub fn out_of_rotation(node: &NodeName) -> Wait {
 
 /// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
 /// scope.
-pub fn mixed_versions(versions: &str, on_purpose: bool) -> Wait {
-    let (kind, detail) = if on_purpose {
+pub fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
+    let (kind, detail) = if differs_by_scope {
         (
             WaitKind::Offer,
             format!("versions differ by scope: {versions}"),
@@ -403,23 +403,23 @@ pub const REPLACING_CA: &str = "replacing_ca";
 
 /// `behind` lists the members that have not completed the phase or are unreachable.
 pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
-    let (each, then) = match phase {
+    let (condition, then) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
-        Phase::Show => (
+        Phase::Present => (
             "presents a certificate from the new CA",
             "next, the members stop trusting the old CA",
         ),
-        Phase::Drop => (
+        Phase::DropOld => (
             "has dropped the old CA",
             "the old CA's key then grants no access",
         ),
     };
     let names: Vec<&str> = behind.iter().map(|node| node.as_str()).collect();
     let detail = if names.is_empty() {
-        format!("the CA is being rotated; every member {each}")
+        format!("the CA is being rotated; every member {condition}")
     } else {
         let names = format_names(&names);
-        format!("the CA is being rotated; not every member {each} yet: {names}")
+        format!("the CA is being rotated; not every member {condition} yet: {names}")
     };
     let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
     match behind.first() {

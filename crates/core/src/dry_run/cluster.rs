@@ -118,17 +118,18 @@ impl Simulation {
                     }
                 }
                 HostMessage::Permit(permit) => {
-                    let may = permit::check_permit(&self.state, &self.view(), &from, &permit);
+                    let verdict = permit::check_permit(&self.state, &self.view(), &from, &permit);
                     let node = from.clone();
                     let requested = permit.clone();
                     let accept = AcceptPermit { node, permit };
-                    let may = may
-                        .map_err(|refusal| format!("{refusal:?}"))
-                        .and_then(|()| {
-                            let accepted = self.append(member, Command::AcceptPermit(accept));
-                            accepted.map_err(|refusal| refusal.to_string())
-                        });
-                    if let Err(reason) = may {
+                    let verdict =
+                        verdict
+                            .map_err(|refusal| format!("{refusal:?}"))
+                            .and_then(|()| {
+                                let accepted = self.append(member, Command::AcceptPermit(accept));
+                                accepted.map_err(|refusal| refusal.to_string())
+                            });
+                    if let Err(reason) = verdict {
                         let permit = requested;
                         self.send(&from, Input::PermitRefused { permit, reason });
                     }
@@ -189,7 +190,7 @@ impl Simulation {
             (*member, Voter { caught_up })
         };
         ClusterView {
-            me: Some(self.leader),
+            local_member: Some(self.leader),
             is_leader: self.state.head.term.opened,
             term: self.state.head.term.number,
             quorum_ack_age: Some(Millis(0)),
@@ -210,7 +211,7 @@ impl Simulation {
             return view::Host {
                 liveness: Liveness::Unreachable { age },
                 unreachable_for: age,
-                probed: (age > HEALTH_AGE_MAX).then_some(host.running.is_some()),
+                probe_result: (age > HEALTH_AGE_MAX).then_some(host.running.is_some()),
                 ..view::Host::default()
             };
         }
@@ -224,7 +225,7 @@ impl Simulation {
             drained: database.drained,
             safe_to_stop: Ok(()),
             disk_free_bytes: u64::MAX,
-            generation: ledger.newest,
+            generation: ledger.newest_generation,
             step: ledger.step(),
             remarks: Default::default(),
         };

@@ -76,7 +76,7 @@ impl Host {
     const fn process(&self) -> Process {
         Process {
             pid: self.start_count,
-            started: self.start_count as u64,
+            start_time: self.start_count as u64,
             supervised: true,
         }
     }
@@ -126,7 +126,7 @@ impl Simulation {
             database,
             detail: None,
             serves_alone: false,
-            managed: Default::default(),
+            manager: Default::default(),
         };
         let now_ms = self.now_ms;
         if let Some(host) = self.hosts.get_mut(name) {
@@ -209,31 +209,32 @@ impl Simulation {
 
     /// Applies an effect (an operation that the state machine requests) to the model, unless the
     /// injected fault makes it fail.
-    fn apply_effect(&mut self, name: &NodeName, act: &Effect) -> Result<EffectOutput, Failure> {
-        if matches!(act, Effect::Stop { .. }) {
+    fn apply_effect(&mut self, name: &NodeName, effect: &Effect) -> Result<EffectOutput, Failure> {
+        if matches!(effect, Effect::Stop { .. }) {
             self.inject_member_fault();
         }
         let peers = self.peers(name);
         let (now_ms, fault, target) = (self.now_ms, self.fault, self.target);
         let is_last = fault == Fault::LastNeverHealthy && self.is_last(name);
-        if let Some(failure) = self.injected_failure(name, act) {
+        if let Some(failure) = self.injected_failure(name, effect) {
             return Err(failure);
         }
-        let is_lost =
-            fault == Fault::HostLost && matches!(act, Effect::Stop { .. }) && !self.fault_injected;
+        let is_lost = fault == Fault::HostLost
+            && matches!(effect, Effect::Stop { .. })
+            && !self.fault_injected;
         self.fault_injected |= is_lost;
         let Some(host) = self.hosts.get_mut(name) else {
             return Ok(EffectOutput::Nothing);
         };
-        let lacks = |what: &str| Failure::new(FailureKind::Permanent, what);
-        match act {
+        let permanent_failure = |what: &str| Failure::new(FailureKind::Permanent, what);
+        match effect {
             Effect::WaitDrained { .. }
             | Effect::Flush { .. }
             | Effect::Check { .. }
             | Effect::Data(_) => {}
             Effect::Stage { target, .. } => drop(host.files.insert(target.digest)),
             Effect::CheckBackup { digest, .. } if !host.files.contains(digest) => {
-                return Err(lacks("the previous binary is missing"));
+                return Err(permanent_failure("the previous binary is missing"));
             }
             Effect::CheckBackup { .. } => {}
             Effect::Drain { .. } => host.drained = true,
@@ -256,8 +257,12 @@ impl Simulation {
                 ));
             }
             Effect::Swap { digest, .. } => match host.prepared.take() {
-                Some(aside) if aside == *digest => host.installed = aside,
-                _ => return Err(lacks("no binary is staged next to the install path")),
+                Some(prepared) if prepared == *digest => host.installed = prepared,
+                _ => {
+                    return Err(permanent_failure(
+                        "no binary is staged next to the install path",
+                    ));
+                }
             },
             Effect::Stop { .. } => {
                 host.running = None;
@@ -318,7 +323,7 @@ impl Simulation {
             _ => return None,
         };
         let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;
-        let is_affected = work.intent.granted.is_some() || self.fault == Fault::NotFetched;
+        let is_affected = work.intent.grant.is_some() || self.fault == Fault::NotFetched;
         if !is_affected || work.is_rollback() || work.is_answered() {
             return None;
         }

@@ -162,7 +162,7 @@ pub fn simulate(
     simulation.submit(Command::ExecutePlan(ExecutePlan {
         plan,
         revision,
-        basis: None,
+        preview_digest: None,
     }))?;
     let started_ms = simulation.now_ms;
     while !simulation.is_over()? && simulation.now_ms - started_ms < DURATION_MAX_MS {
@@ -174,7 +174,7 @@ pub fn simulate(
         status: plan.status.clone(),
         detail: plan.detail.clone(),
         nodes_by_version: simulation.count_versions(),
-        max_out_of_rotation: plan.cost.away_most,
+        max_out_of_rotation: plan.cost.max_out_of_rotation,
         duration_ms: simulation.now_ms - started_ms,
     })
 }

@@ -9,15 +9,18 @@ use crate::state_machine::test_log::{TestCluster, spec};
 /// Returns a line per fault: the final status, the node count per version, and the most nodes out
 /// of rotation at once.
 fn outcomes(strategy: &Strategy) -> Vec<String> {
-    let log = TestCluster::with_nodes(3);
+    let cluster = TestCluster::with_nodes(3);
     let healthy = BTreeMap::new();
     let describe = |fault: Fault| {
-        let outcome = simulate(&log.state, &healthy, &spec(strategy.clone()), fault).unwrap();
+        let outcome = simulate(&cluster.state, &healthy, &spec(strategy.clone()), fault).unwrap();
         let runs = outcome.nodes_by_version.iter();
         let runs = runs.map(|(version, count)| format!("{version} on {count}"));
         let runs: Vec<String> = runs.collect();
-        let (status, away) = (outcome.status.name(), outcome.max_out_of_rotation);
-        format!("{fault:?}: {status}, {}, {away}", runs.join(" and "))
+        let (status, max_out_of_rotation) = (outcome.status.name(), outcome.max_out_of_rotation);
+        format!(
+            "{fault:?}: {status}, {}, {max_out_of_rotation}",
+            runs.join(" and ")
+        )
     };
     Fault::ALL.map(describe).into()
 }

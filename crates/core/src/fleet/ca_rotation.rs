@@ -18,7 +18,8 @@ pub struct CaRotation {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Step {
     /// SHA-256 of the new CA's certificate.
-    pub authority: Digest,
+    #[serde(rename = "authority")]
+    pub ca_digest: Digest,
     pub phase: Phase,
 }
 
@@ -30,18 +31,20 @@ pub enum Phase {
     /// Trust both the old and the new CA. Voters receive the new CA's key.
     Trust,
     /// Present a certificate issued by the new CA. Stored as `show`.
-    Show,
+    #[serde(rename = "show")]
+    Present,
     /// Trust only the new CA. Stored as `drop`.
-    Drop,
+    #[serde(rename = "drop")]
+    DropOld,
 }
 
 impl Phase {
     /// Returns the next phase, or `None` if the rotation is complete.
     pub const fn next(self) -> Option<Self> {
         match self {
-            Self::Trust => Some(Self::Show),
-            Self::Show => Some(Self::Drop),
-            Self::Drop => None,
+            Self::Trust => Some(Self::Present),
+            Self::Present => Some(Self::DropOld),
+            Self::DropOld => None,
         }
     }
 }

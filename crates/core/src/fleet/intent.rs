@@ -27,7 +27,8 @@ pub struct Intent {
     pub goal: Goal,
     pub deadlines: Deadlines,
     /// Set if the intent came from a grant. Staging and reverting disrupt nothing and need none.
-    pub granted: Option<GrantInfo>,
+    #[serde(rename = "granted")]
+    pub grant: Option<GrantInfo>,
     /// The plan is a hard fork, so its nodes wait for each other before they start.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub hard_fork: bool,
@@ -39,10 +40,12 @@ pub struct Intent {
     pub hooks: Vec<NodeName>,
     /// The name of the database backup to restore before the target starts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub restore: Option<String>,
+    #[serde(rename = "restore")]
+    pub backup_to_restore: Option<String>,
     /// `None` turns the data checks off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub data: Option<DataPolicy>,
+    #[serde(rename = "data")]
+    pub data_policy: Option<DataPolicy>,
 }
 
 /// What an intent asks the host to do.
@@ -68,7 +71,8 @@ pub enum Goal {
         /// The target ran here before the update that is being undone, and starts with the settings
         /// that it had then.
         #[serde(default)]
-        returns: bool,
+        #[serde(rename = "returns")]
+        is_rollback_plan: bool,
         /// Once the target is installed, the host never automatically starts an older binary.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         irreversible: bool,
@@ -78,11 +82,13 @@ pub enum Goal {
         target: Binary,
         /// The rollback was granted because the node was unhealthy. The host probes the database
         /// again before it drains and before it stops it.
-        marked: bool,
+        #[serde(rename = "marked")]
+        is_unhealthy: bool,
         /// The rollback is automatic. The host rejects it if restoring older data would lose client
         /// writes.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-        keeps_writes: bool,
+        #[serde(rename = "keeps_writes")]
+        must_keep_writes: bool,
     },
     /// Take the node out of rotation until the plan's drain period ends.
     Drain,
@@ -120,7 +126,8 @@ pub struct OthersHealthy {
     /// The age of the oldest covered sample.
     pub age_ms: u64,
     /// The nodes without a recent sample.
-    pub unheard: Vec<NodeName>,
+    #[serde(rename = "unheard")]
+    pub without_sample: Vec<NodeName>,
 }
 
 impl OthersHealthy {
@@ -138,7 +145,7 @@ impl OthersHealthy {
             return None;
         }
         let mut find_sample = sorted_lookup(evidence.iter().map(|entry| (&entry.node, ())));
-        let unheard = all
+        let without_sample = all
             .filter(move |name| find_sample(name).is_none())
             .cloned()
             .collect();
@@ -146,9 +153,9 @@ impl OthersHealthy {
             .extract_if(.., |entry| entry.healthy && entry.node != *granted)
             .collect();
         Some(Self {
-            names: digest(healthy.iter().map(|entry| &entry.node)),
+            names: digest_names(healthy.iter().map(|entry| &entry.node)),
             age_ms: healthy.iter().map(|entry| entry.age_ms).max()?,
-            unheard,
+            without_sample,
         })
     }
 
@@ -161,10 +168,10 @@ impl OthersHealthy {
         let named: BTreeSet<&NodeName> = listed
             .iter()
             .map(|entry| &entry.node)
-            .chain(&self.unheard)
+            .chain(&self.without_sample)
             .collect();
         let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
-        if digest(others.iter().copied()) == self.names {
+        if digest_names(others.iter().copied()) == self.names {
             others
         } else {
             Vec::new()
@@ -172,7 +179,7 @@ impl OthersHealthy {
     }
 }
 
-fn digest<'a>(names: impl Iterator<Item = &'a NodeName>) -> Digest {
+fn digest_names<'a>(names: impl Iterator<Item = &'a NodeName>) -> Digest {
     let names: Vec<&str> = names.map(NodeName::as_str).collect();
     Digest::of(names.join(" ").as_bytes())
 }

@@ -25,12 +25,12 @@ impl FromStr for Label {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let read = || {
+        let parse = || {
             let (key, value) = text.split_once('=')?;
             let (key, value) = (key.parse().ok()?, value.parse().ok()?);
             Some(Self { key, value })
         };
-        read().ok_or("a label must be KEY=VALUE using lowercase letters, digits and dashes, such as role=replica")
+        parse().ok_or("a label must be KEY=VALUE using lowercase letters, digits and dashes, such as role=replica")
     }
 }
 

@@ -54,11 +54,13 @@ pub struct Node {
     pub database: Database,
     pub slot: Option<Slot>,
     /// Describes a change made outside aegis-updates that no operator has accepted.
-    pub drifted: Option<String>,
+    #[serde(rename = "drifted")]
+    pub drift: Option<String>,
     /// The digest of an externally installed binary that an operator accepted, and that may
     /// therefore be started.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub accepted: Option<Digest>,
+    #[serde(rename = "accepted")]
+    pub accepted_digest: Option<Digest>,
     /// The node's position in a hard fork whose result the host has not reported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Cutover>,
@@ -81,7 +83,8 @@ pub struct Slot {
     pub was_healthy: bool,
     /// The binary that the database was running when it got the slot. If it still runs that binary,
     /// it counts as untouched.
-    pub ran: Option<Digest>,
+    #[serde(rename = "ran")]
+    pub initial_digest: Option<Digest>,
     /// When the node got the slot, on the replicated run clock, which nearly stops without a
     /// quorum.
     pub since_run_ms: u64,
@@ -90,9 +93,11 @@ pub struct Slot {
 /// A host's result for one generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReportedResult {
-    pub answer: IntentResult,
+    #[serde(rename = "answer")]
+    pub outcome: IntentResult,
     /// Whether the host acted on its restart permit.
-    pub acted: bool,
+    #[serde(rename = "acted")]
+    pub used_restart_permit: bool,
 }
 
 impl Node {

@@ -61,7 +61,13 @@ pub enum Report {
     Data { notes: Vec<String>, pause: bool },
     /// The newest generation ended with this result, and no older one is running on the host.
     /// `used_restart_permit` is set if the generation acted on its restart permit.
-    Answered { answer: IntentResult, acted: bool },
+    #[serde(rename = "Answered")]
+    Finished {
+        #[serde(rename = "answer")]
+        outcome: IntentResult,
+        #[serde(rename = "acted")]
+        used_restart_permit: bool,
+    },
     /// An event outside any generation, such as an external change or an action taken while
     /// isolated.
     Noticed(Notice),
@@ -73,7 +79,8 @@ pub enum IntentResult {
     /// The binary is stored on the host and verified.
     Staged,
     /// The database was already healthy on the target binary, so no restart was needed.
-    AlreadyThere,
+    #[serde(rename = "AlreadyThere")]
+    AlreadyOnTarget,
     Updated {
         rejoin: Rejoin,
     },
@@ -81,7 +88,8 @@ pub enum IntentResult {
         rejoin: Rejoin,
     },
     /// The host reverted the node on its own, because it could not get or use a permit in time.
-    Returned {
+    #[serde(rename = "Returned")]
+    GrantReturned {
         reason: String,
     },
     /// The rollback was granted for an unhealthy node, but the host found it healthy and did
@@ -107,7 +115,7 @@ pub enum Rejoin {
     /// Confirmed only by the node's own health check. This weaker check is used in a rollback, or
     /// if no other node is healthy.
     #[serde(rename = "self")]
-    Own,
+    SelfCheck,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,10 +132,10 @@ impl IntentResult {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Staged => "staged",
-            Self::AlreadyThere => "already_there",
+            Self::AlreadyOnTarget => "already_there",
             Self::Updated { .. } => "updated",
             Self::RolledBack { .. } => "rolled_back",
-            Self::Returned { .. } => "returned",
+            Self::GrantReturned { .. } => "returned",
             Self::Recovered => "recovered",
             Self::Undrained => "undrained",
             Self::Reverted => "reverted",

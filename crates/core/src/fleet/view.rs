@@ -44,15 +44,19 @@ pub struct Sample {
 #[serde(default)]
 pub struct Remarks {
     /// Why the database is unhealthy: its last response, or the error that prevented one.
-    pub unwell: Option<String>,
+    #[serde(rename = "unwell")]
+    pub unhealthy_reason: Option<String>,
     /// The process manager that runs the database.
     pub manager: Option<String>,
     /// Configuration changes that take effect at the next planned restart.
-    pub pending: Option<String>,
+    #[serde(rename = "pending")]
+    pub pending_changes: Option<String>,
     /// A problem that needs an operator, even if the database appears healthy.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub problem: Option<String>,
     /// The version of the aegis-updates daemon.
-    pub updater: Option<String>,
+    #[serde(rename = "updater")]
+    pub daemon_version: Option<String>,
 }
 
 /// How recently the leader received a sample from a host.
@@ -78,9 +82,9 @@ pub struct Host {
     pub unhealthy_for: Option<Millis>,
     /// The result of the leader's own probe of the database, which runs only while the host is
     /// unreachable. `Some(true)` means that it is serving.
-    pub probed: Option<bool>,
+    pub probe_result: Option<bool>,
     /// The time since such a probe last found the database serving.
-    pub served_ago: Option<Millis>,
+    pub since_last_serving: Option<Millis>,
     /// The CA rotation step that the host has completed, according to its newest sample.
     pub ca_rotation_step: Option<ca_rotation::Step>,
     /// The log index that the host's member had applied at that sample. Older daemons do not report
@@ -97,7 +101,7 @@ pub struct Voter {
 /// The non-replicated input to the leader's decisions.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    pub me: Option<MemberId>,
+    pub local_member: Option<MemberId>,
     /// This member is the leader of `term`, and has applied that term's opening entry.
     pub is_leader: bool,
     pub term: u64,

@@ -56,7 +56,8 @@ pub enum Effect {
         back_up_data: bool,
         /// Also check that the database can hand in-flight client work to its next process.
         #[serde(default)]
-        delegates: bool,
+        #[serde(rename = "delegates")]
+        hands_over_work: bool,
         /// Also check that the host's configuration defines these hooks.
         #[serde(default)]
         hooks: Vec<NodeName>,
@@ -85,7 +86,8 @@ pub enum Effect {
         timeout: Millis,
         /// Save in-flight client work for the next process.
         #[serde(default)]
-        delegates: bool,
+        #[serde(rename = "delegates")]
+        hands_over_work: bool,
     },
     /// Ensures that a verified copy of this binary is saved, copying it from `/proc/PID/exe` if
     /// necessary.
@@ -118,7 +120,8 @@ pub enum Effect {
     /// `restore` requests a restore from a database backup.
     Start {
         digest: Digest,
-        with: LaunchConfig,
+        #[serde(rename = "with")]
+        launch_config: LaunchConfig,
         copy: Option<DataCopy>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         restore: Option<Restore>,
@@ -142,7 +145,8 @@ pub enum Effect {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopy {
     /// The binary whose data format the copy has.
-    pub of: Digest,
+    #[serde(rename = "of")]
+    pub binary: Digest,
     /// One copy is made per plan, however often the start is retried.
     pub plan: PlanId,
     pub timeout: Millis,
@@ -164,7 +168,8 @@ pub enum LaunchConfig {
     /// The settings and data that this binary last ran with, because an older binary may not
     /// support the newest arguments or data format. If `plan` started this binary, the settings
     /// from before that plan apply.
-    Before { plan: Option<PlanId> },
+    #[serde(rename = "before")]
+    Previous { plan: Option<PlanId> },
 }
 
 /// Where `Effect::Prepare` copies the binary from.

@@ -77,13 +77,13 @@ impl StepContext<'_> {
             return;
         }
         self.ledger.boot = Some(self.now.boot);
-        self.ledger.unready_ms = self.now.ms;
-        self.ledger.known.process = None;
+        self.ledger.unready_since_ms = self.now.ms;
+        self.ledger.expected.process = None;
         if let Some(work) = &mut self.ledger.work {
             work.since_ms = self.now.ms;
             if let Some(attempt) = &mut work.permit_attempt {
                 attempt.sent_ms = None;
-                attempt.first_ms = self.now.ms;
+                attempt.first_sent_ms = self.now.ms;
             }
         }
     }
@@ -117,12 +117,12 @@ impl StepContext<'_> {
             changed_ms: self.now.ms,
             ..Memory::default()
         };
-        if let Some(InFlightEffect { act: effect, .. }) = self.ledger.in_flight.take() {
+        if let Some(InFlightEffect { effect, .. }) = self.ledger.in_flight.take() {
             match effect {
-                Effect::Swap { .. } => self.ledger.known.installed = None,
+                Effect::Swap { .. } => self.ledger.expected.installed = None,
                 Effect::Stop { .. } | Effect::Start { .. } => {
-                    self.ledger.known.process = None;
-                    self.ledger.known.digest = None;
+                    self.ledger.expected.process = None;
+                    self.ledger.expected.digest = None;
                 }
                 _ => {}
             }
@@ -137,22 +137,28 @@ impl StepContext<'_> {
         // Restart the drain grace period. The previous daemon may have persisted `ready = false`
         // and crashed before any load balancer noticed.
         if !self.ledger.ready {
-            self.ledger.unready_ms = self.now.ms;
+            self.ledger.unready_since_ms = self.now.ms;
         }
         self.actions.push(Action::SetReady(self.ledger.ready));
         self.request_probe();
     }
 
     fn handle_effect_done(&mut self, done: EffectDone) {
-        let Some(flight) = self.ledger.in_flight.take_if(|flight| flight.id == done.id) else {
+        let Some(in_flight) = self
+            .ledger
+            .in_flight
+            .take_if(|in_flight| in_flight.id == done.id)
+        else {
             return;
         };
         self.memory.changed_ms = self.now.ms;
-        self.record_effect_result(&flight.act, &done.result);
-        match flight.owner {
-            EffectOwner::Work => self.handle_work_result(&flight.act, done.result),
-            EffectOwner::Cleanup => self.handle_cleanup_result(&flight.act, &done.result),
-            EffectOwner::IsolatedRecovery => self.handle_recovery_result(&flight.act, &done.result),
+        self.record_effect_result(&in_flight.effect, &done.result);
+        match in_flight.owner {
+            EffectOwner::Work => self.handle_work_result(&in_flight.effect, done.result),
+            EffectOwner::Cleanup => self.handle_cleanup_result(&in_flight.effect, &done.result),
+            EffectOwner::IsolatedRecovery => {
+                self.handle_recovery_result(&in_flight.effect, &done.result)
+            }
         }
     }
 
@@ -180,7 +186,7 @@ impl StepContext<'_> {
         let id = self.ledger.last_effect_id;
         self.ledger.in_flight = Some(InFlightEffect {
             id,
-            act: effect.clone(),
+            effect: effect.clone(),
             owner,
         });
         self.actions.push(Action::Run { id, effect });
@@ -226,7 +232,7 @@ impl StepContext<'_> {
         if self.ledger.ready != ready {
             self.ledger.ready = ready;
             if !ready {
-                self.ledger.unready_ms = self.now.ms;
+                self.ledger.unready_since_ms = self.now.ms;
             }
             self.actions.push(Action::SetReady(ready));
         }

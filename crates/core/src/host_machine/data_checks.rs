@@ -77,7 +77,8 @@ pub struct DataOutcome {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Protection {
     /// An inventory was recorded, and the comparison is still due.
-    pub compares: bool,
+    #[serde(rename = "compares")]
+    pub comparison_due: bool,
     /// The database must stay down while its data is copied or restored.
     pub stays_down: bool,
     /// Replicated writes are being stored for a later replay.
@@ -141,7 +142,7 @@ impl StepContext<'_> {
     pub fn verify_data(&mut self, work: &Work) -> Option<Flow> {
         let compares = work
             .protection
-            .is_some_and(|protection| protection.compares);
+            .is_some_and(|protection| protection.comparison_due);
         if !compares {
             self.ledger.missing_data = None;
             if !self.ledger.holds_writes {
@@ -187,9 +188,12 @@ impl StepContext<'_> {
 
     /// Returns what must still happen before a node whose update failed returns to rotation.
     pub fn overdue_data_effect(&self) -> Option<DataEffect> {
-        let restarted = self.work().filter(|work| work.acted);
+        let restarted = self.work().filter(|work| work.past_commit_point);
         match restarted.and_then(|work| work.protection) {
-            Some(Protection { compares: true, .. }) => Some(DataEffect::Compare),
+            Some(Protection {
+                comparison_due: true,
+                ..
+            }) => Some(DataEffect::Compare),
             _ => self.ledger.holds_writes.then_some(DataEffect::Replay),
         }
     }
@@ -211,12 +215,14 @@ impl StepContext<'_> {
             DataEffect::Rehearse(_) => {}
             DataEffect::Protect(_) => {
                 self.ledger.holds_writes = protection.holds_writes;
-                self.ledger.is_quiesced = protection.compares;
+                self.ledger.is_quiesced = protection.comparison_due;
                 self.update_work(|work| work.protection = Some(protection));
             }
             DataEffect::Compare => {
                 self.ledger.missing_data = None;
-                self.update_work(|work| work.protection.get_or_insert_default().compares = false);
+                self.update_work(|work| {
+                    work.protection.get_or_insert_default().comparison_due = false
+                });
             }
             DataEffect::Replay => self.ledger.holds_writes = false,
         }
@@ -235,7 +241,7 @@ fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
         } => (target, url.is_none() && !intent.restart, *back_up_data),
         Goal::Update {
             target,
-            returns,
+            is_rollback_plan: returns,
             back_up_data,
             irreversible,
             ..
@@ -249,7 +255,7 @@ fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
         is_rollback,
         needs_no_copy,
         is_quiesced,
-        policy: intent.data.clone()?,
+        policy: intent.data_policy.clone()?,
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })

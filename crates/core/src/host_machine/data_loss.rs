@@ -20,7 +20,8 @@ use crate::fleet::observation::Database;
 /// The newest data-directory copy. Starting `binary` restores it, in any plan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DataCopyRecord {
-    pub of: Digest,
+    #[serde(rename = "of")]
+    pub binary: Digest,
     pub plan: PlanId,
     /// A different binary has served clients since the copy was made.
     pub is_outdated: bool,
@@ -30,11 +31,11 @@ impl StepContext<'_> {
     /// Records the copy that the current work makes. A retried node keeps the record of its first
     /// attempt, so that `is_outdated` is not reset.
     pub fn record_data_copy(&mut self) {
-        if let Some(DataCopy { of, plan, .. }) = self.work().and_then(Work::data_copy) {
-            let is_same = |known: &DataCopyRecord| (known.of, known.plan) == (of, plan);
-            let existing = self.ledger.copied.filter(is_same);
-            self.ledger.copied = existing.or(Some(DataCopyRecord {
-                of,
+        if let Some(DataCopy { binary, plan, .. }) = self.work().and_then(Work::data_copy) {
+            let is_same = |known: &DataCopyRecord| (known.binary, known.plan) == (binary, plan);
+            let existing = self.ledger.data_copy.filter(is_same);
+            self.ledger.data_copy = existing.or(Some(DataCopyRecord {
+                binary,
                 plan,
                 is_outdated: false,
             }));
@@ -47,17 +48,17 @@ impl StepContext<'_> {
     /// This runs in the same call that makes the node ready. The flag is therefore persisted before
     /// any client can write, and a crash cannot hide those writes.
     pub fn track_client_writes(&mut self) {
-        let (Some(copied), Some(probe)) = (&mut self.ledger.copied, &self.memory.probe) else {
+        let (Some(copied), Some(probe)) = (&mut self.ledger.data_copy, &self.memory.probe) else {
             return;
         };
         let Database {
             digest, installed, ..
         } = probe.database;
         let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
-        if digest.or(installed) != Some(copied.of) {
+        if digest.or(installed) != Some(copied.binary) {
             copied.is_outdated |= self.ledger.ready && probe.reports_healthy;
         } else if is_fresh && digest == installed {
-            self.ledger.copied = None;
+            self.ledger.data_copy = None;
         }
     }
 
@@ -67,7 +68,7 @@ impl StepContext<'_> {
         let is_requested = matches!(
             self.work().map(|work| &work.intent.goal),
             Some(Goal::Rollback {
-                keeps_writes: false,
+                must_keep_writes: false,
                 ..
             })
         );
@@ -79,8 +80,8 @@ impl StepContext<'_> {
     /// The host never starts such a binary automatically. For example, a rollback can install the
     /// old binary and then fail to stop the new process. If that process crashes a day later,
     /// starting the installed file would discard the day's writes.
-    pub fn start_loses_writes(&self, program: Digest) -> bool {
-        let is_lost = |copied: DataCopyRecord| copied.is_outdated && copied.of == program;
-        self.ledger.copied.is_some_and(is_lost)
+    pub fn start_loses_writes(&self, binary: Digest) -> bool {
+        let is_lost = |copied: DataCopyRecord| copied.is_outdated && copied.binary == binary;
+        self.ledger.data_copy.is_some_and(is_lost)
     }
 }

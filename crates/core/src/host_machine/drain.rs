@@ -42,7 +42,7 @@ impl StepContext<'_> {
                     return answer;
                 }
                 self.set_ready(false);
-                if self.elapsed(self.ledger.unready_ms) < deadlines.drain_grace.0 {
+                if self.elapsed(self.ledger.unready_since_ms) < deadlines.drain_grace.0 {
                     return Flow::Wait;
                 }
                 self.ledger.drained = true;
@@ -116,7 +116,7 @@ impl StepContext<'_> {
         match work.part {
             0 => self.run_for_work(Effect::Flush {
                 timeout: work.intent.deadlines.flush,
-                delegates: work.intent.deadlines.in_flight == InFlight::Delegate,
+                hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
             }),
             _ => self.enter(Step::BackingUp),
         }
@@ -143,7 +143,7 @@ impl StepContext<'_> {
         if let Some(failure) = &work.failure {
             return Some(self.fail_with_effect_error(Step::BackingUp, Class::ApplyFailed, failure));
         }
-        let is_prepared = self.memory.verified == Some(wanted);
+        let is_prepared = self.memory.verified_binary == Some(wanted);
         match (work.part, &work.intent.goal) {
             (
                 0,
@@ -184,7 +184,13 @@ impl StepContext<'_> {
     /// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
     /// could take down too many.
     pub fn revert_if_recovered(&mut self, work: &Work) -> Option<Flow> {
-        if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {
+        if !matches!(
+            work.intent.goal,
+            Goal::Rollback {
+                is_unhealthy: true,
+                ..
+            }
+        ) {
             return None;
         }
         let Some(probe) = self.recent_probe() else {

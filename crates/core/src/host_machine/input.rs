@@ -72,21 +72,26 @@ pub struct AppliedState {
     pub generation: Generation,
     pub intent: Option<Intent>,
     /// Whether the intent's plan is active.
-    pub live: bool,
+    #[serde(rename = "live")]
+    pub is_plan_active: bool,
     /// Accepted permits for work whose result has not been reported yet.
-    pub open: Vec<Permit>,
+    #[serde(rename = "open")]
+    pub open_permits: Vec<Permit>,
     /// The result that the log has recorded for the newest generation.
-    pub answered: Option<ReportedResult>,
+    #[serde(rename = "answered")]
+    pub result: Option<ReportedResult>,
     /// The sequence number of the newest applied report.
     pub sequence: u64,
     /// An externally installed binary that an operator accepted.
     #[serde(default)]
     pub accepted: Option<Digest>,
     /// The node is observe-only: the agent does nothing to its database except keep it running.
-    pub watched: bool,
+    #[serde(rename = "watched")]
+    pub observe_only: bool,
     /// In a hard fork (an update of all nodes together), another node is not verified yet, so this
     /// one must stay out of rotation.
-    pub others_behind: bool,
+    #[serde(rename = "others_behind")]
+    pub others_unverified: bool,
     /// The duration of an operator's drain has elapsed.
     pub drain_over: bool,
 }
@@ -115,7 +120,8 @@ pub struct HealthProbe {
     #[serde(default)]
     pub serves_alone: bool,
     #[serde(default)]
-    pub managed: ManagerStatus,
+    #[serde(rename = "managed")]
+    pub manager: ManagerStatus,
 }
 
 /// What the process manager reports about the database, apart from whether it is running.
@@ -124,17 +130,21 @@ pub struct ManagerStatus {
     /// The manager's display name, such as `systemd (aegis.service)`.
     pub name: String,
     /// An operator stopped the database through the manager, so the agent must not start it.
-    pub is_held: bool,
+    #[serde(rename = "is_held")]
+    pub stopped_by_operator: bool,
     /// A change that a restart would apply and a rollback could not undo. It blocks a plan unless
     /// the operator passes `--allow-drift`.
     pub drift: Option<String>,
     /// Configuration changes that take effect at the next planned start.
-    pub pending: Option<String>,
+    #[serde(rename = "pending")]
+    pub pending_changes: Option<String>,
     /// A problem that needs an operator's attention, even if the database is healthy.
-    pub trouble: Option<String>,
+    #[serde(rename = "trouble")]
+    pub problem: Option<String>,
     /// Tells an operator how to read the database's log.
     #[serde(default)]
-    pub log: String,
+    #[serde(rename = "log")]
+    pub log_hint: String,
     /// The number of automatic restarts since the manager last reset its counter.
     #[serde(default)]
     pub restarts: u64,
@@ -145,7 +155,8 @@ pub struct ManagerStatus {
 pub struct Process {
     pub pid: u32,
     /// The kernel's start time for the process. It distinguishes processes that reuse a PID.
-    pub started: u64,
+    #[serde(rename = "started")]
+    pub start_time: u64,
     /// The built-in supervisor manages the process, so a new PID after a crash is not an external
     /// change.
     #[serde(rename = "kept")]
@@ -204,18 +215,18 @@ pub enum FailureKind {
 impl AppliedState {
     /// Extracts a node's state. `plan` is the plan of the node's newest intent.
     pub fn for_node(node: &Node, plan: Option<&Plan>, drain_over: bool) -> Self {
-        let live = plan.is_some_and(|plan| plan.status.is_active());
+        let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
         Self {
             drain_over,
-            others_behind: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
+            others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
             intent: node.intent.clone(),
-            live,
-            open: node.open_permits.clone(),
-            answered: node.result.clone(),
+            is_plan_active,
+            open_permits: node.open_permits.clone(),
+            result: node.result.clone(),
             sequence: node.sequence,
-            accepted: node.accepted,
-            watched: node.observe_only,
+            accepted: node.accepted_digest,
+            observe_only: node.observe_only,
         }
     }
 }

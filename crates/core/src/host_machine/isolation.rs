@@ -45,7 +45,7 @@ impl StepContext<'_> {
             ) => {}
         }
         let applied = self.memory.applied.as_ref();
-        let observe_only = applied.is_some_and(|applied| applied.watched);
+        let observe_only = applied.is_some_and(|applied| applied.observe_only);
         if !self.is_isolated() {
             return (!observe_only)
                 .then(|| self.replace_external_binary())
@@ -57,7 +57,7 @@ impl StepContext<'_> {
             // Committed work and a revert run to their end, even without a quorum.
             Some(work) if work.must_finish() => None,
             Some(work) if self.keeps_out_of_rotation(&work) => {
-                Some(self.revert_and_answer(IntentResult::Returned {
+                Some(self.revert_and_answer(IntentResult::GrantReturned {
                     reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
                 }))
             }
@@ -119,9 +119,9 @@ impl StepContext<'_> {
         let digest = probe
             .database
             .installed
-            .filter(|_| !probe.managed.is_held)?;
+            .filter(|_| !probe.manager.stopped_by_operator)?;
         let is_trusted = self.ledger.startable_binaries().contains(&digest)
-            || self.ledger.known.digest == Some(digest);
+            || self.ledger.expected.digest == Some(digest);
         if !is_trusted || self.start_loses_writes(digest) {
             return None;
         }
@@ -137,22 +137,23 @@ impl StepContext<'_> {
     fn replace_external_binary(&mut self) -> Option<Flow> {
         let probe = self.memory.probe.clone()?;
         let installed = probe.database.installed;
-        let foreign = self
+        let external = self
             .ledger
-            .foreign
-            .filter(|foreign| Some(*foreign) == installed);
+            .external_binary
+            .filter(|external| Some(*external) == installed);
         let serves = probe.database.healthy;
-        if serves || foreign.is_none() || foreign == self.ledger.accepted {
+        if serves || external.is_none() || external == self.ledger.accepted {
             self.ledger.recovery = None;
             return None;
         }
         let in_progress = self.work().is_some_and(|work| !work.is_answered());
         let tried = self.ledger.recovery == Some(IsolatedRecovery::Restored);
-        let waits = in_progress || probe.managed.is_held || !self.is_persistently_unhealthy();
+        let waits =
+            in_progress || probe.manager.stopped_by_operator || !self.is_persistently_unhealthy();
         if tried || waits {
             return None;
         }
-        let good = self.ledger.good.clone();
+        let good = self.ledger.last_good.clone();
         Some(self.begin_restore(&probe, good))
     }
 
@@ -172,19 +173,20 @@ impl StepContext<'_> {
             };
             let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
             let is_compatible = work.is_rollback() && (runs.is_none() || runs == wanted);
-            work.intent.hard_fork && work.acted && !serves && !is_compatible
+            work.intent.hard_fork && work.past_commit_point && !serves && !is_compatible
         })
     }
 
     /// Whether a restore from a database backup is incomplete. The data may then be a mix of two
     /// releases, and starting either binary could corrupt it.
     pub fn awaits_restore(&self, probe: &HealthProbe) -> bool {
-        self.ledger.unrestored.is_some() && self.ledger.unrestored == probe.database.installed
+        self.ledger.awaiting_restore.is_some()
+            && self.ledger.awaiting_restore == probe.database.installed
     }
 
     pub fn failed_after_commit_point(&self) -> bool {
         self.work().is_some_and(|work| {
-            work.acted
+            work.past_commit_point
                 && matches!(
                     work.phase,
                     Phase::Answered {
@@ -202,7 +204,7 @@ impl StepContext<'_> {
             // The other binary would migrate the restored data again.
             _ if self
                 .work()
-                .is_some_and(|work| work.intent.restore.is_some()) =>
+                .is_some_and(|work| work.intent.backup_to_restore.is_some()) =>
             {
                 None
             }
@@ -210,7 +212,7 @@ impl StepContext<'_> {
             _ if self.is_in_unresolved_hard_fork() => None,
             Some(Goal::Update {
                 irreversible: true, ..
-            }) => self.ledger.good.clone(),
+            }) => self.ledger.last_good.clone(),
             Some(
                 Goal::Update {
                     rollback_target: target,
@@ -219,7 +221,7 @@ impl StepContext<'_> {
                 | Goal::Rollback { target, .. },
             ) => Some(target.clone()),
             Some(Goal::Stage { .. } | Goal::Drain | Goal::Revert) | None => {
-                self.ledger.good.clone()
+                self.ledger.last_good.clone()
             }
         }
     }
@@ -233,7 +235,7 @@ impl Work {
 
     /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
     fn must_finish(&self) -> bool {
-        let past = self.acted && !self.is_answered();
+        let past = self.past_commit_point && !self.is_answered();
         past || matches!(self.phase, Phase::Reverting(_))
     }
 }

@@ -33,10 +33,12 @@ pub struct Ledger {
     pub node: NodeName,
     pub boot: Option<Digest>,
     /// The newest accepted generation. Lower ones are ignored, so that a stale intent cannot run.
-    pub newest: Generation,
+    #[serde(rename = "newest")]
+    pub newest_generation: Generation,
     pub work: Option<Work>,
     /// The number of the newest permit attempt, of any kind.
-    pub attempts: u64,
+    #[serde(rename = "attempts")]
+    pub last_permit_attempt: u64,
     /// The sequence number of the newest report.
     pub sequence: u64,
     /// Reports that have not appeared in the log yet, oldest first. A sequence number is never
@@ -52,7 +54,8 @@ pub struct Ledger {
     /// Whether the agent allows client traffic to the database.
     pub ready: bool,
     /// When `ready` last became false.
-    pub unready_ms: u64,
+    #[serde(rename = "unready_ms")]
+    pub unready_since_ms: u64,
     /// A drain was sent to the adapter, and no undrain has succeeded since.
     pub drained: bool,
     /// The binary that is, or may be, prepared beside the install path.
@@ -61,10 +64,12 @@ pub struct Ledger {
     pub swapped: bool,
     /// A binary that was installed for a restore from a database backup that is not complete yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub unrestored: Option<Digest>,
+    #[serde(rename = "unrestored")]
+    pub awaiting_restore: Option<Digest>,
     /// The newest data-directory copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub copied: Option<DataCopyRecord>,
+    #[serde(rename = "copied")]
+    pub data_copy: Option<DataCopyRecord>,
     /// Replicated writes may be stored and waiting for a replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_writes: bool,
@@ -77,19 +82,22 @@ pub struct Ledger {
     pub missing_data: Option<String>,
     /// The last good binary, to which recovery returns. Normally the last one that was seen
     /// healthy.
-    pub good: Option<Binary>,
+    #[serde(rename = "good")]
+    pub last_good: Option<Binary>,
     /// The binary most recently saved as a backup, which is independent of the installed file.
     #[serde(default)]
     #[serde(rename = "kept")]
     pub backed_up: Option<Digest>,
     /// A binary that was installed outside aegis-updates.
     #[serde(default)]
-    pub foreign: Option<Digest>,
+    #[serde(rename = "foreign")]
+    pub external_binary: Option<Digest>,
     /// An externally installed binary that an operator accepted.
     #[serde(default)]
     pub accepted: Option<Digest>,
     /// The expected process and binaries. Any difference is an external change.
-    pub known: KnownDatabase,
+    #[serde(rename = "known")]
+    pub expected: KnownDatabase,
     /// The database state in the newest report.
     pub reported: Option<Database>,
     /// The progress of a recovery outside a plan. It limits recovery to one attempt per isolation.
@@ -108,18 +116,21 @@ pub struct Work {
     pub permit_attempt: Option<PermitAttempt>,
     /// The work has passed its commit point: only this host's answer or a rollback ends it. Set
     /// before the rename, so that a crash cannot hide a swap.
-    pub acted: bool,
+    #[serde(rename = "acted")]
+    pub past_commit_point: bool,
     /// The number of completed parts (substeps) of the phase. Each phase defines its own.
     pub part: u8,
     /// Failed attempts at the current part.
-    pub tries: u32,
+    #[serde(rename = "tries")]
+    pub failed_attempts: u32,
     /// The latest failure, until the step has handled it.
     pub failure: Option<Failure>,
     /// The process that the restart must replace.
     pub replaces: Option<Process>,
     /// The binary that was using the data when the work first reached its commit point.
     #[serde(default)]
-    pub ran: Option<Digest>,
+    #[serde(rename = "ran")]
+    pub previous_binary: Option<Digest>,
     /// Each peer's `last_seen` time for this node while the database was down. A later value shows
     /// that the node has rejoined.
     #[serde(rename = "marks")]
@@ -155,18 +166,22 @@ pub struct PermitAttempt {
     /// When this attempt was sent, or `None` if that was before a reboot.
     pub sent_ms: Option<u64>,
     /// When the first attempt at this permit was sent.
-    pub first_ms: u64,
+    #[serde(rename = "first_ms")]
+    pub first_sent_ms: u64,
     /// Why this attempt was rejected.
-    pub refused: Option<String>,
+    #[serde(rename = "refused")]
+    pub rejection: Option<String>,
     /// Why the most recently rejected earlier attempt was rejected.
-    pub last_refused: Option<String>,
+    #[serde(rename = "last_refused")]
+    pub previous_rejection: Option<String>,
 }
 
 /// An effect that has started and has not returned a result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InFlightEffect {
     pub id: u64,
-    pub act: Effect,
+    #[serde(rename = "act")]
+    pub effect: Effect,
     pub owner: EffectOwner,
 }
 
@@ -213,28 +228,28 @@ impl Ledger {
         Self {
             node,
             boot: None,
-            newest: Generation::default(),
+            newest_generation: Generation::default(),
             work: None,
-            attempts: 0,
+            last_permit_attempt: 0,
             sequence: 0,
             outbox: Vec::new(),
             last_effect_id: 0,
             in_flight: None,
             ready: true,
-            unready_ms: 0,
+            unready_since_ms: 0,
             drained: false,
             prepared: None,
             swapped: false,
-            unrestored: None,
-            copied: None,
+            awaiting_restore: None,
+            data_copy: None,
             holds_writes: false,
             is_quiesced: false,
             missing_data: None,
-            good: None,
+            last_good: None,
             backed_up: None,
-            foreign: None,
+            external_binary: None,
             accepted: None,
-            known: KnownDatabase::default(),
+            expected: KnownDatabase::default(),
             reported: None,
             recovery: None,
         }
@@ -246,18 +261,18 @@ impl Ledger {
         Self {
             boot: self.boot,
             ready: self.ready,
-            unready_ms: self.unready_ms,
+            unready_since_ms: self.unready_since_ms,
             drained: self.drained,
             prepared: self.prepared,
-            unrestored: self.unrestored,
-            copied: self.copied,
+            awaiting_restore: self.awaiting_restore,
+            data_copy: self.data_copy,
             holds_writes: self.holds_writes,
             missing_data: self.missing_data,
-            good: self.good,
+            last_good: self.last_good,
             backed_up: self.backed_up,
-            foreign: self.foreign,
+            external_binary: self.external_binary,
             accepted: self.accepted,
-            known: self.known,
+            expected: self.expected,
             ..Self::new(self.node)
         }
     }
@@ -275,7 +290,7 @@ impl Ledger {
     /// The list prevents an unverified binary from being started. It omits the rollback target of
     /// an irreversible update, which could corrupt the migrated data.
     pub fn startable_binaries(&self) -> Vec<Digest> {
-        let good = self.good.as_ref().map(|good| good.digest);
+        let good = self.last_good.as_ref().map(|good| good.digest);
         let goal = self.work.as_ref().map(|work| &work.intent.goal);
         let wanted = goal
             .and_then(Goal::target_binary)
@@ -307,8 +322,8 @@ impl Ledger {
             _ => None,
         });
         let known = [
-            self.known.digest,
-            self.known.installed,
+            self.expected.digest,
+            self.expected.installed,
             self.backed_up,
             staged,
         ];

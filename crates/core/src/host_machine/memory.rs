@@ -45,7 +45,7 @@ pub struct Memory {
     /// The time and binary of recent restarts that this agent did not cause, oldest first.
     pub restarts: Vec<(u64, Option<Digest>)>,
     /// The process manager's restart count when it was first read after a planned start.
-    pub restarts_before: Option<u64>,
+    pub restart_count_baseline: Option<u64>,
     /// Consecutive probes that showed the expected state.
     pub good_probes: u32,
     /// Consecutive probes that showed the expected binary with an unexpected version.
@@ -56,12 +56,12 @@ pub struct Memory {
     /// When the database's state first differed from the last report.
     pub differs_since_ms: Option<u64>,
     /// The sequence number of the oldest pending report, and when it was last sent.
-    pub sent: Option<(u64, u64)>,
+    pub last_sent_report: Option<(u64, u64)>,
     /// The prepared binary that this daemon process has verified.
     ///
     /// After a daemon restart, the file is verified again before a permit is requested. On a slow
     /// disk, reading a large binary can outlast the permit's lease.
-    pub verified: Option<Digest>,
+    pub verified_binary: Option<Digest>,
     /// The ID of the effect for which `Action::Cancel` was sent.
     pub cancelled: Option<u64>,
     /// The work does not continue before this time.
@@ -147,7 +147,7 @@ impl Host {
         };
         let deadlines = &work.intent.deadlines;
         let (since_ms, wait) = match (step, work.part) {
-            (Step::Draining, 0) => (self.ledger.unready_ms, deadlines.drain_grace),
+            (Step::Draining, 0) => (self.ledger.unready_since_ms, deadlines.drain_grace),
             (Step::Rejoining, 2..) => (work.since_ms, deadlines.ready_settle),
             (Step::Soaking, _) => {
                 let healthy_since_ms = self.memory.healthy_since_ms?;

@@ -70,7 +70,7 @@ impl StepContext<'_> {
     /// serving database that the leader does not count as unavailable.
     fn discard_stale_work(&mut self, applied: &AppliedState) {
         let open = |work: &Work| {
-            let mut open = applied.open.iter();
+            let mut open = applied.open_permits.iter();
             open.any(|permit| permit.generation == work.intent.generation)
         };
         if self.ledger.in_flight.is_none() {
@@ -92,7 +92,7 @@ impl StepContext<'_> {
         if busy || !self.may_supersede(&applied) {
             return;
         }
-        self.ledger.newest = applied.generation;
+        self.ledger.newest_generation = applied.generation;
         self.memory.retry_at_ms = 0;
         let intent = applied
             .intent
@@ -110,32 +110,34 @@ impl StepContext<'_> {
     /// not delay the next one. An isolated host also cancels a drain wait, to return the node to
     /// rotation.
     pub fn cancel_if_superseded(&mut self) {
-        let Some(flight) = &self.ledger.in_flight else {
+        let Some(in_flight) = &self.ledger.in_flight else {
             return;
         };
         let is_cancellable = matches!(
-            flight.act,
+            in_flight.effect,
             Effect::Stage { .. }
                 | Effect::WaitDrained { .. }
                 | Effect::Data(DataEffect::Rehearse(_))
         );
-        let id = flight.id;
-        if !is_cancellable || flight.owner != EffectOwner::Work || self.memory.cancelled == Some(id)
+        let id = in_flight.id;
+        if !is_cancellable
+            || in_flight.owner != EffectOwner::Work
+            || self.memory.cancelled == Some(id)
         {
             return;
         }
         let superseded = self
             .newer_applied_state()
             .is_some_and(|applied| self.may_supersede(&applied));
-        let drains = matches!(flight.act, Effect::WaitDrained { .. });
-        if superseded || (drains && self.is_isolated()) {
+        let is_drain_wait = matches!(in_flight.effect, Effect::WaitDrained { .. });
+        if superseded || (is_drain_wait && self.is_isolated()) {
             self.memory.cancelled = Some(id);
             self.actions.push(Action::Cancel { id });
         }
     }
 
     fn newer_applied_state(&self) -> Option<AppliedState> {
-        let newest = self.ledger.newest;
+        let newest = self.ledger.newest_generation;
         let applied = self.memory.applied.as_ref();
         applied
             .filter(|applied| applied.generation > newest)
@@ -153,16 +155,15 @@ impl StepContext<'_> {
         let is_rollback = intent.is_some_and(|intent| supersedes(&intent.goal));
         let is_committed = self
             .work()
-            .is_some_and(|work| work.acted && !work.is_answered());
+            .is_some_and(|work| work.past_commit_point && !work.is_answered());
         is_rollback || !is_committed
     }
 
     /// Whether the replicated state is at this host's generation and its plan is active.
     pub fn is_plan_active(&self) -> bool {
-        self.memory
-            .applied
-            .as_ref()
-            .is_some_and(|applied| applied.live && applied.generation == self.ledger.newest)
+        self.memory.applied.as_ref().is_some_and(|applied| {
+            applied.is_plan_active && applied.generation == self.ledger.newest_generation
+        })
     }
 
     /// Returns the state of the permit, and requests it if necessary.
@@ -188,8 +189,8 @@ impl StepContext<'_> {
         {
             return PermitStatus::Granted { not_after_ms };
         }
-        if self.elapsed(request.first_ms) >= work.permit_wait_ms(kind) {
-            let reason = request.refused.or(request.last_refused).unwrap_or_else(|| {
+        if self.elapsed(request.first_sent_ms) >= work.permit_wait_ms(kind) {
+            let reason = request.rejection.or(request.previous_rejection).unwrap_or_else(|| {
                 format!(
                     "timed out after {PERMIT_WAIT} waiting for a usable permit; no reason was given"
                 )
@@ -199,15 +200,15 @@ impl StepContext<'_> {
         let retry_due = request
             .sent_ms
             .is_none_or(|sent| self.elapsed(sent) >= PERMIT_RETRY_INTERVAL.0);
-        if !leased || (request.refused.is_some() && retry_due) {
-            return self.request_permit(kind, request.first_ms);
+        if !leased || (request.rejection.is_some() && retry_due) {
+            return self.request_permit(kind, request.first_sent_ms);
         }
         PermitStatus::Waiting
     }
 
     fn request_permit(&mut self, kind: PermitKind, first_ms: u64) -> PermitStatus {
-        self.ledger.attempts = self.ledger.attempts.saturating_add(1);
-        let attempt = self.ledger.attempts;
+        self.ledger.last_permit_attempt = self.ledger.last_permit_attempt.saturating_add(1);
+        let attempt = self.ledger.last_permit_attempt;
         let Some(work) = &mut self.ledger.work else {
             return PermitStatus::Waiting;
         };
@@ -215,14 +216,14 @@ impl StepContext<'_> {
             .permit_attempt
             .take()
             .filter(|request| request.kind == kind)
-            .and_then(|request| request.refused.or(request.last_refused));
+            .and_then(|request| request.rejection.or(request.previous_rejection));
         work.permit_attempt = Some(PermitAttempt {
             kind,
             attempt,
             sent_ms: Some(self.now.ms),
-            first_ms,
-            refused: None,
-            last_refused: refused,
+            first_sent_ms: first_ms,
+            rejection: None,
+            previous_rejection: refused,
         });
         let generation = work.intent.generation;
         self.actions.push(Action::RequestPermit(Permit {
@@ -240,7 +241,7 @@ impl StepContext<'_> {
             attempt: request.attempt,
         };
         self.memory.applied.as_ref().is_some_and(|applied| {
-            applied.generation == wanted.generation && applied.open.contains(&wanted)
+            applied.generation == wanted.generation && applied.open_permits.contains(&wanted)
         })
     }
 
@@ -255,7 +256,7 @@ impl StepContext<'_> {
             && request.kind == permit.kind
             && request.attempt == permit.attempt
         {
-            request.refused = Some(reason);
+            request.rejection = Some(reason);
         }
     }
 }
@@ -265,7 +266,7 @@ impl Work {
     /// the wait includes the time that the others may need for the previous step.
     const fn permit_wait_ms(&self, kind: PermitKind) -> u64 {
         let deadlines = &self.intent.deadlines;
-        let others = match kind {
+        let others_ms = match kind {
             _ if !self.intent.hard_fork => 0,
             // No node serves until the old binaries are running again, so do not wait longer.
             PermitKind::Start if self.is_rollback() => 0,
@@ -273,7 +274,7 @@ impl Work {
             PermitKind::Restart => deadlines.drain_grace.0.saturating_add(deadlines.drain.0),
             PermitKind::Start => deadlines.stop.0,
         };
-        PERMIT_WAIT.0.saturating_add(others)
+        PERMIT_WAIT.0.saturating_add(others_ms)
     }
 
     pub const fn new(intent: Intent, now_ms: u64) -> Self {
@@ -282,12 +283,12 @@ impl Work {
             phase: Phase::Accepted,
             since_ms: now_ms,
             permit_attempt: None,
-            acted: false,
+            past_commit_point: false,
             part: 0,
-            tries: 0,
+            failed_attempts: 0,
             failure: None,
             replaces: None,
-            ran: None,
+            previous_binary: None,
             peer_baselines: None,
             rejoin: None,
             protection: None,

@@ -78,7 +78,7 @@ impl StepContext<'_> {
     /// Reports, once, a change of the process, running binary or installed binary that this agent
     /// did not make.
     fn detect_external_change(&mut self, probe: &HealthProbe) {
-        let known = self.ledger.known.clone();
+        let known = self.ledger.expected.clone();
         let seen = &probe.database;
         let mut changes = Vec::new();
         if let (Some(process), Some(before)) = (probe.process, known.process)
@@ -104,14 +104,14 @@ impl StepContext<'_> {
         if let (Some(installed_now), Some(installed_before)) = (seen.installed, known.installed)
             && installed_now != installed_before
         {
-            self.ledger.foreign = Some(installed_now);
+            self.ledger.external_binary = Some(installed_now);
             let (installed_now, installed_before) =
                 (installed_now.short(), installed_before.short());
             changes.push(format!(
                 "the installed binary changed from {installed_before} to {installed_now}"
             ));
         }
-        let known = &mut self.ledger.known;
+        let known = &mut self.ledger.expected;
         known.process = probe.process.or(known.process);
         known.digest = seen.digest.or(known.digest);
         known.installed = seen.installed.or(known.installed);
@@ -131,7 +131,7 @@ impl StepContext<'_> {
                 // instead.
                 let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
                 matches!(answer, IntentResult::Failed { .. })
-                    && work.acted
+                    && work.past_commit_point
                     && wanted == probe.database.digest
             }
             Phase::Accepted | Phase::Reverting(_) => false,
@@ -149,16 +149,16 @@ impl StepContext<'_> {
             }
             _ => false,
         });
-        let known = self.ledger.good.as_ref();
+        let known = self.ledger.last_good.as_ref();
         if let Some(binary) = probe.healthy_binary()
             && !is_unverified
             && !is_replaced
             && known != Some(&binary)
         {
             self.ledger
-                .unrestored
+                .awaiting_restore
                 .take_if(|digest| *digest == binary.digest);
-            self.ledger.good = Some(binary);
+            self.ledger.last_good = Some(binary);
         }
     }
 
@@ -177,7 +177,7 @@ impl StepContext<'_> {
         {
             let both = [target.clone(), rollback_target.clone()];
             let binary = both.into_iter().find(|binary| binary.digest == installed);
-            self.ledger.good = binary.or(self.ledger.good.take());
+            self.ledger.last_good = binary.or(self.ledger.last_good.take());
         }
     }
 
@@ -189,12 +189,12 @@ impl StepContext<'_> {
         match (act, output) {
             (Effect::Prepare { digest, .. }, _) => {
                 self.ledger.prepared = Some(*digest);
-                self.memory.verified = Some(*digest);
+                self.memory.verified_binary = Some(*digest);
             }
             (Effect::BackUp { digest, .. }, _) => self.ledger.backed_up = Some(*digest),
             (Effect::RemovePrepared, _) => {
                 self.ledger.prepared = None;
-                self.memory.verified = None;
+                self.memory.verified_binary = None;
             }
             (Effect::Undrain, _) => {
                 self.ledger.drained = false;
@@ -205,9 +205,9 @@ impl StepContext<'_> {
             (Effect::Swap { digest, .. }, _) => {
                 self.record_irreversible_install(*digest);
                 self.ledger.prepared = None;
-                self.memory.verified = None;
-                self.ledger.known.installed = Some(*digest);
-                self.ledger.foreign = None;
+                self.memory.verified_binary = None;
+                self.ledger.expected.installed = Some(*digest);
+                self.ledger.external_binary = None;
                 if let Some(probe) = &mut self.memory.probe {
                     probe.database.installed = Some(*digest);
                 }
@@ -216,11 +216,11 @@ impl StepContext<'_> {
             (Effect::Stop { .. }, _) => self.forget_process(),
             (Effect::Start { .. }, EffectOutput::Started { process, digest }) => {
                 self.forget_process();
-                self.memory.restarts_before = None;
+                self.memory.restart_count_baseline = None;
                 self.ledger.swapped = false;
-                self.ledger.unrestored = None;
-                self.ledger.known.process = Some(*process);
-                self.ledger.known.digest = Some(*digest);
+                self.ledger.awaiting_restore = None;
+                self.ledger.expected.process = Some(*process);
+                self.ledger.expected.digest = Some(*digest);
                 if let Some(probe) = &mut self.memory.probe {
                     probe.process = Some(*process);
                     probe.database.digest = Some(*digest);
@@ -231,8 +231,8 @@ impl StepContext<'_> {
     }
 
     fn forget_process(&mut self) {
-        self.ledger.known.process = None;
-        self.ledger.known.digest = None;
+        self.ledger.expected.process = None;
+        self.ledger.expected.digest = None;
         if let Some(probe) = &mut self.memory.probe {
             probe.process = None;
             probe.database.digest = None;
@@ -305,6 +305,6 @@ impl HealthProbe {
 
 impl Process {
     pub const fn is_same_process(&self, other: &Self) -> bool {
-        self.pid == other.pid && self.started == other.started
+        self.pid == other.pid && self.start_time == other.start_time
     }
 }

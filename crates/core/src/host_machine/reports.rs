@@ -78,8 +78,11 @@ impl StepContext<'_> {
         };
         work.since_ms = self.now.ms;
         work.failure = None;
-        let acted = work.acted;
-        self.report(Report::Answered { answer, acted });
+        let acted = work.past_commit_point;
+        self.report(Report::Finished {
+            outcome: answer,
+            used_restart_permit: acted,
+        });
     }
 
     /// Reports a change in the database's state, by repeating the answer or with a notice. Does
@@ -89,7 +92,10 @@ impl StepContext<'_> {
             return;
         };
         let now = self.database();
-        let answered = match self.work().map(|work| (&work.phase, work.acted)) {
+        let answered = match self
+            .work()
+            .map(|work| (&work.phase, work.past_commit_point))
+        {
             Some((Phase::At(step), _)) if *step != Step::Staging => return,
             Some((Phase::Reverting(_), _)) => return,
             Some((Phase::Answered { answer, database }, acted)) if self.is_newest_generation() => {
@@ -129,9 +135,12 @@ impl StepContext<'_> {
             database: now,
         };
         self.ledger.outbox.retain(|pending| {
-            pending.generation != generation || !matches!(pending.report, Report::Answered { .. })
+            pending.generation != generation || !matches!(pending.report, Report::Finished { .. })
         });
-        self.report(Report::Answered { answer, acted });
+        self.report(Report::Finished {
+            outcome: answer,
+            used_restart_permit: acted,
+        });
     }
 
     /// Whether the work belongs to the newest generation. The log rejects an answer to any other.
@@ -143,8 +152,8 @@ impl StepContext<'_> {
     fn newest_known_generation(&self) -> Generation {
         let applied = self.memory.applied.as_ref();
         applied
-            .map_or(self.ledger.newest, |applied| applied.generation)
-            .max(self.ledger.newest)
+            .map_or(self.ledger.newest_generation, |applied| applied.generation)
+            .max(self.ledger.newest_generation)
     }
 
     /// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
@@ -154,12 +163,12 @@ impl StepContext<'_> {
             return;
         };
         let sequence = oldest.sequence;
-        let recently_sent = self.memory.sent.is_some_and(|(sent, at_ms)| {
+        let recently_sent = self.memory.last_sent_report.is_some_and(|(sent, at_ms)| {
             sent == sequence && self.elapsed(at_ms) < RESEND_INTERVAL.0
         });
         if !recently_sent {
             self.actions.push(Action::Propose(oldest.clone()));
-            self.memory.sent = Some((sequence, self.now.ms));
+            self.memory.last_sent_report = Some((sequence, self.now.ms));
         }
     }
 
@@ -185,11 +194,11 @@ impl StepContext<'_> {
             let awaited = applied.as_ref().is_some_and(|applied| {
                 applied.generation == pending.generation
                     && applied.intent.is_some()
-                    && applied.answered.is_none()
+                    && applied.result.is_none()
             });
             let is_essential = matches!(
                 pending.report,
-                Report::Preflight { .. } | Report::Stopped | Report::Answered { .. }
+                Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
             );
             pending.sequence != sequence || (is_essential && awaited)
         });

@@ -115,7 +115,7 @@ impl StepContext<'_> {
             Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
             _ => None,
         };
-        let did = match (restoring, result) {
+        let outcome = match (restoring, result) {
             (Some((part, digest)), Ok(_)) if part < STOPPED => {
                 let part = part.saturating_add(1);
                 self.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
@@ -146,11 +146,11 @@ impl StepContext<'_> {
         // that change.
         self.report(Report::Noticed(if self.is_isolated() {
 Notice::ActedIsolated {
-                detail: format!("while it had no quorum, this host {did}"),
+                detail: format!("while it had no quorum, this host {outcome}"),
             }
 } else {
 Notice::ExternalChange {
-                detail: format!("a binary installed outside aegis-updates did not become healthy; this host {did}"),
+                detail: format!("a binary installed outside aegis-updates did not become healthy; this host {outcome}"),
             }
 }));
     }

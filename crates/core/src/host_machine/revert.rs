@@ -51,7 +51,7 @@ impl StepContext<'_> {
             work.phase = Phase::Reverting(answer);
             work.since_ms = now_ms;
             work.part = 0;
-            work.tries = 0;
+            work.failed_attempts = 0;
             work.failure = None;
         });
     }
@@ -137,14 +137,14 @@ impl StepContext<'_> {
 
     /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
     fn handle_revert_failure(&mut self, work: &Work) -> Flow {
-        if work.tries >= TRIES_MAX {
+        if work.failed_attempts >= TRIES_MAX {
             let skip = match work.part {
                 part if part < FILE_RESTORED => FILE_RESTORED,
                 part => part.saturating_add(1),
             };
             self.update_work(|work| {
                 work.part = skip;
-                work.tries = 0;
+                work.failed_attempts = 0;
                 work.failure = None;
             });
             return Flow::Continue;
@@ -160,7 +160,7 @@ impl StepContext<'_> {
             // These answers claim a healthy database, but were chosen before the revert. Check
             // again, because the log treats such an answer with an unhealthy database as a failure.
             Some(
-                IntentResult::AlreadyThere
+                IntentResult::AlreadyOnTarget
                 | IntentResult::RolledBack { .. }
                 | IntentResult::Recovered,
             ) => {
@@ -168,7 +168,7 @@ impl StepContext<'_> {
                     return Flow::Wait;
                 };
                 let found = answer_if_satisfied(&work.intent, &probe);
-                Some(found.unwrap_or_else(|| IntentResult::Returned {
+                Some(found.unwrap_or_else(|| IntentResult::GrantReturned {
                     reason: format!(
                         "the node became unhealthy while returning to rotation: {}",
                         probe.describe()
@@ -207,7 +207,7 @@ impl StepContext<'_> {
                 Phase::Answered { answer, .. } => Some(answer),
                 _ => None,
             };
-            work.acted && matches!(answer, Some(IntentResult::Failed { .. }))
+            work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
         });
         let since = self.memory.healthy_since_ms.unwrap_or(self.now.ms);
         let answered = self.work().map_or(0, |work| work.since_ms);
@@ -233,22 +233,24 @@ impl StepContext<'_> {
         let abandoned = self.failed_after_commit_point()
             && !self.is_plan_active()
             && !self.is_in_unresolved_hard_fork();
-        let down = probe.process.is_none() && !probe.managed.is_held && !self.awaits_restore(probe);
-        if !abandoned || !down || self.memory.restarted_for == Some(self.ledger.newest) {
+        let down = probe.process.is_none()
+            && !probe.manager.stopped_by_operator
+            && !self.awaits_restore(probe);
+        if !abandoned || !down || self.memory.restarted_for == Some(self.ledger.newest_generation) {
             return None;
         }
         let digest = probe.database.installed?;
         if !self.ledger.startable_binaries().contains(&digest) || self.start_loses_writes(digest) {
             return None;
         }
-        self.memory.restarted_for = Some(self.ledger.newest);
+        self.memory.restarted_for = Some(self.ledger.newest_generation);
         Some(self.run_effect(EffectOwner::Cleanup, self.unplanned_start(digest)))
     }
 
     /// Saves a copy of the running binary once it is known to be good. The database can then be
     /// started again even if the installed file is replaced or deleted.
     fn back_up_good_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
-        let good = self.ledger.good.as_ref()?.digest;
+        let good = self.ledger.last_good.as_ref()?.digest;
         let is_due =
             self.ledger.backed_up != Some(good) && self.now.ms >= self.memory.backup_retry_at_ms;
         if !is_due || probe.database.digest != Some(good) {

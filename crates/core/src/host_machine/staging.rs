@@ -89,18 +89,20 @@ impl StepContext<'_> {
         // Staging has no URL in a rollback or a restart plan.
         let is_rollback = matches!(work.intent.goal, Goal::Stage { url: None, .. });
         let forward = work.intent.restart || !is_rollback;
-        if probe.managed.is_held && probe.process.is_none() && forward {
+        if probe.manager.stopped_by_operator && probe.process.is_none() && forward {
             let detail = format!(
                 "the database was stopped through {}; start it there, or exclude this node from the plan",
-                probe.managed.name
+                probe.manager.name
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
-        if let Some(drift) = probe.managed.drift.as_ref().filter(|_| !allow_drift) {
+        if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
             let detail = format!("{drift}; fix this or add `--allow-drift`");
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
-        let Some(rollback_target) = probe.healthy_binary().or_else(|| self.ledger.good.clone())
+        let Some(rollback_target) = probe
+            .healthy_binary()
+            .or_else(|| self.ledger.last_good.clone())
         else {
             let detail = format!(
                 "no binary to roll back to: {} and has never been seen healthy",
@@ -124,7 +126,7 @@ impl StepContext<'_> {
             return Flow::Continue;
         }
         if probe.serves(target) {
-            return self.revert_and_answer(IntentResult::AlreadyThere);
+            return self.revert_and_answer(IntentResult::AlreadyOnTarget);
         }
         if seen.healthy && seen.digest == Some(target.digest) {
             let detail = format!(
@@ -154,7 +156,10 @@ impl StepContext<'_> {
         if let Some(failure) = &work.failure {
             let is_transient =
                 matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
-            if !is_transient || work.tries > deadlines.staging_retries || remaining_ms == 0 {
+            if !is_transient
+                || work.failed_attempts > deadlines.staging_retries
+                || remaining_ms == 0
+            {
                 return self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure);
             }
             self.memory.retry_at_ms = self.now.ms.saturating_add(self.backoff_ms(work));
@@ -174,13 +179,13 @@ impl StepContext<'_> {
                 running,
                 url: url.clone(),
                 back_up_data,
-                delegates: deadlines.in_flight == InFlight::Delegate,
+                hands_over_work: deadlines.in_flight == InFlight::Delegate,
                 hooks: work.hooks(),
                 timeout,
             },
             None => Effect::CheckBackup {
                 digest: target.digest,
-                restore: work.intent.restore.clone(),
+                restore: work.intent.backup_to_restore.clone(),
             },
         })
     }
@@ -190,12 +195,12 @@ impl StepContext<'_> {
     /// the machine deterministic.
     fn backoff_ms(&self, work: &Work) -> u64 {
         let doubled = 1_000_u64
-            .checked_shl(work.tries.saturating_sub(1).min(16))
+            .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
             .unwrap_or(BACKOFF_MAX.0)
             .min(BACKOFF_MAX.0);
         let seed = format!(
             "{} {} {}",
-            self.ledger.node, work.intent.generation, work.tries
+            self.ledger.node, work.intent.generation, work.failed_attempts
         );
         let jitter = Digest::of(seed.as_bytes());
         let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));

@@ -39,7 +39,7 @@ impl StepContext<'_> {
         if work.part > 1 {
             return self.enter(Step::Restarting);
         }
-        if work.acted {
+        if work.past_commit_point {
             // The daemon restarted or the lease expired during the swap. If the rename did not
             // happen, the permit is unused and a new one is needed.
             let Some(probe) = self.fresh_probe() else {
@@ -50,7 +50,7 @@ impl StepContext<'_> {
             }
             if probe.database.installed.is_some() {
                 self.ledger.swapped = false;
-                self.update_work(|work| work.acted = false);
+                self.update_work(|work| work.past_commit_point = false);
                 return Flow::Continue;
             }
             self.request_probe();
@@ -58,7 +58,7 @@ impl StepContext<'_> {
         }
         if work.part == 0 {
             let installed = probe.database.installed == Some(wanted);
-            if installed || self.memory.verified == Some(wanted) {
+            if installed || self.memory.verified_binary == Some(wanted) {
                 return self.next_part();
             }
             // Drop any permit request, because its lease could expire while the file is read.
@@ -68,7 +68,7 @@ impl StepContext<'_> {
         // Wait out the drain grace period, or the stop could fail client requests. A previous
         // daemon may have crashed before load balancers noticed the drain, or the database may be
         // up again.
-        let unready_ms = self.elapsed(self.ledger.unready_ms);
+        let unready_ms = self.elapsed(self.ledger.unready_since_ms);
         if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
             return Flow::Wait;
         }
@@ -79,7 +79,7 @@ impl StepContext<'_> {
                 self.fail(Step::Swapping, Class::Unreachable, reason)
             }
             PermitStatus::Expired { reason } => {
-                self.revert_and_answer(IntentResult::Returned { reason })
+                self.revert_and_answer(IntentResult::GrantReturned { reason })
             }
             PermitStatus::Granted { not_after_ms } => self.commit_swap(work, wanted, not_after_ms),
         }
@@ -93,10 +93,13 @@ impl StepContext<'_> {
         }
         let seen = self.memory.probe.as_ref().map(|probe| &probe.database);
         let installed = seen.and_then(|seen| seen.installed);
-        let ran = work.ran.or(seen.and_then(|seen| seen.digest)).or(installed);
-        self.update_work(|work| (work.acted, work.ran) = (true, ran));
-        if work.intent.restore.is_some() {
-            self.ledger.unrestored = Some(wanted);
+        let ran = work
+            .previous_binary
+            .or(seen.and_then(|seen| seen.digest))
+            .or(installed);
+        self.update_work(|work| (work.past_commit_point, work.previous_binary) = (true, ran));
+        if work.intent.backup_to_restore.is_some() {
+            self.ledger.awaiting_restore = Some(wanted);
         }
         if installed == Some(wanted) && self.ledger.prepared != Some(wanted) {
             return self.next_part();
@@ -198,7 +201,7 @@ impl StepContext<'_> {
             .filter(installs_digest);
         Effect::Start {
             digest,
-            with: LaunchConfig::Before { plan: None },
+            launch_config: LaunchConfig::Previous { plan: None },
             copy: unstarted.and_then(Work::data_copy),
             restore: None,
             timeout: self.deadlines().start,
@@ -210,7 +213,7 @@ impl StepContext<'_> {
     fn start(&mut self, work: &Work, wanted: Digest) -> Flow {
         let deadlines = &work.intent.deadlines;
         if let Some(failure) = &work.failure {
-            if work.tries > deadlines.restart_retries {
+            if work.failed_attempts > deadlines.restart_retries {
                 return self.fail_with_effect_error(
                     Step::Restarting,
                     Class::LauncherActivationFailed,
@@ -234,8 +237,8 @@ impl StepContext<'_> {
         }
         self.run_for_work(Effect::Start {
             digest: wanted,
-            with: if work.is_rollback() {
-                LaunchConfig::Before {
+            launch_config: if work.is_rollback() {
+                LaunchConfig::Previous {
                     plan: Some(work.intent.plan),
                 }
             } else {
@@ -244,7 +247,7 @@ impl StepContext<'_> {
                 }
             },
             copy: work.data_copy(),
-            restore: work.intent.restore.clone().map(|backup| Restore {
+            restore: work.intent.backup_to_restore.clone().map(|backup| Restore {
                 backup,
                 timeout: deadlines.backup,
             }),
@@ -258,7 +261,11 @@ impl Work {
     pub const fn is_rollback(&self) -> bool {
         matches!(
             self.intent.goal,
-            Goal::Rollback { .. } | Goal::Update { returns: true, .. }
+            Goal::Rollback { .. }
+                | Goal::Update {
+                    is_rollback_plan: true,
+                    ..
+                }
         )
     }
 
@@ -280,7 +287,7 @@ impl Work {
         protects
             || self.intent.hard_fork
             || self.data_copy().is_some()
-            || self.intent.restore.is_some()
+            || self.intent.backup_to_restore.is_some()
     }
 
     /// Returns the data-directory copy to make before the start, if any.
@@ -299,9 +306,11 @@ impl Work {
         };
         // The copy belongs to the rollback target or, if that is the target, to the binary that ran
         // before.
-        let mut owners = [rollback_target.digest].into_iter().chain(self.ran);
+        let mut owners = [rollback_target.digest]
+            .into_iter()
+            .chain(self.previous_binary);
         Some(DataCopy {
-            of: owners.find(|owner| *owner != target.digest)?,
+            binary: owners.find(|owner| *owner != target.digest)?,
             plan: self.intent.plan,
             timeout: self.intent.deadlines.backup,
         })

@@ -102,8 +102,8 @@ impl StepContext<'_> {
     fn count_crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
         let seen = self.memory.restarts.iter();
         let seen = seen.filter(|(at_ms, _)| *at_ms > work.since_ms).count();
-        let count = probe.managed.restarts;
-        let before = *self.memory.restarts_before.get_or_insert(count);
+        let count = probe.manager.restarts;
+        let before = *self.memory.restart_count_baseline.get_or_insert(count);
         (seen as u64).max(count.saturating_sub(before))
     }
 
@@ -162,13 +162,13 @@ impl StepContext<'_> {
     /// because another node fails to start it.
     fn waits_for_others(&self, work: &Work) -> bool {
         let applied = self.memory.applied.as_ref();
-        let behind = applied.is_none_or(|applied| applied.others_behind);
+        let behind = applied.is_none_or(|applied| applied.others_unverified);
         work.intent.hard_fork && !work.is_rollback() && behind
     }
 
     /// Accepts the node's own health as evidence that it has rejoined.
     fn accept_own_health(&mut self) -> Flow {
-        self.update_work(|work| work.rejoin = Some(Rejoin::Own));
+        self.update_work(|work| work.rejoin = Some(Rejoin::SelfCheck));
         self.next_part()
     }
 
@@ -198,7 +198,7 @@ impl StepContext<'_> {
         }
         let baselines = work.peer_baselines.get_or_insert_default();
         if peers.is_empty() {
-            work.rejoin = Some(Rejoin::Own);
+            work.rejoin = Some(Rejoin::SelfCheck);
         }
         for (peer, seen) in peers {
             match (baselines.get(&peer), seen) {
@@ -268,8 +268,8 @@ impl StepContext<'_> {
                 timeout: CHECK_TIMEOUT,
             });
         };
-        let failing_ms =
-            u64::from(work.tries.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
+        let failing_ms = u64::from(work.failed_attempts.saturating_sub(1))
+            .saturating_mul(CHECK_RETRY_INTERVAL.0);
         let grace = work.intent.deadlines.health_grace;
         if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
             return self.fail_with_effect_error(Step::Soaking, Class::HealthGateFailed, failure);
@@ -279,7 +279,11 @@ impl StepContext<'_> {
         self.update_work(|work| {
             work.failure = None;
             // A missing result says nothing about the release, so it restarts the grace period.
-            work.tries = if check_failed { work.tries } else { 0 };
+            work.failed_attempts = if check_failed {
+                work.failed_attempts
+            } else {
+                0
+            };
         });
         Flow::Continue
     }

@@ -55,12 +55,12 @@ impl StepContext<'_> {
     /// Starts work that was just accepted. Anything that disrupts the node first needs a drain
     /// permit.
     fn drive_accepted(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let live = self.is_plan_active();
+        let is_active = self.is_plan_active();
         match &work.intent.goal {
             Goal::Revert => self.revert_and_answer(IntentResult::Reverted),
-            Goal::Stage { .. } if live => self.enter(Step::Staging),
-            Goal::Update { .. } | Goal::Drain if live => self.request_drain(work),
-            Goal::Rollback { .. } if live || probe.is_down() => self.request_drain(work),
+            Goal::Stage { .. } if is_active => self.enter(Step::Staging),
+            Goal::Update { .. } | Goal::Drain if is_active => self.request_drain(work),
+            Goal::Rollback { .. } if is_active || probe.is_down() => self.request_drain(work),
             // The plan ended while this host was unreachable. Do not disrupt the database for it.
             Goal::Stage { .. } | Goal::Update { .. } | Goal::Rollback { .. } | Goal::Drain => {
                 self.clean_up(probe)
@@ -93,7 +93,7 @@ impl StepContext<'_> {
             PermitStatus::Granted { .. } => self.enter(Step::Draining),
             PermitStatus::Waiting => Flow::Wait,
             PermitStatus::Expired { reason } => {
-                self.revert_and_answer(IntentResult::Returned { reason })
+                self.revert_and_answer(IntentResult::GrantReturned { reason })
             }
         }
     }
@@ -115,7 +115,7 @@ impl StepContext<'_> {
             work.phase = Phase::At(step);
             work.since_ms = now_ms;
             work.part = 0;
-            work.tries = 0;
+            work.failed_attempts = 0;
             work.failure = None;
         });
         if step == Step::Verifying {
@@ -139,14 +139,14 @@ impl StepContext<'_> {
     pub fn next_part(&mut self) -> Flow {
         self.update_work(|work| {
             work.part = work.part.saturating_add(1);
-            work.tries = 0;
+            work.failed_attempts = 0;
             work.failure = None;
         });
         Flow::Continue
     }
 
-    pub fn run_for_work(&mut self, act: Effect) -> Flow {
-        self.run_effect(EffectOwner::Work, act)
+    pub fn run_for_work(&mut self, effect: Effect) -> Flow {
+        self.run_effect(EffectOwner::Work, effect)
     }
 
     /// Handles the result of one of the work's effects. A success completes the current part, and a
@@ -166,21 +166,21 @@ impl StepContext<'_> {
                     FailureKind::Cancelled | FailureKind::LeaseExpired
                 ) => {}
             Err(failure) => self.update_work(|work| {
-                work.tries = work.tries.saturating_add(1);
+                work.failed_attempts = work.failed_attempts.saturating_add(1);
                 work.failure = Some(failure);
             }),
         }
     }
 
     /// Completes the current part. If a start launched the wrong binary, it fails without a retry.
-    fn complete_part(&mut self, act: &Effect, output: &EffectOutput) {
+    fn complete_part(&mut self, effect: &Effect, output: &EffectOutput) {
         if let (Effect::Start { digest: wanted, .. }, EffectOutput::Started { digest, .. }) =
-            (act, output)
+            (effect, output)
             && wanted != digest
         {
             let detail = format!("the new process is running binary {digest} instead of {wanted}");
             self.update_work(|work| {
-                work.tries = u32::MAX;
+                work.failed_attempts = u32::MAX;
                 work.failure = Some(Failure::new(FailureKind::Permanent, detail));
             });
             return;
@@ -196,7 +196,7 @@ impl StepContext<'_> {
             class,
             detail: self.add_log_hint(class, detail.into()),
         };
-        if self.work().is_some_and(|work| work.acted) {
+        if self.work().is_some_and(|work| work.past_commit_point) {
             self.report_answer(answer);
             return Flow::Continue;
         }
@@ -205,13 +205,17 @@ impl StepContext<'_> {
 
     /// Adds a pointer to the database's log if the database failed to start or to become healthy.
     fn add_log_hint(&self, class: Class, detail: String) -> String {
-        let log = self.memory.probe.as_ref().map(|probe| &probe.managed.log);
+        let log = self
+            .memory
+            .probe
+            .as_ref()
+            .map(|probe| &probe.manager.log_hint);
         let needs_log = matches!(
             class,
             Class::HealthGateFailed | Class::LauncherActivationFailed
         );
         // If the restore failed, the database was never started and its log has nothing to add.
-        let needs_log = needs_log && self.ledger.unrestored.is_none();
+        let needs_log = needs_log && self.ledger.awaiting_restore.is_none();
         match log.filter(|log| needs_log && !log.is_empty()) {
             Some(log) => format!("{detail}; database log: {log}"),
             None => detail,
@@ -230,8 +234,8 @@ impl StepContext<'_> {
 
     /// Records the target as the last good binary and reports success.
     pub fn succeed(&mut self, work: &Work) -> Flow {
-        let rejoin = work.rejoin.unwrap_or(Rejoin::Own);
-        self.ledger.good = work.intent.goal.target_binary().cloned();
+        let rejoin = work.rejoin.unwrap_or(Rejoin::SelfCheck);
+        self.ledger.last_good = work.intent.goal.target_binary().cloned();
         self.report_answer(match work.intent.goal {
             Goal::Rollback { .. } => IntentResult::RolledBack { rejoin },
             _ => IntentResult::Updated { rejoin },
@@ -247,14 +251,14 @@ pub(super) fn answer_if_satisfied(intent: &Intent, probe: &HealthProbe) -> Optio
     let serves = |target| !intent.restart && probe.serves(target);
     match &intent.goal {
         Goal::Stage { target, .. } | Goal::Update { target, .. } if serves(target) => {
-            Some(IntentResult::AlreadyThere)
+            Some(IntentResult::AlreadyOnTarget)
         }
         Goal::Rollback { target, .. } if serves(target) => Some(IntentResult::RolledBack {
-            rejoin: Rejoin::Own,
+            rejoin: Rejoin::SelfCheck,
         }),
-        Goal::Rollback { marked: true, .. } if probe.database.healthy => {
-            Some(IntentResult::Recovered)
-        }
+        Goal::Rollback {
+            is_unhealthy: true, ..
+        } if probe.database.healthy => Some(IntentResult::Recovered),
         _ => None,
     }
 }

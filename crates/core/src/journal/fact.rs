@@ -42,29 +42,29 @@ pub const RELEASED: &str = "released by an operator";
 
 /// Converts the `about` clause of a fact into its plan and node.
 trait Subject<'a> {
-    fn named(self) -> (Option<PlanId>, Option<&'a NodeName>);
+    fn plan_and_node(self) -> (Option<PlanId>, Option<&'a NodeName>);
 }
 
 impl<'a> Subject<'a> for () {
-    fn named(self) -> (Option<PlanId>, Option<&'a NodeName>) {
+    fn plan_and_node(self) -> (Option<PlanId>, Option<&'a NodeName>) {
         (None, None)
     }
 }
 
 impl<'a> Subject<'a> for &'a PlanId {
-    fn named(self) -> (Option<PlanId>, Option<&'a NodeName>) {
+    fn plan_and_node(self) -> (Option<PlanId>, Option<&'a NodeName>) {
         (Some(*self), None)
     }
 }
 
 impl<'a> Subject<'a> for &'a NodeName {
-    fn named(self) -> (Option<PlanId>, Option<&'a NodeName>) {
+    fn plan_and_node(self) -> (Option<PlanId>, Option<&'a NodeName>) {
         (None, Some(self))
     }
 }
 
 impl<'a> Subject<'a> for (&'a PlanId, &'a NodeName) {
-    fn named(self) -> (Option<PlanId>, Option<&'a NodeName>) {
+    fn plan_and_node(self) -> (Option<PlanId>, Option<&'a NodeName>) {
         (Some(*self.0), Some(self.1))
     }
 }
@@ -87,7 +87,7 @@ macro_rules! facts {
             /// Returns the plan and the node that the fact concerns.
             #[allow(unused_variables, reason = "most fields name neither")]
             pub fn about(&self) -> (Option<PlanId>, Option<&NodeName>) {
-                match self { $(Self::$name { $($field),* } => $subject.named(),)* }
+                match self { $(Self::$name { $($field),* } => $subject.plan_and_node(),)* }
             }
 
             /// Returns a short description for operators.

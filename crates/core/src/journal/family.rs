@@ -28,7 +28,7 @@ pub enum Family {
 
 impl Family {
     /// Returns the category of `fact`. Facts about members, tokens or the journal itself have none.
-    pub fn of(fact: &Fact) -> Option<Self> {
+    pub fn from_fact(fact: &Fact) -> Option<Self> {
         Some(match fact {
             Fact::SnapshotProposed { .. }
             | Fact::DatabaseBackedUp { .. }

@@ -20,8 +20,8 @@ use crate::scopes::RollbackPreference;
 pub const fn describe_ca_phase(phase: Option<Phase>) -> &'static str {
     match phase {
         Some(Phase::Trust) => "CA rotation started",
-        Some(Phase::Show) => "members are switching to certificates from the new CA",
-        Some(Phase::Drop) => "members are removing the old CA",
+        Some(Phase::Present) => "members are switching to certificates from the new CA",
+        Some(Phase::DropOld) => "members are removing the old CA",
         None => "CA rotation completed; the old CA is no longer trusted",
     }
 }
@@ -55,7 +55,7 @@ pub fn describe_scope(
 ) -> String {
     let nodes: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
     let approvers: Vec<&str> = approvers.iter().map(String::as_str).collect();
-    let by = if approvers.is_empty() {
+    let approvers_suffix = if approvers.is_empty() {
         String::new()
     } else {
         format!("; approvers: {}", approvers.join(" and "))
@@ -63,7 +63,10 @@ pub fn describe_scope(
     let rollback_text = rollback.map_or_else(String::new, |rollback| {
         format!("; {}", rollback.description())
     });
-    format!("scope {scope}: {}{by}{rollback_text}", nodes.join(", "))
+    format!(
+        "scope {scope}: {}{approvers_suffix}{rollback_text}",
+        nodes.join(", ")
+    )
 }
 
 /// Describes when releases are rolled automatically, and for which cohorts.
@@ -72,12 +75,12 @@ pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) ->
         return "releases are rolled only when an operator starts a roll".to_owned();
     };
     let cohorts: Vec<&str> = cohorts.iter().map(String::as_str).collect();
-    let also = if cohorts.is_empty() {
+    let cohorts_suffix = if cohorts.is_empty() {
         String::new()
     } else {
         format!("; including releases for {}", cohorts.join(" and "))
     };
-    format!("new releases are rolled automatically: {window} (UTC){also}")
+    format!("new releases are rolled automatically: {window} (UTC){cohorts_suffix}")
 }
 
 pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {
@@ -109,11 +112,11 @@ pub fn describe_step(node: &NodeName, step: Step) -> Option<String> {
 /// them.
 pub fn describe_result(
     node: &NodeName,
-    answer: &str,
+    result: &str,
     detail: &Option<String>,
     database: &Database,
 ) -> Option<String> {
-    match (answer, &database.version) {
+    match (result, &database.version) {
         ("failed", _) => None,
         ("staged", _) => Some(format!("{node} is staged and ready")),
         ("returned", _) => Some(format!("{node} was reverted{}", detail_suffix(detail))),

@@ -115,9 +115,9 @@ pub fn actor_name(actor: &str) -> &str {
 pub fn actor_matches(actor: &str, name: &str) -> bool {
     match actor.split_once(' ') {
         Some(("token" | "host", known)) => known == name,
-        Some(("person", at)) => {
-            at == name
-                || at
+        Some(("person", person_at_host)) => {
+            person_at_host == name
+                || person_at_host
                     .rsplit_once('@')
                     .is_some_and(|(actor_name, host)| actor_name == name || host == name)
         }

@@ -13,11 +13,14 @@ use crate::base::ids::NodeName;
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Cost {
     /// When the first node was drained, in milliseconds on the cluster's run clock.
-    pub began_run_ms: Option<u64>,
+    #[serde(rename = "began_run_ms")]
+    pub first_drain_run_ms: Option<u64>,
     /// The longest time that any node was out of rotation, in milliseconds.
-    pub away_longest_ms: u64,
+    #[serde(rename = "away_longest_ms")]
+    pub longest_out_of_rotation_ms: u64,
     /// The largest number of nodes that were out of rotation at the same time.
-    pub away_most: u32,
+    #[serde(rename = "away_most")]
+    pub max_out_of_rotation: u32,
 }
 
 impl Plan {
@@ -29,15 +32,15 @@ impl Plan {
         };
         if node.status.leaves_rotation() && node.out_of_rotation_since_run_ms.is_none() {
             node.out_of_rotation_since_run_ms = Some(run_ms);
-            self.cost.began_run_ms.get_or_insert(run_ms);
-            let away = self.nodes.values();
-            let away = away
+            self.cost.first_drain_run_ms.get_or_insert(run_ms);
+            let out_of_rotation = self.nodes.values();
+            let out_of_rotation = out_of_rotation
                 .filter(|node| node.out_of_rotation_since_run_ms.is_some())
                 .count();
-            self.cost.away_most = self
+            self.cost.max_out_of_rotation = self
                 .cost
-                .away_most
-                .max(u32::try_from(away).unwrap_or(u32::MAX));
+                .max_out_of_rotation
+                .max(u32::try_from(out_of_rotation).unwrap_or(u32::MAX));
         } else if node.status.is_back_in_rotation() {
             self.record_back_in_rotation(name, run_ms);
         }
@@ -48,18 +51,23 @@ impl Plan {
     pub fn record_back_in_rotation(&mut self, name: &NodeName, run_ms: u64) {
         let node = self.nodes.get_mut(name);
         if let Some(since) = node.and_then(|node| node.out_of_rotation_since_run_ms.take()) {
-            let longest = &mut self.cost.away_longest_ms;
+            let longest = &mut self.cost.longest_out_of_rotation_ms;
             *longest = run_ms.saturating_sub(since).max(*longest);
         }
     }
 
     /// Finalizes the cost when the plan ends, including nodes that are still out of rotation.
     pub fn finalize_cost(&mut self, run_ms: u64) {
-        let away = self
+        let out_of_rotation = self
             .nodes
             .values()
             .filter_map(|node| node.out_of_rotation_since_run_ms);
-        let longest = away.map(|since| run_ms.saturating_sub(since)).max();
-        self.cost.away_longest_ms = self.cost.away_longest_ms.max(longest.unwrap_or_default());
+        let longest = out_of_rotation
+            .map(|since| run_ms.saturating_sub(since))
+            .max();
+        self.cost.longest_out_of_rotation_ms = self
+            .cost
+            .longest_out_of_rotation_ms
+            .max(longest.unwrap_or_default());
     }
 }

@@ -96,7 +96,7 @@ impl Deadlines {
     /// Describes each field that differs in `new`, such as `verify 2m → 10m`.
     pub fn changes(&self, new: &Self) -> Vec<String> {
         // Serializing plain data cannot fail.
-        let to_json = |of: &Self| serde_json::to_value(of).unwrap_or_default();
+        let to_json = |deadlines: &Self| serde_json::to_value(deadlines).unwrap_or_default();
         let (before, after) = (to_json(self), to_json(new));
         let fields = before.as_object().into_iter().flatten();
         let format_value = |value: &Value| {

@@ -86,17 +86,21 @@ mod tests {
 
     #[test]
     fn percentage_and_auto_resolve_to_node_counts() {
-        let of = |text: &str, nodes| text.parse::<AtOnce>().map(|limit| limit.resolve(nodes));
-        assert_eq!([of("25%", 3), of("25%", 40)], [Ok(1), Ok(10)]);
+        let resolve_text =
+            |text: &str, nodes| text.parse::<AtOnce>().map(|limit| limit.resolve(nodes));
         assert_eq!(
-            [of("0", 3), of("7", 3)],
+            [resolve_text("25%", 3), resolve_text("25%", 40)],
+            [Ok(1), Ok(10)]
+        );
+        assert_eq!(
+            [resolve_text("0", 3), resolve_text("7", 3)],
             [Ok(0), Ok(7)],
             "absolute counts are validated when the plan is created"
         );
-        let auto = [1, 2, 3, 5, 7, 9].map(|nodes| of("auto", nodes));
+        let auto = [1, 2, 3, 5, 7, 9].map(|nodes| resolve_text("auto", nodes));
         assert_eq!(auto, [1, 1, 1, 1, 2, 3].map(Ok));
         for invalid in ["0%", "101%", "%", "-1%", "half", ""] {
-            assert!(of(invalid, 3).is_err(), "{invalid}");
+            assert!(resolve_text(invalid, 3).is_err(), "{invalid}");
         }
     }
 }

@@ -33,10 +33,12 @@ use crate::base::shared;
 pub enum Canary {
     /// The pause has not been reached, or the plan has none.
     #[default]
-    Ahead,
+    #[serde(rename = "Ahead")]
+    NotReached,
     /// The plan is paused for the check. A node that becomes unhealthy meanwhile is still rolled
     /// back automatically.
-    Waits,
+    #[serde(rename = "Waits")]
+    AwaitingOperator,
     /// An operator resumed the plan.
     Passed,
 }
@@ -93,7 +95,8 @@ pub struct Plan {
     #[serde(rename = "back_by_hand")]
     pub is_manual_rollback: bool,
     /// Set when quorum was lost. When run time reaches it, every node is rolled back.
-    pub notice_until_run_ms: Option<u64>,
+    #[serde(rename = "notice_until_run_ms")]
+    pub rollback_notice_until_run_ms: Option<u64>,
     /// When the plan last made progress, for `progress_deadline`.
     pub progressed_run_ms: u64,
     pub nodes: shared::Map<NodeName, Progress>,
@@ -103,7 +106,8 @@ pub struct Plan {
     pub canary: Canary,
     /// For a drain plan, when the nodes return to rotation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub until: Option<DrainExpiry>,
+    #[serde(rename = "until")]
+    pub drain_expiry: Option<DrainExpiry>,
     /// The safety checks that an operator has overridden for this plan.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overridden: BTreeSet<Gate>,
@@ -118,7 +122,8 @@ pub struct Plan {
     /// Whether a node was permitted to restart on an irreversible release, which rules out a
     /// rollback.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub past_no_return: bool,
+    #[serde(rename = "past_no_return")]
+    pub past_point_of_no_return: bool,
     /// The identity epoch in which the plan was created, if it must not start in a later one. That
     /// epoch advances when the members, administrators or trusted repository change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -182,13 +187,16 @@ impl Plan {
 
     /// Pauses the plan. `quorum_lost` records that a loss of quorum preceded the pause.
     pub fn pause(&mut self, quorum_lost: bool) -> Result<(), InvalidPlanTransition> {
-        let of = match self.status {
+        let direction = match self.status {
             Status::InProgress => Direction::Forward,
             Status::RollingBack => Direction::Back,
             _ => return Err(self.invalid_transition("pause")),
         };
-        self.status = Status::Paused { of, quorum_lost };
-        self.notice_until_run_ms = None;
+        self.status = Status::Paused {
+            direction,
+            quorum_lost,
+        };
+        self.rollback_notice_until_run_ms = None;
         Ok(())
     }
 
@@ -197,7 +205,7 @@ impl Plan {
             Direction::Forward => Status::InProgress,
             Direction::Back => Status::RollingBack,
         };
-        if self.canary == Canary::Waits {
+        if self.canary == Canary::AwaitingOperator {
             self.canary = Canary::Passed;
         }
         self.transition(
@@ -242,7 +250,7 @@ impl Plan {
             ) => old,
             (_, new) => new,
         });
-        self.notice_until_run_ms = None;
+        self.rollback_notice_until_run_ms = None;
         self.cancelling = false;
         self.status = Status::RollingBack;
         Ok(())
@@ -277,7 +285,7 @@ impl Plan {
                 Status::Pending
                     | Status::InProgress
                     | Status::Paused {
-                        of: Direction::Forward,
+                        direction: Direction::Forward,
                         ..
                     }
             )
@@ -287,11 +295,11 @@ impl Plan {
 
     /// Returns the binary that this plan installs on `node`.
     pub fn target_of(&self, node: &NodeName) -> Option<Binary> {
-        let own = self
+        let node_target = self
             .nodes
             .get(node)
             .and_then(|progress| progress.target.clone());
-        own.or_else(|| self.release.as_ref().map(Release::binary))
+        node_target.or_else(|| self.release.as_ref().map(Release::binary))
     }
 
     pub fn is_update(&self) -> bool {
@@ -315,7 +323,9 @@ impl Plan {
 
     /// Returns whether the plan may disrupt more nodes to move them to its target.
     pub fn is_advancing(&self) -> bool {
-        self.status == Status::InProgress && !self.cancelling && self.notice_until_run_ms.is_none()
+        self.status == Status::InProgress
+            && !self.cancelling
+            && self.rollback_notice_until_run_ms.is_none()
     }
 
     /// Returns whether the plan's own rollback, running or paused, covers `node`.
@@ -324,7 +334,7 @@ impl Plan {
             self.status,
             Status::RollingBack
                 | Status::Paused {
-                    of: Direction::Back,
+                    direction: Direction::Back,
                     ..
                 }
         );
@@ -345,7 +355,7 @@ impl Plan {
     pub fn may_skip_nodes(&self) -> bool {
         let is_rolling_back = match self.status {
             Status::RollingBack => true,
-            Status::Paused { of, .. } => of == Direction::Back,
+            Status::Paused { direction, .. } => direction == Direction::Back,
             _ => false,
         };
         !self.strategy.hard_fork || self.is_rollback_plan() || is_rolling_back
@@ -364,13 +374,14 @@ impl Plan {
     /// Returns the nodes in `scope` on which a rollback would lose client writes, because it
     /// restores the data directory from before the update.
     pub fn nodes_losing_writes(&self, scope: &Scope) -> Vec<&NodeName> {
-        let changed = self.backs_up_data();
+        let restores_data = self.backs_up_data();
         let is_in_scope = |name: &NodeName| match scope {
             Scope::All => true,
             Scope::Nodes(nodes) => nodes.contains(name),
         };
         let nodes = self.nodes.iter();
-        let nodes = nodes.filter(|(name, node)| changed && node.has_served && is_in_scope(name));
+        let nodes =
+            nodes.filter(|(name, node)| restores_data && node.has_served && is_in_scope(name));
         nodes.map(|(name, _)| name).collect()
     }
 
@@ -407,7 +418,7 @@ impl Plan {
         self.status = to;
         if self.status.is_final() {
             self.cancelling = false;
-            self.notice_until_run_ms = None;
+            self.rollback_notice_until_run_ms = None;
         }
         Ok(())
     }
@@ -442,18 +453,18 @@ mod tests {
             cancelling: false,
             rollback: None,
             is_manual_rollback: false,
-            notice_until_run_ms: None,
+            rollback_notice_until_run_ms: None,
             progressed_run_ms: 0,
             nodes: shared::Map::default(),
             detail: None,
             canary: Canary::default(),
-            until: None,
+            drain_expiry: None,
             overridden: BTreeSet::new(),
             cost: Cost::default(),
             approvals: Vec::new(),
             edits: Vec::new(),
             epoch_fence: None,
-            past_no_return: false,
+            past_point_of_no_return: false,
             snapshot: None,
             data: Default::default(),
             rollback_data: Default::default(),
@@ -463,8 +474,8 @@ mod tests {
     /// Applies every event to every status and compares the result with `EDGES`.
     #[test]
     fn transition_table_matches_methods() {
-        let paused = |of| Status::Paused {
-            of,
+        let paused = |direction| Status::Paused {
+            direction,
             quorum_lost: false,
         };
         let statuses = [

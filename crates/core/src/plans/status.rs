@@ -18,7 +18,8 @@ pub enum Status {
     /// `direction` is the one in which the plan was moving. `quorum_lost` is set if quorum was lost
     /// before or during the pause.
     Paused {
-        of: Direction,
+        #[serde(rename = "of")]
+        direction: Direction,
         quorum_lost: bool,
     },
     RollingBack,

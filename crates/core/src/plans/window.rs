@@ -18,8 +18,8 @@ pub struct Window {
     /// The days on which the window opens, starting with Monday.
     days: [bool; 7],
     /// Minutes since midnight. If the end is not after the start, the window ends on the next day.
-    begins: u64,
-    ends: u64,
+    start_minute: u64,
+    end_minute: u64,
 }
 
 impl Window {
@@ -29,11 +29,11 @@ impl Window {
 
     /// Returns the time until the window closes, or `None` if it is closed.
     pub fn left_ms(&self, wall_ms: u64) -> Option<u64> {
-        let began = |day: u64| self.opening_ms(day).filter(|begin| *begin <= wall_ms);
+        let opened_at = |day: u64| self.opening_ms(day).filter(|begin| *begin <= wall_ms);
         let today = wall_ms / MINUTE_MS / MINUTES_PER_DAY;
         // A window that spans midnight belongs to the day on which it opens.
         let days = [Some(today), today.checked_sub(1)];
-        let ends = days.into_iter().flatten().filter_map(began);
+        let ends = days.into_iter().flatten().filter_map(opened_at);
         let ends = ends.map(|begin| begin.saturating_add(self.length_ms()));
         ends.filter(|end| *end > wall_ms)
             .max()
@@ -49,10 +49,10 @@ impl Window {
     }
 
     pub fn length_ms(&self) -> u64 {
-        let minutes = if self.begins < self.ends {
-            self.ends - self.begins
+        let minutes = if self.start_minute < self.end_minute {
+            self.end_minute - self.start_minute
         } else {
-            MINUTES_PER_DAY + self.ends - self.begins
+            MINUTES_PER_DAY + self.end_minute - self.start_minute
         };
         minutes * MINUTE_MS
     }
@@ -62,7 +62,7 @@ impl Window {
     fn opening_ms(&self, day: u64) -> Option<u64> {
         let weekday = usize::try_from((day + EPOCH_WEEKDAY) % 7).ok()?;
         let is_on = self.days.get(weekday).copied().unwrap_or_default();
-        is_on.then(|| (day * MINUTES_PER_DAY + self.begins).saturating_mul(MINUTE_MS))
+        is_on.then(|| (day * MINUTES_PER_DAY + self.start_minute).saturating_mul(MINUTE_MS))
     }
 }
 
@@ -86,13 +86,13 @@ impl FromStr for Window {
         };
         let mut all = [false; 7];
         for day in days.split(',') {
-            let these = named(day).ok_or_else(invalid)?;
-            all = std::array::from_fn(|index| all[index] || these[index]);
+            let selected_days = named(day).ok_or_else(invalid)?;
+            all = std::array::from_fn(|index| all[index] || selected_days[index]);
         }
         Ok(Self {
             days: all,
-            begins: minute(begins).ok_or_else(invalid)?,
-            ends: minute(ends).ok_or_else(invalid)?,
+            start_minute: minute(begins).ok_or_else(invalid)?,
+            end_minute: minute(ends).ok_or_else(invalid)?,
         })
     }
 }
@@ -113,7 +113,7 @@ impl fmt::Display for Window {
             _ => named.join(","),
         };
         let [begins, ends] =
-            [self.begins, self.ends].map(|at| format!("{:02}:{:02}", at / 60, at % 60));
+            [self.start_minute, self.end_minute].map(|at| format!("{:02}:{:02}", at / 60, at % 60));
         write!(f, "{days} {begins}-{ends}")
     }
 }

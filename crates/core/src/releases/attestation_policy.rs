@@ -25,15 +25,15 @@ impl AttestationPolicy {
     pub fn verify(
         &self,
         manifest: &Manifest,
-        program: &Digest,
+        binary: &Digest,
     ) -> Result<BTreeSet<String>, AttestationError> {
         let provenance = manifest.provenance.as_ref();
-        if provenance.is_some_and(|claimed| !claimed.matches(&manifest.product, program)) {
+        if provenance.is_some_and(|claimed| !claimed.matches(&manifest.product, binary)) {
             return Err(AttestationError::ReleaseIdMismatch);
         }
         let mut certified = Certified::default();
         if let Some(builders) = &self.builders {
-            certified = builders.verify(&manifest.certificates, program)?;
+            certified = builders.verify(&manifest.certificates, binary)?;
             if let Some(claimed) = provenance
                 && !certified
                     .commits
@@ -46,9 +46,9 @@ impl AttestationPolicy {
                 });
             }
         }
-        enclave::verify(&self.verifiers, &manifest.certificates, program)?;
+        enclave::verify(&self.verifiers, &manifest.certificates, binary)?;
         match &self.rebuilt {
-            Some(rebuilt) if !rebuilt.contains(program) => Err(AttestationError::NotRebuilt),
+            Some(rebuilt) if !rebuilt.contains(binary) => Err(AttestationError::NotRebuilt),
             _ => Ok(certified.builders),
         }
     }

@@ -25,7 +25,7 @@ impl Provenance {
     /// Returns the commits of all build inputs, sorted and separated by spaces.
     fn source(&self) -> String {
         let dependencies = self.build_definition.resolved_dependencies.iter();
-        let commits = dependencies.filter_map(|one| one.digest.get("gitCommit"));
+        let commits = dependencies.filter_map(|input| input.digest.get("gitCommit"));
         let commits: BTreeSet<&str> = commits.map(String::as_str).collect();
         commits.into_iter().collect::<Vec<_>>().join(" ")
     }
@@ -91,7 +91,7 @@ pub enum AttestationError {
     Disputed { builder: String },
     #[error(
         "this host requires build certificates from {needed} builder(s) for the same source, but found {}",
-        listed(.found)
+        describe_found(.found)
     )]
     Missing {
         needed: NonZeroUsize,
@@ -126,7 +126,7 @@ impl AttestationError {
     }
 }
 
-fn listed(names: &BTreeSet<String>) -> String {
+fn describe_found(names: &BTreeSet<String>) -> String {
     if names.is_empty() {
         "no valid certificate".to_owned()
     } else {

@@ -67,8 +67,8 @@ pub(super) struct Resource {
 
 /// Returns DSSE's pre-authentication encoding of `payload`, which is what gets signed.
 pub fn pre_auth_encoding(payload: &[u8]) -> Vec<u8> {
-    let head = format!("DSSEv1 {} {PAYLOAD} {} ", PAYLOAD.len(), payload.len());
-    [head.as_bytes(), payload].concat()
+    let header = format!("DSSEv1 {} {PAYLOAD} {} ", PAYLOAD.len(), payload.len());
+    [header.as_bytes(), payload].concat()
 }
 
 /// Decodes base64. DSSE allows both the standard and the URL-safe alphabet.

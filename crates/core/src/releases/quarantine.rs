@@ -25,7 +25,8 @@ pub enum Cause {
     /// The publisher revoked the release. An operator cannot lift this.
     Revoked,
     /// An operator quarantined the release.
-    Person { name: String },
+    #[serde(rename = "Person")]
+    Operator { name: String },
 }
 
 /// A publisher's withdrawal of a signed release.
@@ -48,7 +49,7 @@ impl fmt::Display for Quarantine {
         match &self.cause {
             Cause::Failed { plan } => write!(f, "it failed in plan {plan}: {reason}"),
             Cause::Revoked => write!(f, "its publisher has revoked it: {reason}"),
-            Cause::Person { name } => write!(f, "{name} quarantined it: {reason}"),
+            Cause::Operator { name } => write!(f, "{name} quarantined it: {reason}"),
         }
     }
 }

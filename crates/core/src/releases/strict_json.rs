@@ -82,9 +82,9 @@ impl<'de> Visitor<'de> for StrictVisitor {
 
 #[test]
 fn ambiguous_json_is_rejected() {
-    let reads = |text: &str| serde_json::from_str::<StrictJson>(text).map(drop);
+    let parse = |text: &str| serde_json::from_str::<StrictJson>(text).map(drop);
     let plain = r#"{"a": [1, -2.5, null, true, {"a": "a", "b": 9007199254740992}]}"#;
-    assert!(reads(plain).is_ok());
+    assert!(parse(plain).is_ok());
     for bad in [
         r#"{"a": 1, "a": 1}"#,
         r#"[{"x": {"a": 1, "b": 2, "a": 3}}]"#,
@@ -94,8 +94,8 @@ fn ambiguous_json_is_rejected() {
         "-9007199254740993",
         "1e300",
     ] {
-        assert!(reads(bad).is_err(), "{bad}");
+        assert!(parse(bad).is_err(), "{bad}");
     }
     let deep = "[".repeat(1 << 20);
-    assert!(reads(&deep).is_err());
+    assert!(parse(&deep).is_err());
 }

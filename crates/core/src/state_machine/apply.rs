@@ -106,8 +106,8 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         // Ticks were due, but the leader had applied nothing for `elapsed_ms` when it created this
         // entry. It may have been frozen with the other members, and could lose its term before its
         // next tick reports the outage.
-        let what = state.stored_text().leader_stalled();
-        check_commit_gap(state, &mut context, *elapsed_ms, &what)
+        let gap_description = state.stored_text().leader_stalled();
+        check_commit_gap(state, &mut context, *elapsed_ms, &gap_description)
     } else {
         Ok(())
     };
@@ -218,12 +218,15 @@ fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), R
     if state.head.cluster.is_none() && !matches!(command, Command::FormCluster(_)) {
         return Err(Refusal::NotFormed);
     }
-    let (asked, current) = (command.since(), state.head.version);
-    if asked > current {
-        return Err(Refusal::ClusterVersion { asked, current });
+    let (required, current) = (command.min_cluster_version(), state.head.version);
+    if required > current {
+        return Err(Refusal::ClusterVersion {
+            asked: required,
+            current,
+        });
     }
     match command.class() {
-        Class::Record => snapshots::check_fence(state),
+        Class::ManagedState => snapshots::check_fence(state),
         Class::Ordinary | Class::EmergencyStop => Ok(()),
     }
 }
@@ -238,7 +241,7 @@ fn raise_alarm(state: &mut State, context: &mut Context<'_>, detail: &str) {
         detail: detail.to_owned(),
     });
     let text = state.stored_text();
-    for id in state.live_plan_ids() {
+    for id in state.active_plan_ids() {
         // This fails only for a plan that is already paused.
         let _ = transition_plan(state, context, id, |plan| {
             // `false`: quorum was not lost.
@@ -285,9 +288,9 @@ fn append_to_journal(
 impl From<InvalidNodeTransition> for Refusal {
     /// A command must check a node's status before it changes it, so an invalid transition is a
     /// bug.
-    fn from(edge: InvalidNodeTransition) -> Self {
+    fn from(transition: InvalidNodeTransition) -> Self {
         Self::Internal {
-            detail: format!("node is {}, event {}", edge.from, edge.event),
+            detail: format!("node is {}, event {}", transition.from, transition.event),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::scopes::Scope;
 
 /// Returns the number of approvals that the cluster settings require, not counting the plan's
 /// creator.
-pub fn needed(state: &State) -> usize {
+pub fn required_count(state: &State) -> usize {
     let cluster = state.head.cluster.as_ref();
     cluster.map_or(0, |cluster| cluster.settings.approvals)
 }
@@ -24,7 +24,7 @@ pub fn needed(state: &State) -> usize {
 /// Returns whether the cluster settings or any scope require approvals.
 pub fn are_required(state: &State) -> bool {
     let mut scopes = state.scopes.values();
-    needed(state) > 0 || scopes.any(|scope| !scope.approvers.is_empty())
+    required_count(state) > 0 || scopes.any(|scope| !scope.approvers.is_empty())
 }
 
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
@@ -39,14 +39,16 @@ pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
 
 /// Returns the scope approvers who have not approved the plan. Its creator is not required to
 /// approve it.
-pub fn missing(state: &State, plan: &Plan) -> Vec<String> {
+pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
     if !plan.is_update() {
         return Vec::new();
     }
-    let valid: BTreeSet<&String> = valid(state, plan).map(|approval| &approval.by).collect();
+    let valid_approvals: BTreeSet<&String> = valid_approvals(state, plan)
+        .map(|approval| &approval.by)
+        .collect();
     let is_creator = |id: &String| plan.creator == format!("token {id}");
     let mut all: Vec<String> = scope_approvers(state, plan).into_iter().collect();
-    all.retain(|id| !valid.contains(id) && !is_creator(id));
+    all.retain(|id| !valid_approvals.contains(id) && !is_creator(id));
     all
 }
 
@@ -56,8 +58,8 @@ pub fn required_for(state: &State, plan: &Plan) -> usize {
     if !plan.is_update() {
         return 0;
     }
-    let valid = valid(state, plan).count();
-    needed(state).max(valid + missing(state, plan).len())
+    let valid_approvals = valid_approvals(state, plan).count();
+    required_count(state).max(valid_approvals + missing_approvers(state, plan).len())
 }
 
 /// If approvals are required, checks that a plan's creator authenticated with a token.
@@ -84,7 +86,7 @@ pub fn count_approvers(state: &State) -> usize {
 
 /// Returns the approvals that still count. Each is for the current revision, has not expired, and
 /// comes from a token that is still valid and has the same key.
-pub fn valid<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a Approval> {
+pub fn valid_approvals<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a Approval> {
     let now = state.head.clock.wall_ms;
     plan.approvals.iter().filter(move |approval| {
         let token = state.tokens.get(&approval.by);
@@ -100,17 +102,18 @@ pub fn valid<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<Item = &'a A
 /// Returns an error unless the plan has enough valid approvals, including those of all its scope
 /// approvers.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
-    let (needed, missing) = (required_for(state, plan), missing(state, plan));
-    let by = valid(state, plan);
+    let (required_count, missing_approvers) =
+        (required_for(state, plan), missing_approvers(state, plan));
+    let by = valid_approvals(state, plan);
     let by: Vec<String> = by.map(|approval| approval.by.clone()).collect();
-    if by.len() >= needed && missing.is_empty() {
+    if by.len() >= required_count && missing_approvers.is_empty() {
         Ok(())
     } else {
         Err(Refusal::NotApproved {
             plan: plan.id,
-            needed,
+            needed: required_count,
             by,
-            missing,
+            missing: missing_approvers,
         })
     }
 }

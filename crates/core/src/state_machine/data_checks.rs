@@ -72,14 +72,14 @@ pub fn record(
 /// A node that an earlier plan left out of rotation holds a slot, so it appears to be in progress.
 /// Rolling it back would cause the very restart that the data checks rejected.
 pub fn is_only_staging(plan: &Plan) -> bool {
-    let is_taken = |node: &Progress| {
+    let is_granted = |node: &Progress| {
         node.permitted
             || matches!(
                 node.status,
                 progress::Status::Updating { .. } | progress::Status::RollingBack { .. }
             )
     };
-    plan.data.is_some() && plan.status == Status::InProgress && !plan.nodes.values().any(is_taken)
+    plan.data.is_some() && plan.status == Status::InProgress && !plan.nodes.values().any(is_granted)
 }
 
 /// Ends a rehearsal-only plan in the entry that stages its last node, before any grant is possible.

@@ -37,8 +37,8 @@ impl<'a> ObservedHealth<'a> {
 
     /// Returns `None` if the node has no recent sample.
     pub fn healthy(&self, node: &NodeName) -> Option<bool> {
-        let at = self.0.binary_search_by_key(&node, |(name, _)| name).ok()?;
-        self.0.get(at).map(|(_, healthy)| *healthy)
+        let index = self.0.binary_search_by_key(&node, |(name, _)| name).ok()?;
+        self.0.get(index).map(|(_, healthy)| *healthy)
     }
 
     /// Returns a faster form of `healthy` for callers that visit nodes in name order.
@@ -60,10 +60,10 @@ pub fn for_update(
     node: &Node,
 ) -> Vec<BlockedGate> {
     let gates = [
-        slot(state, plan, node).and_then(|()| canaries(plan, node)),
-        databases(state, observed, plan, node),
-        outsiders(state, observed, plan, node),
-        previous_wave(state, observed, plan, node),
+        slot(state, plan, node).and_then(|()| check_canary_limit(plan, node)),
+        check_min_available(state, observed, plan, node),
+        check_other_nodes_healthy(state, observed, plan, node),
+        check_earlier_zones(state, observed, plan, node),
         snapshot_gate(state, plan),
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
@@ -88,8 +88,8 @@ pub fn for_rollback(
         return Vec::new();
     }
     let gates = [
-        slot_for_rollback(state, observed, plan, node),
-        databases(state, observed, plan, node),
+        check_rollback_slot(state, observed, plan, node),
+        check_min_available(state, observed, plan, node),
     ];
     gates.into_iter().filter_map(Result::err).collect()
 }
@@ -119,7 +119,7 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
 ///
 /// A plan pauses for that confirmation only when no node is in progress. Without this limit, a plan
 /// that updates two nodes at a time would never pause.
-fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
+fn check_canary_limit(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     let wanted = plan.strategy.canary as usize;
     if wanted == 0 || plan.canary == Canary::Passed {
         return Ok(());
@@ -130,14 +130,14 @@ fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
         Status::Updated => node.permitted,
         _ => false,
     };
-    let first = plan.nodes.iter().filter(is_canary);
-    let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
-    if first.len() < wanted {
+    let canary_nodes = plan.nodes.iter().filter(is_canary);
+    let canary_nodes: Vec<&str> = canary_nodes.map(|(name, _)| name.as_str()).collect();
+    if canary_nodes.len() < wanted {
         return Ok(());
     }
     let detail = format!(
         "waiting for the canary stage on {} to be confirmed",
-        format_names(&first)
+        format_names(&canary_nodes)
     );
     Err(BlockedGate::new(Gate::Slot, detail))
 }
@@ -145,7 +145,9 @@ fn canaries(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
 /// Returns the smallest `max_unavailable` of all active plans. Slots are counted across the
 /// cluster, so a larger budget would break the stricter plan's limit.
 fn slots_max(state: &State, plan: &Plan) -> u32 {
-    let others = state.live_plans().map(|plan| plan.strategy.max_unavailable);
+    let others = state
+        .active_plans()
+        .map(|plan| plan.strategy.max_unavailable);
     others.fold(plan.strategy.max_unavailable, u32::min)
 }
 
@@ -153,7 +155,7 @@ fn slots_max(state: &State, plan: &Plan) -> u32 {
 fn databases_needed(state: &State, plan: &Plan) -> usize {
     let nodes = state.nodes.len();
     let others = state
-        .live_plans()
+        .active_plans()
         .map(|plan| plan.strategy.min_available_of(nodes));
     others.fold(plan.strategy.min_available_of(nodes), usize::max)
 }
@@ -163,7 +165,7 @@ fn databases_needed(state: &State, plan: &Plan) -> usize {
 /// A slot that was granted while the node was unhealthy did not count against the budget, so it is
 /// not enough. Suppose that n2 crashes and gets such a slot while n3 is in progress, and then
 /// recovers. Stopping n2 now would make two planned outages where one is allowed.
-fn slot_for_rollback(
+fn check_rollback_slot(
     state: &State,
     observed: &ObservedHealth<'_>,
     plan: &Plan,
@@ -193,7 +195,7 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
     let counts = |node: &&Node| {
         let healthy_at_slot = node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
         let intent = node.intent.as_ref();
-        let grant = intent.and_then(|intent| intent.granted.as_ref());
+        let grant = intent.and_then(|intent| intent.grant.as_ref());
         healthy_at_slot || grant.is_some_and(|grant| grant.was_healthy)
     };
     state.other_slot_holders(except).filter(counts).count() < max as usize
@@ -206,7 +208,7 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
 /// at any moment. The count is repeated when the grant is applied, because slots can change after
 /// the decision. Otherwise a rollback that was decided while its node held a slot could be applied
 /// after that slot was freed, and leave too few databases.
-pub fn databases(
+pub fn check_min_available(
     state: &State,
     observed: &ObservedHealth<'_>,
     plan: &Plan,
@@ -239,7 +241,7 @@ pub fn databases(
 ///
 /// Skipped nodes do not block, or skipping would have no effect. Unhealthy nodes of the plan do not
 /// block each other, because the update may be what repairs them.
-fn outsiders(
+fn check_other_nodes_healthy(
     state: &State,
     observed: &ObservedHealth<'_>,
     plan: &Plan,
@@ -267,7 +269,7 @@ fn outsiders(
 ///
 /// This confines a bad release to the first zone: no later zone gets a release before that whole
 /// zone has run it. An unhealthy candidate is exempt, because unhealthy nodes are updated first.
-fn previous_wave(
+fn check_earlier_zones(
     state: &State,
     observed: &ObservedHealth<'_>,
     plan: &Plan,
@@ -312,10 +314,14 @@ pub fn membership(state: &State, plan: &Plan, node: &Node) -> Result<(), Blocked
 /// Otherwise a release that takes down its host would also take down the member that must decide to
 /// roll back. The check passes if there is no other voter, if a transfer has failed in this term,
 /// or if the node already holds a slot.
-pub fn handoff(state: &State, leader: Option<MemberId>, node: &Node) -> Result<(), BlockedGate> {
-    let leads = leader == Some(node.member);
-    let excused = state.head.membership.voters.len() <= 1 || state.head.term.handoff_failed;
-    if leads && node.slot.is_none() && !excused {
+pub fn check_leadership_transferred(
+    state: &State,
+    leader: Option<MemberId>,
+    node: &Node,
+) -> Result<(), BlockedGate> {
+    let is_leader = leader == Some(node.member);
+    let is_exempt = state.head.membership.voters.len() <= 1 || state.head.term.handoff_failed;
+    if is_leader && node.slot.is_none() && !is_exempt {
         let detail = "this node's host is the leader and must transfer leadership first";
         return Err(BlockedGate::new(Gate::Handoff, detail));
     }

@@ -41,8 +41,11 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     // Count at least one node: a node that is granted again is no longer waiting, but still needs
     // the time.
     let left = plan.nodes.values().filter(is_waiting).count().max(1);
-    let began = plan.cost.began_run_ms.is_some();
-    let needed = plan.strategy.required_window_time(window, left, began).0;
+    let has_started = plan.cost.first_drain_run_ms.is_some();
+    let needed = plan
+        .strategy
+        .required_window_time(window, left, has_started)
+        .0;
     let begins_in = format_duration(window.begins_in_ms(now));
     let detail = match window.left_ms(now) {
         Some(left) if left >= needed => return Ok(()),
@@ -56,15 +59,15 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
 }
 
 /// Returns the holds that have not expired, each with the name of its holder.
-pub fn holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
+pub fn active_holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
     let now = state.head.clock.wall_ms;
-    let holds = state.head.holds.iter();
-    holds.filter(move |(_, hold)| hold.until_wall_ms > now)
+    let active_holds = state.head.holds.iter();
+    active_holds.filter(move |(_, hold)| hold.until_wall_ms > now)
 }
 
 /// Returns an error while a hold is active. The message describes the hold that expires last.
 pub fn hold(state: &State) -> Result<(), BlockedGate> {
-    let mut all: Vec<_> = holds(state).collect();
+    let mut all: Vec<_> = active_holds(state).collect();
     all.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
     let Some(((by, hold), others)) = all.split_first() else {
         return Ok(());

@@ -41,15 +41,15 @@ pub fn look_up(
             Err(Refusal::KeyReused { key })
         });
     }
-    let own = state.requests.keys().filter(|(by, _)| by == actor).count();
-    let limit = match own >= REQUEST_KEYS_PER_PRINCIPAL_MAX {
+    let actor_key_count = state.requests.keys().filter(|(by, _)| by == actor).count();
+    let limit = match actor_key_count >= REQUEST_KEYS_PER_PRINCIPAL_MAX {
         true => REQUEST_KEYS_PER_PRINCIPAL_MAX,
         false if state.requests.len() >= REQUEST_KEYS_MAX => REQUEST_KEYS_MAX,
         false => return KeyLookup::New { keep: true },
     };
     match class {
         Class::EmergencyStop => KeyLookup::New { keep: false },
-        Class::Ordinary | Class::Record => {
+        Class::Ordinary | Class::ManagedState => {
             KeyLookup::Resolved(Err(Refusal::RequestTableFull { limit }))
         }
     }

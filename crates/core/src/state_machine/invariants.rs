@@ -14,27 +14,27 @@ use crate::plans::progress;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Violation {
     /// Two active plans share a node.
-    PlansMeet {
+    PlansOverlap {
         first: PlanId,
         second: PlanId,
         node: NodeName,
     },
     /// A plan that has not ended is missing from the table's index of open plans, so `settle` would
     /// never visit it.
-    PlanOverlooked { plan: PlanId },
+    PlanNotIndexed { plan: PlanId },
     /// More nodes that were healthy when granted hold slots than any active plan's
     /// `max_unavailable` allows.
     OverBudget { held: usize, allowed: usize },
     /// A node has an unfinished intent that disrupts its database, but holds no slot.
     GrantWithoutSlot { node: NodeName },
     /// The generation of a node's intent differs from the node's generation.
-    GenerationApart { node: NodeName },
+    GenerationMismatch { node: NodeName },
     /// A node holds a permit for a generation that it has not reached.
-    PermitFromNowhere { node: NodeName },
+    PermitForFutureGeneration { node: NodeName },
     /// A completed plan has a node that is not updated.
     CompletedMixed { plan: PlanId, node: NodeName },
     /// A plan is rolling back, or is paused during a rollback, but records no rollback cause.
-    PausedBackWithoutTurn { plan: PlanId },
+    RollbackWithoutCause { plan: PlanId },
 }
 
 impl fmt::Display for Violation {
@@ -51,7 +51,7 @@ pub fn check(state: &State) -> Vec<Violation> {
         let name = || node.name.clone();
         if let Some(intent) = &node.intent {
             if intent.generation != node.generation {
-                violations.push(Violation::GenerationApart { node: name() });
+                violations.push(Violation::GenerationMismatch { node: name() });
             }
             if intent.goal.disrupts() && node.result.is_none() && node.slot.is_none() {
                 violations.push(Violation::GrantWithoutSlot { node: name() });
@@ -60,15 +60,15 @@ pub fn check(state: &State) -> Vec<Violation> {
         if node
             .open_permits
             .iter()
-            .any(|begin| begin.generation > node.generation)
+            .any(|permit| permit.generation > node.generation)
         {
-            violations.push(Violation::PermitFromNowhere { node: name() });
+            violations.push(Violation::PermitForFutureGeneration { node: name() });
         }
     }
     for plan in state.plans.values() {
         let is_indexed = || state.plans.open().any(|open| open.id == plan.id);
         if !plan.status.is_final() && !is_indexed() {
-            violations.push(Violation::PlanOverlooked { plan: plan.id });
+            violations.push(Violation::PlanNotIndexed { plan: plan.id });
         }
         let completed = plan.status == Status::Completed;
         for (node, progress) in &plan.nodes {
@@ -89,7 +89,7 @@ fn live(state: &State, violations: &mut Vec<Violation>) {
         for first in earlier {
             let mut names = second.nodes.keys();
             if let Some(node) = names.find(|name| first.nodes.contains_key(name)) {
-                violations.push(Violation::PlansMeet {
+                violations.push(Violation::PlansOverlap {
                     first: first.id,
                     second: second.id,
                     node: node.clone(),
@@ -115,12 +115,12 @@ fn live(state: &State, violations: &mut Vec<Violation>) {
             status,
             Status::RollingBack
                 | Status::Paused {
-                    of: Direction::Back,
+                    direction: Direction::Back,
                     ..
                 }
         )
     };
     let without_cause =
         live().filter(|plan| is_rolling_back(&plan.status) && plan.rollback.is_none());
-    violations.extend(without_cause.map(|plan| Violation::PausedBackWithoutTurn { plan: plan.id }));
+    violations.extend(without_cause.map(|plan| Violation::RollbackWithoutCause { plan: plan.id }));
 }

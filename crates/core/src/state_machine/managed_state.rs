@@ -36,7 +36,7 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
     let settings = Settings {
         cluster: state.head.cluster.clone(),
         version: state.head.version,
-        next_plan: state.head.next_plan,
+        next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
     };
     let mut rows = vec![(SETTINGS.as_bytes().to_vec(), encode(&settings)?)];
@@ -72,13 +72,13 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), String> {
     let settings: Settings = decode(SETTINGS, settings)?;
     let others = rows.iter().filter(|row| !is_settings(row));
     let other = persistence::restore(others.cloned())?;
-    if let (Some(own), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
-        own.settings = cluster.settings;
+    if let (Some(current), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
+        current.settings = cluster.settings;
     }
-    state.head.next_plan = state.head.next_plan.max(settings.next_plan);
+    state.head.plans_created = state.head.plans_created.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
     // A join token was issued for a host of the old cluster.
-    let is_access_token = |token: &&Token| token.grants != Permission::Join;
+    let is_access_token = |token: &&Token| token.permission != Permission::Join;
     insert_missing(
         &mut state.tokens,
         other.tokens.values().filter(is_access_token),

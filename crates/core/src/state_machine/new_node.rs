@@ -15,7 +15,7 @@ pub struct NewNode<'a> {
     pub peer: &'a str,
     pub zone: &'a Option<String>,
     pub key: Option<Digest>,
-    pub watched: bool,
+    pub observe_only: bool,
 }
 
 pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_node: &NewNode<'_>) {
@@ -37,7 +37,7 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         zone: new_node.zone.clone(),
         labels: BTreeMap::new(),
         key: new_node.key,
-        observe_only: new_node.watched,
+        observe_only: new_node.observe_only,
         generation: Generation {
             incarnation,
             number,
@@ -48,8 +48,8 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         sequence: 0,
         database: Database::default(),
         slot: None,
-        drifted: None,
-        accepted: None,
+        drift: None,
+        accepted_digest: None,
         cutover: None,
     };
     state.nodes.insert(node);

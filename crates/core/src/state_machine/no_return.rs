@@ -19,8 +19,8 @@ use crate::plans::version::is_newer;
 /// Marks an irreversible plan as past its point of no return. Called for each restart permit; does
 /// nothing during a rollback.
 pub fn mark_passed(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) {
-    if plan.is_irreversible() && plan.is_advancing() && !plan.past_no_return {
-        plan.past_no_return = true;
+    if plan.is_irreversible() && plan.is_advancing() && !plan.past_point_of_no_return {
+        plan.past_point_of_no_return = true;
         let (plan, node) = (plan.id, node.clone());
         context.facts.push(Fact::NoReturn { plan, node });
     }
@@ -33,10 +33,13 @@ pub fn mark_passed(plan: &mut Plan, context: &mut Context<'_>, node: &NodeName) 
 /// the data that p-11 converted.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let release = plan.release.as_ref().map(|release| release.sha256);
-    let same = state.plans.values().filter(|other| {
+    let same_release = state.plans.values().filter(|other| {
         plan.status.is_final() && other.release.as_ref().map(|release| release.sha256) == release
     });
-    match same.chain([plan]).find(|plan| plan.past_no_return) {
+    match same_release
+        .chain([plan])
+        .find(|plan| plan.past_point_of_no_return)
+    {
         Some(passed) => Err(Refusal::PastNoReturn { plan: passed.id }),
         None => Ok(()),
     }
@@ -44,7 +47,10 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
 
 /// Returns the releases that may have irreversibly converted a node's data.
 pub fn passed(state: &State) -> impl Iterator<Item = &Release> {
-    let plans = state.plans.values().filter(|plan| plan.past_no_return);
+    let plans = state
+        .plans
+        .values()
+        .filter(|plan| plan.past_point_of_no_return);
     plans.filter_map(|plan| plan.release.as_ref())
 }
 
@@ -66,20 +72,22 @@ pub fn newer_irreversible_release<'a>(state: &'a State, older: &Release) -> Opti
 /// converted data.
 pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<NodeName>>) -> bool {
     passed(state)
-        .filter(|known| known.version <= release.version)
-        .any(|known| {
+        .filter(|irreversible| irreversible.version <= release.version)
+        .any(|irreversible| {
             let selected = state
                 .nodes
                 .values()
                 .filter(|node| nodes.is_none_or(|nodes| nodes.contains(&node.name)));
-            let mut others = selected.filter(|node| node.database.installed != Some(known.sha256));
+            let mut others =
+                selected.filter(|node| node.database.installed != Some(irreversible.sha256));
             others.any(|node| {
-                let runs = node
+                let running_version = node
                     .database
                     .version
                     .clone()
                     .or_else(|| version_of(state, node.database.installed?));
-                runs.is_none_or(|runs| is_newer(&known.version, &runs))
+                running_version
+                    .is_none_or(|running_version| is_newer(&irreversible.version, &running_version))
             })
         })
 }

@@ -95,23 +95,29 @@ fn check_hard_fork_barriers(
     };
     // Only the fork's release is incompatible. Older binaries already ran together, and may do so
     // again.
-    let new = match plan.rolls_back {
+    let fork_digest = match plan.rolls_back {
         Some(update) => state.plans.get(&update),
         None => Some(plan),
     };
-    let new = new.and_then(|update| Some(update.release.as_ref()?.sha256));
-    let starts_new = goal.target_binary().map(|binary| binary.digest) == new;
+    let fork_digest = fork_digest.and_then(|update| Some(update.release.as_ref()?.sha256));
+    let starts_new = goal.target_binary().map(|binary| binary.digest) == fork_digest;
     let is_behind = |(name, progress): &(&NodeName, &Progress)| match kind {
         PermitKind::Drain => false,
         PermitKind::Restart => {
-            matches!(goal, Goal::Update { returns: false, .. }) && !is_drained(&progress.status)
+            matches!(
+                goal,
+                Goal::Update {
+                    is_rollback_plan: false,
+                    ..
+                }
+            ) && !is_drained(&progress.status)
         }
         PermitKind::Start => {
-            let runs = state
+            let running_digest = state
                 .nodes
                 .get(*name)
                 .and_then(Node::possibly_running_digest);
-            runs.is_some() && (runs == new) != starts_new
+            running_digest.is_some() && (running_digest == fork_digest) != starts_new
         }
     };
     let mut others = plan.nodes.iter().filter(|(name, _)| **name != node.name);

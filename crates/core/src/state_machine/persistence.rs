@@ -41,7 +41,7 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
     rows.sort();
     // Check the version first, because this build could misread the rows of an unsupported one.
     if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD.as_bytes()) {
-        version::Supported::OURS.check(cluster_version(HEAD, head)?)?;
+        version::Supported::THIS_BUILD.check(cluster_version(HEAD, head)?)?;
     }
     let mut state = State::default();
     for (key, value) in rows {

@@ -33,27 +33,30 @@ impl Row for Plan {
 
     /// Writes a small plan whole. For a large plan, writes it without its nodes, followed by the
     /// node rows that were added, changed or removed.
-    fn changes(before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
-        let mut bare = now.filter(|plan| plan.has_parts()).cloned();
-        let nodes = bare
+    fn changes(before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, String> {
+        let mut without_nodes = current.filter(|plan| plan.has_parts()).cloned();
+        let nodes = without_nodes
             .as_mut()
             .map_or_else(Map::default, |plan| std::mem::take(&mut plan.nodes));
-        let mut changes = vec![(Vec::new(), bare.as_ref().or(now).map(encode).transpose()?)];
+        let mut changes = vec![(
+            Vec::new(),
+            without_nodes.as_ref().or(current).map(encode).transpose()?,
+        )];
         let part = |name: &NodeName| format!("/{name}").into_bytes();
         let before = before.map_or_else(Map::default, |plan| plan.nodes.clone());
-        let mut written = before.unshared(&nodes).peekable();
-        for (name, node) in nodes.unshared(&before) {
+        let mut previous = before.unshared_rows(&nodes).peekable();
+        for (name, node) in nodes.unshared_rows(&before) {
             // An unchanged node shares its allocation with the previous copy of the plan.
-            if written.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
+            if previous.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
                 continue;
             }
-            while let Some((gone, _)) = written.next_if(|(old, _)| *old < name) {
-                changes.push((part(gone), None));
+            while let Some((removed, _)) = previous.next_if(|(old, _)| *old < name) {
+                changes.push((part(removed), None));
             }
-            written.next_if(|(old, _)| *old == name);
+            previous.next_if(|(old, _)| *old == name);
             changes.push((part(name), Some(encode(node)?)));
         }
-        changes.extend(written.map(|(gone, _)| (part(gone), None)));
+        changes.extend(previous.map(|(removed, _)| (part(removed), None)));
         Ok(changes)
     }
 

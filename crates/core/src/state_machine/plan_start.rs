@@ -30,11 +30,11 @@ pub fn add_plan(
     context: &mut Context<'_>,
     kind: Kind,
     release: Option<Release>,
-    asked_nodes: Option<BTreeSet<NodeName>>,
+    requested_nodes: Option<BTreeSet<NodeName>>,
     strategy: Strategy,
 ) -> PlanId {
-    state.head.next_plan += 1;
-    let id = PlanId(state.head.next_plan);
+    state.head.plans_created += 1;
+    let id = PlanId(state.head.plans_created);
     let version = release.as_ref().map(|release| release.version.to_string());
     // Hard forks and irreversible plans must start before the members or administrators change.
     let is_fenced = release
@@ -45,7 +45,7 @@ pub fn add_plan(
         kind,
         release,
         rolls_back: None,
-        requested_nodes: asked_nodes,
+        requested_nodes,
         strategy,
         revision: 1,
         creator: state.name_of(context.actor),
@@ -57,17 +57,17 @@ pub fn add_plan(
         cancelling: false,
         rollback: None,
         is_manual_rollback: false,
-        notice_until_run_ms: None,
+        rollback_notice_until_run_ms: None,
         progressed_run_ms: state.run_ms(),
         nodes: Default::default(),
         detail: None,
         canary: Canary::default(),
-        until: None,
+        drain_expiry: None,
         overridden: BTreeSet::new(),
         cost: Cost::default(),
         approvals: Vec::new(),
         edits: Vec::new(),
-        past_no_return: false,
+        past_point_of_no_return: false,
         epoch_fence: is_fenced.then_some(state.head.identity_epoch),
         snapshot: None,
         data: None,
@@ -166,12 +166,12 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
         plan: id,
         goal,
         deadlines,
-        granted: None,
+        grant: None,
         hard_fork,
         restart,
         hooks,
-        restore,
-        data,
+        backup_to_restore: restore,
+        data_policy: data,
     });
     node.result = None;
     node.open_permits.clear();
@@ -189,19 +189,19 @@ pub fn check_no_conflict(
     names: &BTreeSet<NodeName>,
 ) -> Result<(), Refusal> {
     let is_exclusive = |kind: Kind, strategy: &Strategy| kind == Kind::Drain || strategy.hard_fork;
-    let conflicts = |live: &&Plan| {
+    let conflicts = |active: &&Plan| {
         is_exclusive(kind, strategy)
-            || is_exclusive(live.kind, &live.strategy)
-            || live.nodes.keys().any(|name| names.contains(name))
+            || is_exclusive(active.kind, &active.strategy)
+            || active.nodes.keys().any(|name| names.contains(name))
     };
-    let live = state.live_plans().find(conflicts);
-    live.map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
+    let active = state.active_plans().find(conflicts);
+    active.map_or(Ok(()), |active| Err(Refusal::PlanLive { plan: active.id }))
 }
 
 pub fn check_no_active_plan(state: &State) -> Result<(), Refusal> {
     state
-        .live_plan()
-        .map_or(Ok(()), |live| Err(Refusal::PlanLive { plan: live.id }))
+        .active_plan()
+        .map_or(Ok(()), |active| Err(Refusal::PlanLive { plan: active.id }))
 }
 
 /// Checks that a plan for these nodes can start now, and reports every obstacle.
@@ -220,7 +220,7 @@ pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result
     let is_idle = |node: &Node| node.result.is_some() && node.open_permits.is_empty();
     let blocks = |node: &&Node| {
         let is_included = names.contains(&node.name) && is_idle(node);
-        let is_in_active_plan = state.live_plan_of(&node.name).is_some();
+        let is_in_active_plan = state.active_plan_of(&node.name).is_some();
         node.slot.is_some() && !is_included && !is_in_active_plan
     };
     for node in state.nodes.values().filter(blocks) {

@@ -28,13 +28,13 @@ use crate::snapshots::Status;
 ///
 /// Returns `None` until every selected node has reported its binary, because its first report would
 /// look like a change.
-pub fn basis(state: &State, selected: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
+pub fn preview_digest(state: &State, selected: Option<&BTreeSet<NodeName>>) -> Option<Digest> {
     let mut bytes = Vec::new();
     for (name, node) in &state.nodes {
         bytes.extend(format!("\n{name} {} ", node.member).bytes());
         if selected.is_none_or(|selected| selected.contains(name)) {
-            let runs = node.database.digest.or(node.database.installed)?;
-            bytes.extend(runs.as_bytes());
+            let binary_digest = node.database.digest.or(node.database.installed)?;
+            bytes.extend(binary_digest.as_bytes());
         }
     }
     Some(Digest::of(&bytes))
@@ -45,7 +45,7 @@ pub fn basis(state: &State, selected: Option<&BTreeSet<NodeName>>) -> Option<Dig
 /// Suppose that a hard fork is approved for three nodes, and a fourth joins while it waits for its
 /// window. That node would keep running the old version beside the new one. The plan also must not
 /// outlive the replacement of the administrator who arranged it.
-pub const fn epoch_fence(state: &State, plan: &Plan) -> Result<(), Refusal> {
+pub const fn check_identity_epoch(state: &State, plan: &Plan) -> Result<(), Refusal> {
     let now = state.head.identity_epoch;
     match plan.epoch_fence {
         Some(made) if made != now => Err(Refusal::EpochFenced {

@@ -109,8 +109,8 @@ fn release_failure(plan: &Plan) -> Option<String> {
     let caused_rollback = plan
         .rollback
         .as_ref()
-        .is_some_and(|turn| is_release_fault(turn.class));
-    let of_node = plan
+        .is_some_and(|cause| is_release_fault(cause.class));
+    let node_failure = plan
         .nodes
         .iter()
         .find_map(|(name, node)| match &node.status {
@@ -120,5 +120,5 @@ fn release_failure(plan: &Plan) -> Option<String> {
             _ => None,
         });
     let rollback_reason = plan.detail.clone().filter(|_| caused_rollback);
-    rollback_reason.or(of_node)
+    rollback_reason.or(node_failure)
 }

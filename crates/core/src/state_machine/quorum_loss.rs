@@ -30,16 +30,16 @@ pub fn handle_quorum_loss(
         return Ok(());
     }
     match plan.status {
-        Status::InProgress if plan.notice_until_run_ms.is_none() => {
+        Status::InProgress if plan.rollback_notice_until_run_ms.is_none() => {
             context.facts.push(Fact::QuorumLost {
                 plan: id,
                 cause: cause.clone(),
             });
-            let costs_writes = !plan.nodes_losing_writes(&Scope::All).is_empty();
+            let loses_writes = !plan.nodes_losing_writes(&Scope::All).is_empty();
             match plan.strategy.on_quorum_loss {
-                OnQuorumLoss::RollbackAll if !costs_writes && !plan.past_no_return => {
+                OnQuorumLoss::RollbackAll if !loses_writes && !plan.past_point_of_no_return => {
                     let plan = state.plan_mut(id)?;
-                    plan.notice_until_run_ms =
+                    plan.rollback_notice_until_run_ms =
                         Some(run_ms.saturating_add(plan.strategy.rollback_notice.0));
                     plan.detail = Some(text.rollback_notice(cause));
                     Ok(())
@@ -55,12 +55,12 @@ pub fn handle_quorum_loss(
             }
         }
         Status::Paused {
-            of: Direction::Forward,
+            direction: Direction::Forward,
             quorum_lost: false,
         } => {
             context.facts.push(Fact::QuorumLost { plan: id, cause });
             state.plan_mut(id)?.status = Status::Paused {
-                of: Direction::Forward,
+                direction: Direction::Forward,
                 quorum_lost: true,
             };
             Ok(())
@@ -77,7 +77,7 @@ pub fn check_commit_gap(
     state: &mut State,
     context: &mut Context<'_>,
     gap_ms: u64,
-    what: &str,
+    gap_description: &str,
 ) -> Result<(), Refusal> {
     let grace = state
         .head
@@ -87,9 +87,9 @@ pub fn check_commit_gap(
     if grace.is_none_or(|grace| gap_ms <= grace) {
         return Ok(());
     }
-    for plan in state.live_plan_ids() {
+    for plan in state.active_plan_ids() {
         let cause = format!(
-            "voters had no quorum: {what} for {}",
+            "voters had no quorum: {gap_description} for {}",
             format_duration(gap_ms)
         );
         handle_quorum_loss(state, context, plan, cause)?;

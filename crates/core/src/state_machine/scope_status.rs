@@ -124,7 +124,7 @@ pub fn relevant_plans<'a>(
         let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(nodes))
     };
-    let urgency = |plan: &&Plan| match Transition::of(plan) {
+    let urgency = |plan: &&Plan| match Transition::from_plan(plan) {
         Transition::Idle => 0,
         Transition::AwaitingCutover => 1,
         Transition::CuttingOver => 2,
@@ -132,12 +132,16 @@ pub fn relevant_plans<'a>(
     };
     let plans = || state.plans.values().filter(touches);
     let changes_release = |plan: &&Plan| plan.is_update() || plan.is_rollback_plan();
-    let decides = plans()
+    let deciding_plan = plans()
         .filter(changes_release)
         .max_by_key(|plan| (urgency(plan), plan.id));
-    let own = decides.filter(|plan| plan.is_update());
-    let begun = || plans().rfind(|plan| plan.is_update() && plan.status != Status::Pending);
-    (decides, own.or_else(begun))
+    let deciding_update = deciding_plan.filter(|plan| plan.is_update());
+    let newest_started_update =
+        || plans().rfind(|plan| plan.is_update() && plan.status != Status::Pending);
+    (
+        deciding_plan,
+        deciding_update.or_else(newest_started_update),
+    )
 }
 
 impl ScopeStatus {
@@ -147,33 +151,33 @@ impl ScopeStatus {
         format!("{:?}_{:?}", self.residency, self.transition)
     }
 
-    pub fn of(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
-        let (decides, update) = relevant_plans(state, nodes);
-        let there = nodes.iter().filter_map(|name| state.nodes.get(name));
-        let runs = there.filter_map(|node| Some((&node.name, node.running_digest()?)));
-        let (on, off): (Vec<_>, Vec<_>) = runs.partition(|(name, runs)| {
+    pub fn compute(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
+        let (deciding_plan, update) = relevant_plans(state, nodes);
+        let known_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
+        let runs = known_nodes.filter_map(|node| Some((&node.name, node.running_digest()?)));
+        let (on_target, off_target): (Vec<_>, Vec<_>) = runs.partition(|(name, runs)| {
             let target = update.and_then(|plan| plan.target_of(name));
             target.is_some_and(|target| target.digest == *runs)
         });
         Self {
-            residency: match (on.is_empty(), off.is_empty()) {
+            residency: match (on_target.is_empty(), off_target.is_empty()) {
                 (true, _) => Residency::LegacyOnly,
                 (false, true) => Residency::TargetOnly,
                 (false, false) => Residency::Coexisting,
             },
-            transition: decides.map_or(Transition::Idle, Transition::of),
+            transition: deciding_plan.map_or(Transition::Idle, Transition::from_plan),
         }
     }
 }
 
 impl Transition {
-    fn of(plan: &Plan) -> Self {
+    fn from_plan(plan: &Plan) -> Self {
         match plan.status {
             Status::Pending => Self::AwaitingCutover,
             _ if plan.status.is_final() => Self::Idle,
             Status::RollingBack
             | Status::Paused {
-                of: Direction::Back,
+                direction: Direction::Back,
                 ..
             } => Self::RollingBack,
             _ if plan.is_rollback_plan() => Self::RollingBack,

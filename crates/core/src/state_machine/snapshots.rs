@@ -41,11 +41,11 @@ pub fn check_fence(state: &State) -> Result<(), Refusal> {
 }
 
 /// Returns the snapshot whose fence was raised by the entry at `index`, if any.
-pub fn begun_at(state: &State, index: u64) -> Option<SnapshotId> {
-    let begun =
+pub fn fenced_at(state: &State, index: u64) -> Option<SnapshotId> {
+    let is_fenced_at =
         |status: &Status| matches!(status, Status::Fenced { index: at, .. } if *at == index);
     fence(state)
-        .filter(|snapshot| begun(&snapshot.status))
+        .filter(|snapshot| is_fenced_at(&snapshot.status))
         .map(|snapshot| snapshot.id)
 }
 
@@ -62,9 +62,10 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     // be creating or executing one, which the fence would reject.
     let plans = state
         .head
-        .next_plan
-        .saturating_sub(state.head.snapshot_plan);
-    let is_due = epochs >= every || (plans >= SNAPSHOT_EVERY_PLANS && state.live_plan().is_some());
+        .plans_created
+        .saturating_sub(state.head.plans_at_last_snapshot);
+    let is_due =
+        epochs >= every || (plans >= SNAPSHOT_EVERY_PLANS && state.active_plan().is_some());
     if every > 0 && is_due && state.snapshots.open().next().is_none() {
         let next = ProposeSnapshot::default();
         // No other snapshot is open, so the proposal cannot be refused.
@@ -123,12 +124,12 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
     let voters = &state.head.membership.voters;
     let needed = majority(voters.len());
     let mut counted: BTreeMap<Digest, usize> = BTreeMap::new();
-    for (name, digest) in &snapshot.found {
-        let votes = |member| voters.contains(member);
+    for (name, digest) in &snapshot.reported_digests {
+        let is_voter = |member| voters.contains(member);
         if state
             .nodes
             .get(name)
-            .is_some_and(|node| votes(&node.member))
+            .is_some_and(|node| is_voter(&node.member))
         {
             *counted.entry(*digest).or_default() += 1;
         }
@@ -143,9 +144,11 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
             chain: state.head.journal.chain,
             journal: state.head.journal.last_index,
         }),
-        None if is_late(until_run_ms) => {
-            aborted(text.snapshot_no_majority(voters.len(), needed, snapshot.found.len()))
-        }
+        None if is_late(until_run_ms) => aborted(text.snapshot_no_majority(
+            voters.len(),
+            needed,
+            snapshot.reported_digests.len(),
+        )),
         None => None,
     }
 }
@@ -178,10 +181,11 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
 /// Returns a fact that lists the members that agree on the digest, followed by one fact for each
 /// member that differs.
 fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
-    let holds = |node: &NodeName| snapshot.found.get(node) == Some(&digest);
-    let (members, others): (Vec<_>, Vec<_>) = snapshot.found.keys().cloned().partition(holds);
+    let agrees = |node: &NodeName| snapshot.reported_digests.get(node) == Some(&digest);
+    let (members, others): (Vec<_>, Vec<_>) =
+        snapshot.reported_digests.keys().cloned().partition(agrees);
     let mut signatures = snapshot.signatures.clone();
-    signatures.retain(|node, _| holds(node));
+    signatures.retain(|node, _| agrees(node));
     let cluster = state.head.cluster.as_ref();
     let completion_facts = Fact::SnapshotCompleted {
         snapshot: snapshot.id,
@@ -218,7 +222,7 @@ fn prune_history(state: &mut State) {
         .flat_map(|known| &known.metadata.offers);
     let mut offered: BTreeSet<Digest> = offers.map(|release| release.sha256).collect();
     let must_keep = |plan: &&Plan| {
-        plan.past_no_return
+        plan.past_point_of_no_return
             || plan
                 .release
                 .as_ref()

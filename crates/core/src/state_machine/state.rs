@@ -72,7 +72,8 @@ pub struct ClusterMeta {
     pub term: Term,
     pub membership: Membership,
     /// The number of plans created so far, which is also the newest plan's ID.
-    pub next_plan: u64,
+    #[serde(rename = "next_plan")]
+    pub plans_created: u64,
     pub next_member: u64,
     /// The index of the last applied log entry.
     pub applied: u64,
@@ -80,7 +81,8 @@ pub struct ClusterMeta {
     #[serde(default)]
     pub version: version::Cluster,
     #[serde(default)]
-    pub next_snapshot: u64,
+    #[serde(rename = "next_snapshot")]
+    pub snapshots_proposed: u64,
     /// The snapshot epoch of the newest completed state snapshot.
     #[serde(default)]
     pub snapshot_epoch: u64,
@@ -99,23 +101,27 @@ pub struct ClusterMeta {
     pub snapshot_identity_epoch: u64,
     /// The number of plans that had been created when the newest state snapshot was proposed.
     #[serde(default)]
-    pub snapshot_plan: u64,
+    #[serde(rename = "snapshot_plan")]
+    pub plans_at_last_snapshot: u64,
     /// The minimum cache epoch of all keys. A key can have a higher one in `floors`.
     #[serde(default)]
     pub cache_floor: u64,
     /// The log index of the newest cache invalidation.
     #[serde(default)]
-    pub invalidated: u64,
+    #[serde(rename = "invalidated")]
+    pub last_invalidation_index: u64,
     /// The CA rotation in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub authority: Option<CaRotation>,
+    #[serde(rename = "authority")]
+    pub ca_rotation: Option<CaRotation>,
     /// The holds on rolling updates, by holder. May include expired ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
     /// The number of rollbacks started, by failure class. The counts only increase, even when old
     /// plans are pruned.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub turned: BTreeMap<String, u64>,
+    #[serde(rename = "turned")]
+    pub rollback_counts: BTreeMap<String, u64>,
     /// The journal position (log index, ordinal) up to which notifications have been sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,
@@ -164,7 +170,8 @@ pub struct Membership {
     /// Whether Raft is in a joint configuration.
     pub joint: bool,
     /// The change that `OpenMembership` announced, until it is committed or abandoned.
-    pub opened: Option<Change>,
+    #[serde(rename = "opened")]
+    pub open_change: Option<Change>,
     /// The members that an operator demoted to learners. They are never promoted automatically.
     #[serde(default)]
     pub demoted: BTreeSet<MemberId>,
@@ -226,31 +233,32 @@ impl Default for JournalHead {
 
 impl Membership {
     pub const fn is_changing(&self) -> bool {
-        self.joint || self.opened.is_some()
+        self.joint || self.open_change.is_some()
     }
 }
 
 impl State {
     /// Returns the active plans, which have started and not ended. The cost does not grow with the
     /// number of finished plans.
-    pub fn live_plans(&self) -> impl Iterator<Item = &Plan> {
+    pub fn active_plans(&self) -> impl Iterator<Item = &Plan> {
         self.plans.open().filter(|plan| plan.status.is_active())
     }
 
     /// Returns the oldest active plan, if any. `plan_start::check_no_conflict` defines which plans
     /// can be active together.
-    pub fn live_plan(&self) -> Option<&Plan> {
-        self.live_plans().next()
+    pub fn active_plan(&self) -> Option<&Plan> {
+        self.active_plans().next()
     }
 
     /// Returns the active plan that includes this node.
-    pub fn live_plan_of(&self, node: &NodeName) -> Option<&Plan> {
-        self.live_plans().find(|plan| plan.nodes.contains_key(node))
+    pub fn active_plan_of(&self, node: &NodeName) -> Option<&Plan> {
+        self.active_plans()
+            .find(|plan| plan.nodes.contains_key(node))
     }
 
     /// Returns the IDs of the active plans, for callers that change the state while they iterate.
-    pub fn live_plan_ids(&self) -> Vec<PlanId> {
-        self.live_plans().map(|plan| plan.id).collect()
+    pub fn active_plan_ids(&self) -> Vec<PlanId> {
+        self.active_plans().map(|plan| plan.id).collect()
     }
 
     /// Returns whether a run-time deadline is pending, in which case the leader commits a tick
@@ -261,11 +269,11 @@ impl State {
     pub fn has_pending_deadline(&self) -> bool {
         let is_running = |plan: &Plan| {
             let moving = matches!(plan.status, Status::InProgress | Status::RollingBack);
-            moving || plan.notice_until_run_ms.is_some()
+            moving || plan.rollback_notice_until_run_ms.is_some()
         };
         let holds_slot = |node: &Node| node.slot.is_some();
-        self.live_plans().any(is_running)
-            || self.live_plan().is_some() && self.nodes.values().any(holds_slot)
+        self.active_plans().any(is_running)
+            || self.active_plan().is_some() && self.nodes.values().any(holds_slot)
             || self.snapshots.open().next().is_some()
     }
 
@@ -313,11 +321,11 @@ impl State {
             Principal::Token { id, .. } => format!("token {id}"),
             Principal::Host {
                 member,
-                person: None,
+                login: None,
             } => format!("host {}", node(*member)),
             Principal::Host {
                 member,
-                person: Some(person),
+                login: Some(person),
             } => format!("person {person}@{}", node(*member)),
             Principal::Member { member } => format!("member {}", node(*member)),
         }
@@ -345,8 +353,8 @@ impl State {
 
     /// Returns the minimum cache epoch that a value needs to be served under this key.
     pub fn cache_floor(&self, key: &str) -> u64 {
-        let own = self.floors.get(&key.to_owned()).map(|floor| floor.epoch);
-        own.unwrap_or(0).max(self.head.cache_floor)
+        let key_floor = self.floors.get(&key.to_owned()).map(|floor| floor.epoch);
+        key_floor.unwrap_or(0).max(self.head.cache_floor)
     }
 
     pub fn run_ms(&self) -> u64 {

@@ -210,7 +210,7 @@ impl StoredText {
         match &quarantine.cause {
             Cause::Failed { plan } => format!("it failed in plan {plan}: {reason}"),
             Cause::Revoked => self.revoked(reason),
-            Cause::Person { name } => self.quarantined_by(name, reason),
+            Cause::Operator { name } => self.quarantined_by(name, reason),
         }
     }
 }

@@ -43,8 +43,8 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
 
     /// Returns the writes that store the row, with keys relative to the row's key. `before` is the
     /// previously written row, if it had parts.
-    fn changes(_before: Option<&Self>, now: Option<&Self>) -> Result<Vec<Change>, String> {
-        Ok(vec![(Vec::new(), now.map(encode).transpose()?)])
+    fn changes(_before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, String> {
+        Ok(vec![(Vec::new(), current.map(encode).transpose()?)])
     }
 
     /// Decodes one stored part into the row.
@@ -104,9 +104,9 @@ impl<R: Row> Table<R> {
 
     /// Removes the rows for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&R) -> bool) {
-        let gone = self.rows.iter().filter(|(_, row)| !keep(row));
-        let gone: Vec<R::Key> = gone.map(|(key, _)| key.clone()).collect();
-        for key in gone {
+        let removed = self.rows.iter().filter(|(_, row)| !keep(row));
+        let removed: Vec<R::Key> = removed.map(|(key, _)| key.clone()).collect();
+        for key in removed {
             self.remove(&key);
         }
     }

@@ -32,9 +32,9 @@ use crate::state_machine::submission::{Position, Submission};
 
 pub const PLAN: PlanId = PlanId(1);
 /// The wall time at which every test starts, in Unix milliseconds.
-pub const WALL: u64 = 1_795_000_000_000;
+pub const START_WALL_MS: u64 = 1_795_000_000_000;
 /// The only entry of the URL allowlist.
-pub const ALLOWED: &str = "https://a.example/";
+pub const ALLOWED_URL: &str = "https://a.example/";
 const LEADER: MemberId = MemberId(1);
 
 /// A cluster state, with the term and wall time to use for the next entry.
@@ -49,54 +49,58 @@ pub struct TestCluster {
 impl TestCluster {
     /// Forms a cluster of `nodes` voters, which `n1` leads.
     pub fn with_nodes(nodes: u64) -> Self {
-        let mut log = Self {
+        let mut cluster = Self {
             state: State::default(),
             term: 7,
-            wall_ms: WALL,
+            wall_ms: START_WALL_MS,
             facts: Vec::new(),
         };
-        log.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
-        log.apply_as_leader(Command::FormCluster(form_cluster()));
-        let founded = log.node(1).clone();
+        cluster.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
+        cluster.apply_as_leader(Command::FormCluster(form_cluster()));
+        let first_node = cluster.node(1).clone();
         for number in 1..=nodes {
             let node = Node {
                 name: name(number),
                 member: MemberId(number),
-                database: healthy(old()),
-                ..founded.clone()
+                database: healthy(old_binary()),
+                ..first_node.clone()
             };
-            log.state.nodes.insert(node);
+            cluster.state.nodes.insert(node);
         }
         let members: Vec<MemberId> = (1..=nodes).map(MemberId).collect();
-        let position = log.position();
+        let position = cluster.position();
         // `false`: not a joint configuration.
-        apply_membership(&mut log.state, position, &members, &members, false);
-        log
+        apply_membership(&mut cluster.state, position, &members, &members, false);
+        cluster
     }
 
     /// Forms a cluster and starts a plan that every node has staged.
     pub fn rolling(nodes: u64, strategy: Strategy) -> Self {
-        let mut log = Self::staging(nodes, strategy);
+        let mut cluster = Self::staging(nodes, strategy);
         for number in 1..=nodes {
-            log.report(
-                number,
-                Report::Preflight {
-                    rollback_target: old(),
-                },
-            )
-            .unwrap();
-            log.answer(number, IntentResult::Staged, false).unwrap();
+            cluster
+                .report(
+                    number,
+                    Report::Preflight {
+                        rollback_target: old_binary(),
+                    },
+                )
+                .unwrap();
+            cluster
+                .report_result(number, IntentResult::Staged, false)
+                .unwrap();
         }
-        log
+        cluster
     }
 
     /// Forms a cluster and starts a plan that no node has staged yet.
     pub fn staging(nodes: u64, strategy: Strategy) -> Self {
-        let mut log = Self::with_nodes(nodes);
-        log.apply_as_operator(Command::CreatePlan(spec(strategy)))
+        let mut cluster = Self::with_nodes(nodes);
+        cluster
+            .apply_as_operator(Command::CreatePlan(spec(strategy)))
             .unwrap();
-        log.apply_as_operator(execute()).unwrap();
-        log
+        cluster.apply_as_operator(execute()).unwrap();
+        cluster
     }
 
     fn position(&self) -> Position {
@@ -174,13 +178,19 @@ impl TestCluster {
 
     /// Reports the result of the node's newest generation. `acted` means that the host acted on its
     /// restart permit.
-    pub fn answer(
+    pub fn report_result(
         &mut self,
         number: u64,
         answer: IntentResult,
         acted: bool,
     ) -> Result<Reply, Refusal> {
-        self.report(number, Report::Answered { answer, acted })
+        self.report(
+            number,
+            Report::Finished {
+                outcome: answer,
+                used_restart_permit: acted,
+            },
+        )
     }
 
     /// Grants the node's update and accepts its drain and restart permits, which takes it past its
@@ -194,8 +204,8 @@ impl TestCluster {
     /// Runs the node's update to a successful result.
     pub fn update(&mut self, number: u64) {
         self.start_update(number);
-        self.node(number).database = healthy(new());
-        self.answer(number, updated(), true).unwrap();
+        self.node(number).database = healthy(new_binary());
+        self.report_result(number, updated(), true).unwrap();
     }
 
     /// Applies the node's first request for this permit.
@@ -228,7 +238,7 @@ impl TestCluster {
             plan: PLAN,
             revision: self.state.plans[&PLAN].revision,
             node: name(number),
-            after: self.generation(number),
+            expected_generation: self.generation(number),
             purpose,
             evidence: self.state.nodes.keys().map(seen).collect(),
             others: None,
@@ -263,13 +273,13 @@ impl TestCluster {
 
     /// Returns the nodes that the plan's rollback covers, if it has one.
     pub fn rollback_scope(&self) -> Option<Scope> {
-        let turn = self.state.plans[&PLAN].rollback.as_ref();
-        turn.map(|turn| turn.scope.clone())
+        let cause = self.state.plans[&PLAN].rollback.as_ref();
+        cause.map(|cause| cause.scope.clone())
     }
 
     pub fn progress(&mut self, number: u64) -> &mut Progress {
-        let found = self.plan().nodes.get_mut(&name(number));
-        found.expect("the plan has the node")
+        let entry = self.plan().nodes.get_mut(&name(number));
+        entry.expect("the plan has the node")
     }
 
     /// Returns the name of the node's status in the plan, followed by the failure class if there is
@@ -284,8 +294,8 @@ impl TestCluster {
     }
 
     pub fn node(&mut self, number: u64) -> &mut Node {
-        let found = self.state.nodes.get_mut(&name(number));
-        found.expect("the cluster has the node")
+        let entry = self.state.nodes.get_mut(&name(number));
+        entry.expect("the cluster has the node")
     }
 
     pub fn holds_slot(&self, number: u64) -> bool {
@@ -297,14 +307,14 @@ pub fn name(number: u64) -> NodeName {
     format!("n{number}").parse().expect("a name")
 }
 
-pub fn old() -> Binary {
+pub fn old_binary() -> Binary {
     Binary {
         version: "1.0.0".to_owned(),
         digest: Digest::of(b"old"),
     }
 }
 
-pub fn new() -> Binary {
+pub fn new_binary() -> Binary {
     release().binary()
 }
 
@@ -326,7 +336,7 @@ pub fn updated() -> IntentResult {
 pub fn release() -> Release {
     Release {
         version: "1.1.0".parse().expect("a version"),
-        url: format!("{ALLOWED}new"),
+        url: format!("{ALLOWED_URL}new"),
         sha256: Digest::of(b"new"),
         upgrades_from: None,
         back_up_data: false,
@@ -349,7 +359,7 @@ pub fn execute() -> Command {
     Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
         revision: None,
-        basis: None,
+        preview_digest: None,
     })
 }
 
@@ -363,9 +373,9 @@ fn form_cluster() -> FormCluster {
         peer: "127.0.0.1:3".to_owned(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         settings: Settings {
-            url_allow: vec![ALLOWED.to_owned()],
+            url_allow: vec![ALLOWED_URL.to_owned()],
             ..Settings::default()
         },
         token: None,

@@ -106,7 +106,7 @@ pub fn transition_plan(
     }
     if let Some(cause) = plan.rollback.as_ref().filter(|_| !was_rolling_back) {
         let class = cause.class.code().to_owned();
-        *state.head.turned.entry(class).or_default() += 1;
+        *state.head.rollback_counts.entry(class).or_default() += 1;
     }
     Ok(())
 }
@@ -122,23 +122,26 @@ pub fn begin_automatic_rollback(
     cause: RollbackCause,
     why: String,
 ) -> Result<(), Refusal> {
-    let written = state.plan(id)?.nodes_losing_writes(&cause.scope);
-    let written: Vec<&str> = written.into_iter().map(NodeName::as_str).collect();
-    let written = format_names(&written);
+    let nodes_with_writes = state.plan(id)?.nodes_losing_writes(&cause.scope);
+    let nodes_with_writes: Vec<&str> = nodes_with_writes
+        .into_iter()
+        .map(NodeName::as_str)
+        .collect();
+    let nodes_with_writes = format_names(&nodes_with_writes);
     let text = state.stored_text();
     transition_plan(state, context, id, |plan| {
-        if plan.past_no_return {
+        if plan.past_point_of_no_return {
             plan.pause(cause.class == Class::QuorumLost)?;
             plan.detail = Some(text.irreversible(why));
             return Ok(());
         }
-        if written.is_empty() {
+        if nodes_with_writes.is_empty() {
             plan.rollback(cause)?;
             plan.detail = Some(why);
             return Ok(());
         }
         plan.pause(cause.class == Class::QuorumLost)?;
-        plan.detail = Some(text.rollback_loses_writes(why, written));
+        plan.detail = Some(text.rollback_loses_writes(why, nodes_with_writes));
         Ok(())
     })
 }
@@ -214,14 +217,14 @@ pub fn check_not_stale(
     state: &State,
     plan: PlanId,
     name: &NodeName,
-    after: Generation,
+    expected_generation: Generation,
 ) -> Result<(), Refusal> {
-    let found = state.plan(plan)?;
+    let current_plan = state.plan(plan)?;
     let node = state.node(name)?;
-    if !found.status.is_active() {
-        return Err(stale(format!("plan {plan} is {}", found.status)));
+    if !current_plan.status.is_active() {
+        return Err(stale(format!("plan {plan} is {}", current_plan.status)));
     }
-    if node.generation != after {
+    if node.generation != expected_generation {
         return Err(stale(format!(
             "{name} is at generation {}",
             node.generation

@@ -38,9 +38,11 @@ pub fn check_request(
     let names = nodes.unwrap_or(&all);
     let is_observe_only =
         |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
-    let watched: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
-    if !watched.is_empty() {
-        return Err(Refusal::NotArmed { nodes: watched });
+    let observe_only_nodes: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
+    if !observe_only_nodes.is_empty() {
+        return Err(Refusal::NotArmed {
+            nodes: observe_only_nodes,
+        });
     }
     if let Some(release) = release {
         check_upgrade_path(state, release, names)?;
@@ -58,13 +60,14 @@ pub fn check_request(
                 asked: release.version.to_string(),
             });
         }
-        if let (Some(runs), Some(installed)) = (node.database.digest, node.database.installed)
-            && runs != installed
+        if let (Some(running_digest), Some(installed)) =
+            (node.database.digest, node.database.installed)
+            && running_digest != installed
             && !strategy.allow_drift
         {
             let detail = format!(
                 "{} is running, but {} is installed",
-                runs.short(),
+                running_digest.short(),
                 installed.short()
             );
             return Err(Refusal::Drift {
@@ -79,12 +82,12 @@ pub fn check_request(
 
 /// Rejects a window that is too short to update one node, because the plan would wait forever.
 pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
-    let takes = strategy.estimate_duration(1, &strategy.deadlines).0;
-    let is_short = |window: &&Window| window.length_ms() < takes;
+    let node_duration_ms = strategy.estimate_duration(1, &strategy.deadlines).0;
+    let is_short = |window: &&Window| window.length_ms() < node_duration_ms;
     match strategy.window.as_ref().filter(is_short) {
         Some(window) => Err(Refusal::WindowTooShort {
             window: window.to_string(),
-            takes: format_duration(takes),
+            takes: format_duration(node_duration_ms),
         }),
         None => Ok(()),
     }
@@ -148,18 +151,20 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
             detail: "max_unavailable is 0, so no node can be updated".to_owned(),
         });
     }
-    let floor = strategy.min_available_of(nodes);
-    if nodes.saturating_sub(1) < floor {
+    let min_available = strategy.min_available_of(nodes);
+    if nodes.saturating_sub(1) < min_available {
         return Err(Refusal::QuorumUnsafe {
-            detail: format!("min_available is {floor} of {nodes} nodes, so no node can be stopped"),
+            detail: format!(
+                "min_available is {min_available} of {nodes} nodes, so no node can be stopped"
+            ),
         });
     }
-    if nodes > 1 && down >= nodes && floor == 0 && !strategy.allow_downtime {
+    if nodes > 1 && down >= nodes && min_available == 0 && !strategy.allow_downtime {
         return Err(Refusal::QuorumUnsafe {
             detail: format!("all {nodes} databases could be down at once"),
         });
     }
-    if (nodes < 2 || floor == 0) && !strategy.allow_downtime {
+    if (nodes < 2 || min_available == 0) && !strategy.allow_downtime {
         return Err(Refusal::NoSecondNode);
     }
     let voters = state.head.membership.voters.len();

@@ -72,7 +72,7 @@ impl Adapter {
     /// cannot be read.
     pub async fn row_counts(&self, address: &str) -> Option<Items> {
         match self {
-            Self::Aegis(aegis) => aegis.tables(address).await.ok(),
+            Self::Aegis(aegis) => aegis.count_table_rows(address).await.ok(),
             Self::Http(_) => None,
         }
     }

@@ -23,28 +23,30 @@ pub struct Summary {
 }
 
 /// Summarizes each field of the response's top-level object.
-pub async fn of_response(response: reqwest::Response) -> Result<BTreeMap<String, Summary>, String> {
+pub async fn summarize_response(
+    response: reqwest::Response,
+) -> Result<BTreeMap<String, Summary>, String> {
     let body = BlockingBody {
         response,
         runtime: Handle::current(),
         chunk: Bytes::new(),
     };
-    let summarized = tokio::task::spawn_blocking(move || of_reader(BufReader::new(body)));
+    let summarized = tokio::task::spawn_blocking(move || summarize_reader(BufReader::new(body)));
     summarized.await.map_err(|error| error.to_string())?
 }
 
-fn of_reader(reader: impl Read) -> Result<BTreeMap<String, Summary>, String> {
+fn summarize_reader(reader: impl Read) -> Result<BTreeMap<String, Summary>, String> {
     let mut parser = serde_json::Deserializer::from_reader(reader);
     // The parser's own message could quote a stored value.
-    let fields = parser.deserialize_map(TopLevel);
+    let fields = parser.deserialize_map(TopLevelVisitor);
     fields.map_err(|_| "the response is incomplete or not a JSON object".to_owned())
 }
 
 /// Combines named digests by adding them as 256-bit integers, so their order does not matter.
 #[derive(Default)]
-pub struct Unordered([u8; 32]);
+pub struct UnorderedDigest([u8; 32]);
 
-impl Unordered {
+impl UnorderedDigest {
     pub fn add(&mut self, name: &str, digest: Digest) {
         let named = Digest::of(&[digest.as_bytes(), name.as_bytes()].concat());
         let mut carry = 0;
@@ -80,9 +82,9 @@ impl Read for BlockingBody {
 }
 
 /// Visits the top-level object and summarizes each of its fields.
-struct TopLevel;
+struct TopLevelVisitor;
 
-impl<'de> Visitor<'de> for TopLevel {
+impl<'de> Visitor<'de> for TopLevelVisitor {
     type Value = BTreeMap<String, Summary>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -92,7 +94,10 @@ impl<'de> Visitor<'de> for TopLevel {
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
         let mut fields = BTreeMap::new();
         while let Some(name) = map.next_key()? {
-            fields.insert(name, map.next_value_seed(Nested { in_array: false })?);
+            fields.insert(
+                name,
+                map.next_value_seed(NestedVisitor { in_array: false })?,
+            );
         }
         Ok(fields)
     }
@@ -100,7 +105,7 @@ impl<'de> Visitor<'de> for TopLevel {
 
 /// Visits any value below the top level.
 #[derive(Clone, Copy)]
-struct Nested {
+struct NestedVisitor {
     /// Whether an array encloses this value. If so, the order of its own elements matters.
     in_array: bool,
 }
@@ -114,7 +119,7 @@ fn leaf(kind: u8, bytes: &[u8]) -> Summary {
     }
 }
 
-impl<'de> DeserializeSeed<'de> for Nested {
+impl<'de> DeserializeSeed<'de> for NestedVisitor {
     type Value = Summary;
 
     fn deserialize<D: Deserializer<'de>>(self, parser: D) -> Result<Summary, D::Error> {
@@ -122,7 +127,7 @@ impl<'de> DeserializeSeed<'de> for Nested {
     }
 }
 
-impl<'de> Visitor<'de> for Nested {
+impl<'de> Visitor<'de> for NestedVisitor {
     type Value = Summary;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -157,7 +162,7 @@ impl<'de> Visitor<'de> for Nested {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Summary, A::Error> {
-        let (mut sum, mut length) = (Unordered::default(), 0_u64);
+        let (mut sum, mut length) = (UnorderedDigest::default(), 0_u64);
         while let Some(element) = elements.next_element_seed(Self { in_array: true })? {
             let position = self.in_array.then(|| length.to_string());
             sum.add(&position.unwrap_or_default(), element.digest);
@@ -170,7 +175,7 @@ impl<'de> Visitor<'de> for Nested {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Summary, A::Error> {
-        let mut sum = Unordered::default();
+        let mut sum = UnorderedDigest::default();
         while let Some(name) = map.next_key::<String>()? {
             sum.add(&name, map.next_value_seed(self)?.digest);
         }
@@ -183,7 +188,7 @@ mod tests {
     use super::*;
 
     fn records(json: &str) -> Summary {
-        of_reader(format!(r#"{{"records":{json}}}"#).as_bytes()).unwrap()["records"]
+        summarize_reader(format!(r#"{{"records":{json}}}"#).as_bytes()).unwrap()["records"]
     }
 
     #[test]
@@ -206,7 +211,7 @@ mod tests {
     #[test]
     fn parse_error_does_not_quote_the_response() {
         assert!(
-            !of_reader(&br#""secret""#[..])
+            !summarize_reader(&br#""secret""#[..])
                 .unwrap_err()
                 .contains("secret")
         );

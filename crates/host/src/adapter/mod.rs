@@ -68,7 +68,7 @@ pub enum RejoinEvidence {
     Peers,
     /// The database's own health check, which is weaker evidence.
     #[serde(rename = "self")]
-    Itself,
+    LocalHealth,
 }
 
 /// How buffered writes reach the disk before the binary is replaced.
@@ -179,7 +179,7 @@ impl Adapter {
     pub fn rejoin_evidence(&self) -> RejoinEvidence {
         match self {
             Self::Aegis(aegis) => aegis.rejoin_evidence(),
-            Self::Http(_) => RejoinEvidence::Itself,
+            Self::Http(_) => RejoinEvidence::LocalHealth,
         }
     }
 

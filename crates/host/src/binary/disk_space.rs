@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::Access;
 
 use super::Error;
-use crate::files::errno_at;
+use crate::files::errno_context;
 
 /// An amount of disk space, in bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -19,15 +19,15 @@ pub struct DiskSpace {
 
 /// Returns the space that is available to an unprivileged process in `directory`.
 pub fn free_space(directory: &Path) -> Result<DiskSpace, Error> {
-    let found = rustix::fs::statvfs(directory)
-        .map_err(errno_at("check the free space in", directory))
+    let stats = rustix::fs::statvfs(directory)
+        .map_err(errno_context("check the free space in", directory))
         .map_err(Error::Staging)?;
     Ok(DiskSpace {
-        bytes: found.f_bavail.saturating_mul(found.f_frsize),
-        inodes: if found.f_files == 0 {
+        bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+        inodes: if stats.f_files == 0 {
             u64::MAX
         } else {
-            found.f_favail
+            stats.f_favail
         },
     })
 }
@@ -36,7 +36,7 @@ pub fn free_space(directory: &Path) -> Result<DiskSpace, Error> {
 /// file system also reports free space.
 pub fn require_writable(directory: &Path) -> Result<(), Error> {
     rustix::fs::access(directory, Access::WRITE_OK | Access::EXEC_OK)
-        .map_err(errno_at("write to", directory))
+        .map_err(errno_context("write to", directory))
         .map_err(Error::Applying)
 }
 

@@ -8,7 +8,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::Error;
-use crate::files::at;
+use crate::files::io_context;
 
 /// The `e_machine` value of the architecture that this daemon was built for.
 #[cfg(target_arch = "x86_64")]
@@ -52,7 +52,7 @@ impl Reader<'_> {
         let length = self
             .file
             .metadata()
-            .map_err(at("stat", self.path))
+            .map_err(io_context("stat", self.path))
             .map_err(Error::Staging)?
             .len();
         let magic = self.bytes(0, HEADER_LENGTH.min(length))?;
@@ -148,7 +148,7 @@ impl Reader<'_> {
         let mut bytes = vec![0; length as usize];
         self.file
             .read_exact_at(&mut bytes, offset)
-            .map_err(at("read", self.path))
+            .map_err(io_context("read", self.path))
             .map_err(Error::Staging)?;
         Ok(bytes)
     }

@@ -11,7 +11,7 @@ use rustix::fs::OFlags;
 
 use super::verify::FileIdentity;
 use super::{Error, verify};
-use crate::files::at;
+use crate::files::io_context;
 
 /// Hashes the plain file at `path`. Returns `None` if it does not exist.
 pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
@@ -20,7 +20,7 @@ pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
     };
     verify::digest_of(&file)
         .map(Some)
-        .map_err(io_at("read", path))
+        .map_err(apply_error("read", path))
 }
 
 /// Opens a plain file, and fails if it changes between the check and the open. Returns `None` if it
@@ -33,9 +33,9 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
         .read(true)
         .custom_flags(OFlags::NOFOLLOW.bits() as i32)
         .open(path)
-        .map_err(io_at("open", path))?;
-    let opened = file.metadata().map_err(io_at("stat", path))?;
-    if FileIdentity::of(&opened) != seen {
+        .map_err(apply_error("open", path))?;
+    let opened = file.metadata().map_err(apply_error("stat", path))?;
+    if FileIdentity::from_metadata(&opened) != seen {
         return Err(Error::ModifiedConcurrently {
             path: path.to_owned(),
         });
@@ -49,7 +49,7 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
     let metadata = match fs::symlink_metadata(path) {
         Ok(metadata) => metadata,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(io_at("stat", path)(error)),
+        Err(error) => return Err(apply_error("stat", path)(error)),
     };
     let why = if metadata.is_symlink() {
         "is a symbolic link; configure the path of its target instead"
@@ -58,7 +58,7 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
     } else if metadata.nlink() > 1 {
         "has multiple hard links; remove the other links"
     } else {
-        return Ok(Some(FileIdentity::of(&metadata)));
+        return Ok(Some(FileIdentity::from_metadata(&metadata)));
     };
     Err(Error::NotPlain {
         path: path.to_owned(),
@@ -66,7 +66,10 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
     })
 }
 
-pub(super) fn io_at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
-    let failed = at(doing, path);
+pub(super) fn apply_error(
+    doing: &'static str,
+    path: &Path,
+) -> impl FnOnce(io::Error) -> Error + use<> {
+    let failed = io_context(doing, path);
     move |error| Error::Applying(failed(error))
 }

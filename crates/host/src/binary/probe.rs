@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::process::Command;
 
 use super::Error;
-use crate::files::at;
+use crate::files::io_context;
 use crate::lock::ExecutorLock;
 use crate::session::ResourceLimits;
 use crate::{files, session};
@@ -56,7 +56,7 @@ impl Probe {
             outcome,
             output: output_tail(output),
         };
-        let staging = |doing| move |error| Error::Staging(at(doing, binary)(error));
+        let staging = |doing| move |error| Error::Staging(io_context(doing, binary)(error));
         let output = files::run_blocking(tempfile::tempfile).await;
         let output = output.map_err(staging("create an output file for"))?;
         let mut command = self
@@ -75,7 +75,7 @@ impl Probe {
         record_process_group(lock, None).await?;
         match wait_result {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(failed(outcome_of(status), &output)),
+            Ok(Ok(status)) => Err(failed(describe_exit(status), &output)),
             Ok(Err(error)) => Err(staging("wait for")(error)),
             Err(_) => {
                 child.wait().await.map_err(staging("wait for"))?;
@@ -123,7 +123,7 @@ async fn record_process_group(
     }
 }
 
-fn outcome_of(status: ExitStatus) -> String {
+fn describe_exit(status: ExitStatus) -> String {
     use std::os::unix::process::ExitStatusExt;
     match (status.code(), status.signal()) {
         (Some(code), _) => format!("exited with status {code}"),

@@ -10,7 +10,7 @@ use aegis_updates_core::base::digest::Digest;
 
 use super::Error;
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 /// A partial file that has not been written for this long is abandoned, because a stalled download
 /// fails within a minute. A cancelled download or a daemon crash can leave a large one behind.
@@ -24,8 +24,8 @@ pub fn prune(
     needed: &BTreeSet<Digest>,
     keep_count: usize,
 ) -> Result<usize, Error> {
-    let mut found: Vec<(SystemTime, PathBuf)> = Vec::new();
-    let entries = fs::read_dir(directory).map_err(at("list", directory));
+    let mut candidates: Vec<(SystemTime, PathBuf)> = Vec::new();
+    let entries = fs::read_dir(directory).map_err(io_context("list", directory));
     for entry in entries.map_err(Error::Applying)?.flatten() {
         let name = entry.file_name();
         let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
@@ -37,12 +37,12 @@ pub fn prune(
         // A file that is not named after a digest is still being written, or is not ours.
         let Some(digest) = digest else { continue };
         if let (false, Ok(modified)) = (needed.contains(&digest), modified) {
-            found.push((modified, entry.path()));
+            candidates.push((modified, entry.path()));
         }
     }
-    found.sort();
-    let surplus = found.len().saturating_sub(keep_count);
-    for (_, path) in found.iter().take(surplus) {
+    candidates.sort();
+    let surplus = candidates.len().saturating_sub(keep_count);
+    for (_, path) in candidates.iter().take(surplus) {
         files::remove_durably(path).map_err(Error::Applying)?;
     }
     Ok(surplus)

@@ -10,7 +10,7 @@ use aegis_updates_fail_point::fail_point;
 
 use super::{Error, elf, verify};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 /// A verified, executable binary.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,10 +43,10 @@ pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Erro
 
 fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
     let file = File::open(&path)
-        .map_err(at("open", &path))
+        .map_err(io_context("open", &path))
         .map_err(Error::Staging)?;
     let found = verify::digest_of(&file)
-        .map_err(at("read", &path))
+        .map_err(io_context("read", &path))
         .map_err(Error::Staging)?;
     if found != *expected {
         return Err(Error::mismatch(&path, expected, found));
@@ -58,7 +58,7 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
         .and_then(|()| file.sync_all())
         .and_then(|()| file.metadata());
     let size = metadata
-        .map_err(at("set execute permission on", &path))
+        .map_err(io_context("set execute permission on", &path))
         .map_err(Error::Staging)?
         .len();
     fail_point("stage.after");

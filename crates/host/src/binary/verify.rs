@@ -18,7 +18,7 @@ use sha2::{Digest as _, Sha256};
 
 use super::Error;
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 /// Large enough that the cost of system calls is negligible compared to hashing.
 const CHUNK: usize = 256 * 1024;
@@ -55,10 +55,10 @@ pub async fn verify_sha256(path: &Path, expected: &Digest) -> Result<(), Error> 
 
 pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
     let file = File::open(path)
-        .map_err(at("open", path))
+        .map_err(io_context("open", path))
         .map_err(Error::Staging)?;
     let found = digest_of(&file)
-        .map_err(at("read", path))
+        .map_err(io_context("read", path))
         .map_err(Error::Staging)?;
     if found == *expected {
         Ok(())
@@ -81,7 +81,7 @@ pub struct FileIdentity {
 }
 
 impl FileIdentity {
-    pub fn of(metadata: &Metadata) -> Self {
+    pub fn from_metadata(metadata: &Metadata) -> Self {
         Self {
             device: metadata.dev(),
             inode: metadata.ino(),
@@ -105,7 +105,7 @@ impl FileIdentity {
 /// Hashes the file and returns the identity that the digest is valid for. Any later write changes
 /// that identity. The identity is `None` if the file changed while it was being read.
 pub(super) fn digest_with_identity(file: &File) -> io::Result<(Digest, Option<FileIdentity>)> {
-    let identity = FileIdentity::of(&file.metadata()?);
+    let identity = FileIdentity::from_metadata(&file.metadata()?);
     while !identity.is_in_past_tick() {
         #[expect(
             clippy::disallowed_methods,
@@ -114,7 +114,7 @@ pub(super) fn digest_with_identity(file: &File) -> io::Result<(Digest, Option<Fi
         std::thread::sleep(Duration::from_millis(1));
     }
     let digest = digest_of(file)?;
-    let unchanged = FileIdentity::of(&file.metadata()?) == identity;
+    let unchanged = FileIdentity::from_metadata(&file.metadata()?) == identity;
     Ok((digest, unchanged.then_some(identity)))
 }
 
@@ -135,15 +135,15 @@ pub struct DigestCache {
 impl DigestCache {
     /// Returns the digest of `path`, and hashes the file only if it is not cached or has changed.
     /// Blocking.
-    pub fn of_path(&self, path: &Path) -> Result<Digest, files::Error> {
-        let file = File::open(path).map_err(at("open", path))?;
-        self.of_file(&file).map_err(at("read", path))
+    pub fn hash_path(&self, path: &Path) -> Result<Digest, files::Error> {
+        let file = File::open(path).map_err(io_context("open", path))?;
+        self.hash_file(&file).map_err(io_context("read", path))
     }
 
     /// Returns the digest of an open file. Concurrent callers wait for the first one's result,
     /// because a second read would only slow both down on a slow disk.
-    pub fn of_file(&self, file: &File) -> io::Result<Digest> {
-        let identity = FileIdentity::of(&file.metadata()?);
+    pub fn hash_file(&self, file: &File) -> io::Result<Digest> {
+        let identity = FileIdentity::from_metadata(&file.metadata()?);
         let entry = self.entry(identity);
         let mut known = entry.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(digest) = *known {
@@ -167,7 +167,7 @@ impl DigestCache {
     /// Returns the cache entry for the file at `path`, if there is one and it has this digest.
     /// Blocking, but never reads the file's content.
     pub fn cached_at(&self, path: &Path, digest: &Digest) -> Option<KnownDigest> {
-        let identity = FileIdentity::of(&fs::symlink_metadata(path).ok()?);
+        let identity = FileIdentity::from_metadata(&fs::symlink_metadata(path).ok()?);
         let entry = self.entry(identity);
         let known = entry.try_lock().ok()?;
         let digest = known.filter(|known| known == digest)?;
@@ -177,7 +177,7 @@ impl DigestCache {
     /// Caches the digest of a file that the caller has just renamed. A rename changes the file's
     /// identity but not its content, so it need not be hashed again.
     pub(super) fn record_renamed(&self, renamed: &File, digest: Digest) -> io::Result<()> {
-        let identity = FileIdentity::of(&renamed.metadata()?);
+        let identity = FileIdentity::from_metadata(&renamed.metadata()?);
         self.insert(KnownDigest { identity, digest });
         Ok(())
     }
@@ -219,7 +219,7 @@ mod tests {
         let path = directory.path().join("file");
         fs::write(&path, b"text").unwrap();
         let (theirs, ours) = (DigestCache::default(), DigestCache::default());
-        let digest = theirs.of_path(&path).unwrap();
+        let digest = theirs.hash_path(&path).unwrap();
         let known = theirs.cached_at(&path, &digest).unwrap();
         // Hashing the file cannot produce this digest, so it must come from the cache.
         let planted = Digest::of(b"their word");
@@ -227,10 +227,10 @@ mod tests {
             digest: planted,
             ..known
         });
-        assert_eq!(ours.of_path(&path).unwrap(), planted);
+        assert_eq!(ours.hash_path(&path).unwrap(), planted);
         assert_eq!(theirs.cached_at(&path, &planted), None);
         fs::write(&path, b"tex2").unwrap();
-        assert_eq!(ours.of_path(&path).unwrap(), Digest::of(b"tex2"));
+        assert_eq!(ours.hash_path(&path).unwrap(), Digest::of(b"tex2"));
     }
 
     #[test]
@@ -239,11 +239,11 @@ mod tests {
         let path = directory.path().join("binary");
         let digests = DigestCache::default();
         fs::write(&path, b"old").unwrap();
-        assert_eq!(digests.of_path(&path).unwrap(), Digest::of(b"old"));
+        assert_eq!(digests.hash_path(&path).unwrap(), Digest::of(b"old"));
         let aside = directory.path().join("aside");
         fs::write(&aside, b"new").unwrap();
         fs::rename(&aside, &path).unwrap();
-        assert_eq!(digests.of_path(&path).unwrap(), Digest::of(b"new"));
+        assert_eq!(digests.hash_path(&path).unwrap(), Digest::of(b"new"));
         assert_eq!(digests.entries.lock().unwrap().len(), 2);
     }
 }

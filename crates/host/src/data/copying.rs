@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use super::DataCopyError;
 use crate::binary::install::copy;
-use crate::files::{Error, at, run_blocking};
+use crate::files::{Error, io_context, run_blocking};
 use crate::lock::ExecutorLock;
 use crate::session::ResourceLimits;
 use crate::{files, session};
@@ -35,36 +35,37 @@ impl Drop for CancelOnDrop {
 pub async fn copy_entries(
     entries: Vec<PathBuf>,
     to: &Path,
-    within: Duration,
+    time_limit: Duration,
     lock: &ExecutorLock,
 ) -> Result<(), DataCopyError> {
     let work = async {
         let guard = CancelOnDrop(Arc::new(AtomicBool::new(true)));
         let (keep_going, target) = (guard.0.clone(), to.to_owned());
-        let filled = run_blocking(move || {
+        let copy_task = run_blocking(move || {
             copy_contents(&entries, &target, &keep_going)?;
             Ok::<_, Error>(entries)
         });
-        let entries = filled.await?;
+        let entries = copy_task.await?;
         copy_metadata(&entries, to, lock).await
     };
-    let result = timeout(within, work).await;
+    let result = timeout(time_limit, work).await;
     lock.record_child(None).await?;
-    result.map_err(|_| DataCopyError::TimedOut(within))?
+    result.map_err(|_| DataCopyError::TimedOut(time_limit))?
 }
 
 /// Creates the directories and copies the contents of regular files.
 fn copy_contents(entries: &[PathBuf], to: &Path, keep_going: &AtomicBool) -> Result<(), Error> {
     for from in entries {
         let to = to.join(from.file_name().unwrap_or_default());
-        let kind = fs::symlink_metadata(from).map_err(at("stat", from))?;
+        let kind = fs::symlink_metadata(from).map_err(io_context("stat", from))?;
         if kind.is_dir() {
-            fs::create_dir_all(&to).map_err(at("create the directory", &to))?;
+            fs::create_dir_all(&to).map_err(io_context("create the directory", &to))?;
             copy_contents(&files::entries(from)?, &to, keep_going)?;
         } else if kind.is_file() {
-            let source = File::open(from).map_err(at("open", from))?;
-            let target = File::create(&to).map_err(at("create", &to))?;
-            copy::copy_cancellable(&source, &target, keep_going).map_err(at("copy to", &to))?;
+            let source = File::open(from).map_err(io_context("open", from))?;
+            let target = File::create(&to).map_err(io_context("create", &to))?;
+            copy::copy_cancellable(&source, &target, keep_going)
+                .map_err(io_context("copy to", &to))?;
         }
     }
     Ok(())

@@ -23,7 +23,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::DataCopy;
 
 use super::binary::{self, require_space, require_writable};
-use super::files::{self, Error, at, entries, rename_durably, run_blocking, sync_parent};
+use super::files::{self, Error, entries, io_context, rename_durably, run_blocking, sync_parent};
 use super::lock::ExecutorLock;
 
 const COPY_ROOT: &str = ".aegis-updates";
@@ -83,8 +83,15 @@ impl DatabaseDataDir {
     /// The newest copy of a different binary is kept, so that two consecutive updates can both be
     /// rolled back.
     pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), DataCopyError> {
-        let (data, DataCopy { of, plan, .. }) = (self.clone(), wanted.clone());
-        let destination = self.copy_root().join(format!("{plan}-{of}"));
+        let (
+            data,
+            DataCopy {
+                binary: source,
+                plan,
+                ..
+            },
+        ) = (self.clone(), wanted.clone());
+        let destination = self.copy_root().join(format!("{plan}-{source}"));
         let (known, copying) = (destination.clone(), self.copy_root().join(COPYING));
         let temporary = copying.clone();
         let entries = run_blocking(move || {
@@ -92,8 +99,9 @@ impl DatabaseDataDir {
             if known.exists() {
                 return Ok(None);
             }
-            data.prune_copies(&of)?;
-            fs::create_dir_all(&temporary).map_err(at("create the directory", &temporary))?;
+            data.prune_copies(&source)?;
+            fs::create_dir_all(&temporary)
+                .map_err(io_context("create the directory", &temporary))?;
             data.entries().map(Some)
         });
         let Some(entries) = entries.await? else {
@@ -102,18 +110,18 @@ impl DatabaseDataDir {
         if !entries.is_empty() {
             copying::copy_entries(entries, &copying, wanted.timeout.as_duration(), lock).await?;
         }
-        let kept = run_blocking(move || {
-            let opened = fs::File::open(&copying).map_err(at("open", &copying))?;
-            rustix::fs::syncfs(opened).map_err(files::errno_at("sync", &copying))?;
+        let result = run_blocking(move || {
+            let opened = fs::File::open(&copying).map_err(io_context("open", &copying))?;
+            rustix::fs::syncfs(opened).map_err(files::errno_context("sync", &copying))?;
             rename_durably(&copying, &destination)
         });
-        Ok(kept.await?)
+        Ok(result.await?)
     }
 
     /// Makes space for a copy of the data of binary `source`, by deleting everything except the
     /// newest copy that belongs to a different binary. Blocking.
-    fn prune_copies(&self, of: &Digest) -> Result<(), Error> {
-        let of = of.to_string();
+    fn prune_copies(&self, source: &Digest) -> Result<(), Error> {
+        let source = source.to_string();
         let copy_root = self.copy_root();
         if !copy_root.exists() {
             return Ok(());
@@ -127,7 +135,8 @@ impl DatabaseDataDir {
         };
         copies.sort_by_key(|path| fs::metadata(path).and_then(|known| known.modified()).ok());
         // The name of a complete copy starts with its plan ID, which has the prefix `p-`.
-        let is_other = |path: &&PathBuf| name(path).starts_with("p-") && !name(path).ends_with(&of);
+        let is_other =
+            |path: &&PathBuf| name(path).starts_with("p-") && !name(path).ends_with(&source);
         let retained = copies.iter().rfind(is_other).cloned();
         let obsolete = copies
             .iter()
@@ -166,7 +175,7 @@ impl DatabaseDataDir {
     pub fn restore(&self, program: &Digest) -> Result<bool, Error> {
         if let Some(copy) = self.copy_of(program) {
             let replaced = self.copy_root().join(REPLACED);
-            fs::create_dir_all(&replaced).map_err(at("create the directory", &replaced))?;
+            fs::create_dir_all(&replaced).map_err(io_context("create the directory", &replaced))?;
             for entry in self.entries()? {
                 move_into(&entry, &replaced)?;
             }
@@ -186,7 +195,7 @@ impl DatabaseDataDir {
             move_into(&entry, &self.directory)?;
         }
         sync_parent(&self.copy_root())?;
-        fs::remove_dir(&restoring).map_err(at("remove", &restoring))?;
+        fs::remove_dir(&restoring).map_err(io_context("remove", &restoring))?;
         sync_parent(&restoring)?;
         Ok(true)
     }
@@ -194,24 +203,24 @@ impl DatabaseDataDir {
     /// Lists the data directory, without the directories that hold copies.
     fn entries(&self) -> Result<Vec<PathBuf>, Error> {
         let mut entries = entries(&self.directory)?;
-        entries.retain(|entry| !is_ours(entry));
+        entries.retain(|entry| !is_copy_directory(entry));
         Ok(entries)
     }
 }
 
-fn is_ours(entry: &Path) -> bool {
+fn is_copy_directory(entry: &Path) -> bool {
     entry.ends_with(COPY_ROOT) || entry.ends_with(COPIES)
 }
 
 fn move_into(entry: &Path, directory: &Path) -> Result<(), Error> {
     let to = directory.join(entry.file_name().unwrap_or_default());
-    fs::rename(entry, &to).map_err(at("rename to", &to))
+    fs::rename(entry, &to).map_err(io_context("rename to", &to))
 }
 
 fn remove_all(directory: &Path) -> Result<(), Error> {
     match fs::remove_dir_all(directory) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(at("remove", directory)(error))
+            Err(io_context("remove", directory)(error))
         }
         _ => Ok(()),
     }
@@ -222,12 +231,12 @@ fn size(directory: &Path) -> Result<u64, Error> {
     use std::os::unix::fs::MetadataExt as _;
     let mut sum: u64 = 0;
     for entry in entries(directory)? {
-        if is_ours(&entry) {
+        if is_copy_directory(&entry) {
             continue;
         }
-        let of = fs::symlink_metadata(&entry).map_err(at("stat", &entry))?;
-        sum = sum.saturating_add(of.blocks().saturating_mul(512));
-        if of.is_dir() {
+        let source = fs::symlink_metadata(&entry).map_err(io_context("stat", &entry))?;
+        sum = sum.saturating_add(source.blocks().saturating_mul(512));
+        if source.is_dir() {
             sum = sum.saturating_add(size(&entry)?);
         }
     }
@@ -236,8 +245,8 @@ fn size(directory: &Path) -> Result<u64, Error> {
 
 /// Whether the file system supports reflinks, which make a copy take almost no space or time.
 pub fn supports_reflinks(directory: &Path) -> bool {
-    let made = || tempfile::tempfile_in(directory);
-    let (Ok(mut from), Ok(to)) = (made(), made()) else {
+    let create_temp_file = || tempfile::tempfile_in(directory);
+    let (Ok(mut from), Ok(to)) = (create_temp_file(), create_temp_file()) else {
         return false;
     };
     std::io::Write::write_all(&mut from, &[1; 4096]).is_ok()
@@ -279,9 +288,9 @@ mod tests {
             fs::read_to_string(self.data.directory.join(name)).ok()
         }
 
-        async fn copy(&self, of: &Digest, plan: u64) {
+        async fn copy(&self, source: &Digest, plan: u64) {
             let wanted = DataCopy {
-                of: *of,
+                binary: *source,
                 plan: PlanId(plan),
                 timeout: Millis::seconds(20),
             };
@@ -310,8 +319,8 @@ mod tests {
         assert_eq!(fixture.read("keys").as_deref(), Some("old"));
         assert_eq!(fixture.read("tables/one").as_deref(), Some("old"));
         assert_eq!(fixture.read("more"), None);
-        let kept = fs::metadata(fixture.data.directory.join("keys")).unwrap();
-        assert_eq!(kept.permissions().mode() & 0o777, 0o600);
+        let result = fs::metadata(fixture.data.directory.join("keys")).unwrap();
+        assert_eq!(result.permissions().mode() & 0o777, 0o600);
         let replaced = format!("{COPY_ROOT}/{REPLACED}/more");
         assert_eq!(fixture.read(&replaced).as_deref(), Some("new"));
         assert!(!fixture.data.restore(&old).unwrap());

@@ -50,7 +50,12 @@ impl Executor {
         let signed = fetching.verify_release(target, running).await?;
         let whole = self.archive_to_unpack(url, signed.as_ref()).await;
         let whole = whole.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
-        let fetched = fetching.fetch(url, FetchTarget::of(target.digest, whole), signed, timeout);
+        let fetched = fetching.fetch(
+            url,
+            FetchTarget::select(target.digest, whole),
+            signed,
+            timeout,
+        );
         // A download can take half an hour, so it is cancellable. The next attempt starts from
         // scratch anyway.
         let fetched = cancel.run_until_cancelled(fetched).await;
@@ -131,7 +136,7 @@ impl Executor {
                 return Ok(());
             }
             let running = match process.find_process().await.map_err(process_failure)? {
-                Some(life) => Running::Process(life.pid),
+                Some(identity) => Running::Process(identity.pid),
                 None => Running::Path(paths.install.program().to_owned()),
             };
             let backup = backup_current_binary(running, &paths.backups)
@@ -177,7 +182,7 @@ impl Executor {
                         BinarySource::Staged | BinarySource::Backup => {
                             paths.stored_binary(digest, from).await
                         }
-                        BinarySource::Running => executable(&*process).await?,
+                        BinarySource::Running => running_executable(&*process).await?,
                     };
                     let written = prepare(&source, &paths.install, &digest).await;
                     Some(written.map_err(binary_failure)?)
@@ -213,7 +218,7 @@ impl Executor {
         W: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let locked_work = async {
-            let verified = self.verified.clone().lock_owned().await;
+            let verified = self.prepared_binary.clone().lock_owned().await;
             // A spawned task keeps running if this future is dropped.
             tokio::spawn(work(verified)).await
         };
@@ -240,7 +245,7 @@ impl Executor {
         locked: bool,
     ) -> Result<EffectOutput, Failure> {
         let install = &self.paths.install;
-        let mut verified = self.verified.lock().await;
+        let mut verified = self.prepared_binary.lock().await;
         if verified.as_ref().map(Prepared::digest) != Some(*digest) {
             // A previous daemon process prepared the file for a revert. A revert needs no permit,
             // so there is time to hash it.
@@ -261,7 +266,7 @@ impl Executor {
         };
         // Only a swap under a permit waits for a data restore. A reverted node keeps its current
         // data.
-        let awaits_data = not_after_ms.is_some() && self.awaits_data(*digest).await;
+        let awaits_data = not_after_ms.is_some() && self.needs_data_restore(*digest).await;
         ready
             .set_locked(locked || awaits_data)
             .await
@@ -275,9 +280,9 @@ impl Executor {
     }
 }
 
-async fn executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
+async fn running_executable(process: &dyn ProcessManager) -> Result<PathBuf, Failure> {
     match process.find_process().await.map_err(process_failure)? {
-        Some(life) => Ok(PathBuf::from(format!("/proc/{}/exe", life.pid))),
+        Some(identity) => Ok(PathBuf::from(format!("/proc/{}/exe", identity.pid))),
         None => Err(Failure::new(
             FailureKind::Transient,
             "cannot restore the binary from the running process: the database is not running",

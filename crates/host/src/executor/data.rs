@@ -58,7 +58,7 @@ impl Executor {
     }
 
     /// Whether data has to be restored before this binary may start.
-    pub(super) async fn awaits_data(&self, binary: Digest) -> bool {
+    pub(super) async fn needs_data_restore(&self, binary: Digest) -> bool {
         match &self.protector {
             Some(protector) if protector.awaits_restore(binary).await => true,
             _ => self.has_data_copy_for(binary).await,
@@ -91,13 +91,13 @@ impl Executor {
 
     /// Checks that a database backup can be restored. Runs while every node still serves.
     pub(super) async fn check_can_restore(&self, backup: &str) -> Result<(), Failure> {
-        self.local.restore_command(backup).await?;
+        self.hook_runner.restore_command(backup).await?;
         self.check_can_stay_down().await
     }
 
     async fn check_can_stay_down(&self) -> Result<(), Failure> {
-        let keeps_down = self.process.check_can_stay_stopped().await;
-        keeps_down.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))
+        let result = self.process.check_can_stay_stopped().await;
+        result.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))
     }
 
     /// Restores a database backup with the restore hook. If the database is running, a previous
@@ -117,7 +117,7 @@ impl Executor {
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
         locked.map_err(|error| data_failure(error.into()))?;
-        self.local.restore(restore, &self.lock).await
+        self.hook_runner.restore(restore, &self.lock).await
     }
 
     /// Copies or restores the data directory as needed before a start. Leaves the data alone if the
@@ -125,7 +125,7 @@ impl Executor {
     pub(super) async fn prepare_data(
         &self,
         digest: &Digest,
-        with: LaunchConfig,
+        launch_config: LaunchConfig,
         copy: Option<&DataCopy>,
     ) -> Result<(), Failure> {
         let is_running = self
@@ -144,7 +144,7 @@ impl Executor {
             return data.copy(copy, &self.lock).await.map_err(data_failure);
         }
         let digest = *digest;
-        if matches!(with, LaunchConfig::Before { .. }) {
+        if matches!(launch_config, LaunchConfig::Previous { .. }) {
             let restored = run_blocking(move || data.restore(&digest)).await;
             if restored.map_err(|error| data_failure(error.into()))? {
                 tracing::warn!("restored the data directory from the copy made before the update");

@@ -122,7 +122,7 @@ impl Fetcher {
 
     async fn prefetch(&self, release: &Release) -> Result<(), Failure> {
         let archive = archive_digest(&release.url).filter(|_| self.paths.install.link().is_some());
-        let wanted = FetchTarget::of(release.sha256, archive);
+        let wanted = FetchTarget::select(release.sha256, archive);
         let path = self.paths.artifacts.join(wanted.digest().to_string());
         if tokio::fs::try_exists(path).await.unwrap_or(false) {
             return Ok(());

@@ -76,7 +76,7 @@ pub type ConfigLoader = Arc<dyn Fn() -> Result<(Checks, Hooks), String> + Send +
 pub struct HookRunner {
     /// The node's name.
     node: String,
-    read: ConfigLoader,
+    config_loader: ConfigLoader,
     /// The failure message from the latest run of the checks.
     check_failure: Mutex<Option<String>>,
     /// When and why the `after_undrain` hook last failed, until it succeeds.
@@ -92,7 +92,7 @@ impl HookRunner {
     pub fn new(node: String, read: ConfigLoader) -> Arc<Self> {
         Arc::new(Self {
             node,
-            read,
+            config_loader: read,
             check_failure: Mutex::default(),
             undrain_failure: Mutex::default(),
             after_hooks_done: Mutex::default(),
@@ -106,17 +106,17 @@ impl HookRunner {
     }
 
     async fn load_config(&self) -> Result<(Checks, Hooks), String> {
-        let read = Arc::clone(&self.read);
+        let read = Arc::clone(&self.config_loader);
         run_blocking(move || read()).await
     }
 
     /// Returns a problem to report to the operator: a failing check during the soak (the
     /// observation period after an update), or a failed `after_undrain` hook.
     pub fn problem(&self, step: Option<Step>) -> Option<String> {
-        let check_failure = || locked(&self.check_failure).clone();
+        let check_failure = || lock_unpoisoned(&self.check_failure).clone();
         let check_failure = (step == Some(Step::Soaking)).then(check_failure).flatten();
         check_failure.or_else(|| {
-            locked(&self.undrain_failure)
+            lock_unpoisoned(&self.undrain_failure)
                 .as_ref()
                 .map(|(_, why)| why.clone())
         })
@@ -125,8 +125,8 @@ impl HookRunner {
     /// Runs the `after_drain` hook, and cancels any pending retry of `after_undrain`.
     pub async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
-        *locked(&self.undrain_failure) = None;
-        *locked(&self.after_hooks_done) = false;
+        *lock_unpoisoned(&self.undrain_failure) = None;
+        *lock_unpoisoned(&self.after_hooks_done) = false;
         let result = match self.load_config().await {
             Ok((_, hooks)) => subprocess::run(
                 &hooks.after_drain,
@@ -191,7 +191,7 @@ impl HookRunner {
     /// Checks that the plan's named hooks are defined, before the node is changed. Also resets the
     /// `after` hooks for the new update.
     pub async fn require_named(&self, names: &[NodeName]) -> Result<(), Failure> {
-        *locked(&self.after_hooks_done) = false;
+        *lock_unpoisoned(&self.after_hooks_done) = false;
         self.resolve_named(names).await.map(drop)
     }
 
@@ -254,23 +254,26 @@ impl HookRunner {
         if let Some(why) = &why {
             tracing::warn!(why, "failed to announce that this node is back in rotation");
         }
-        *locked(&self.undrain_failure) = why.map(|why| (Instant::now(), why));
+        *lock_unpoisoned(&self.undrain_failure) = why.map(|why| (Instant::now(), why));
     }
 
     /// Retries a failed `after_undrain` hook in the background, if a retry is due.
     pub fn retry_undrain_hook(self: &Arc<Self>) {
         let is_due = |failure: &(Instant, String)| failure.0.elapsed() >= UNDRAIN_RETRY_INTERVAL;
-        if locked(&self.undrain_failure).as_ref().is_some_and(is_due) {
-            let local = Arc::clone(self);
+        if lock_unpoisoned(&self.undrain_failure)
+            .as_ref()
+            .is_some_and(is_due)
+        {
+            let runner = Arc::clone(self);
             tokio::spawn(async move {
-                let _guard = local.hook_lock.lock().await;
+                let _guard = runner.hook_lock.lock().await;
                 // The node may have been drained again while this task waited for the lock.
-                if locked(&local.undrain_failure).is_some() {
-                    local.run_after_undrain().await;
+                if lock_unpoisoned(&runner.undrain_failure).is_some() {
+                    runner.run_after_undrain().await;
                 }
             });
             // Reset the timer so that no second retry is spawned in the meantime.
-            if let Some((at, _)) = locked(&self.undrain_failure).as_mut() {
+            if let Some((at, _)) = lock_unpoisoned(&self.undrain_failure).as_mut() {
                 *at = Instant::now();
             }
         }
@@ -279,7 +282,7 @@ impl HookRunner {
     /// Runs the configured checks and returns the first failure. A failed `after_undrain` hook
     /// counts as a transient failure.
     async fn run_checks(&self, time_limit: Millis) -> Result<(), (FailureKind, String)> {
-        if let Some((_, why)) = locked(&self.undrain_failure).clone() {
+        if let Some((_, why)) = lock_unpoisoned(&self.undrain_failure).clone() {
             return Err((FailureKind::Transient, why));
         }
         let (checks, _) = self
@@ -303,8 +306,8 @@ impl HookRunner {
     }
 }
 
-fn locked<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock_unpoisoned<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Executor {
@@ -314,12 +317,13 @@ impl Executor {
         hooks: &[NodeName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
-        if !*locked(&self.local.after_hooks_done) {
-            self.local.run_named(hooks, HookPhase::After).await?;
-            *locked(&self.local.after_hooks_done) = true;
+        if !*lock_unpoisoned(&self.hook_runner.after_hooks_done) {
+            self.hook_runner.run_named(hooks, HookPhase::After).await?;
+            *lock_unpoisoned(&self.hook_runner.after_hooks_done) = true;
         }
-        let result = self.local.run_checks(time_limit).await;
-        *locked(&self.local.check_failure) = result.as_ref().err().map(|(_, why)| why.clone());
+        let result = self.hook_runner.run_checks(time_limit).await;
+        *lock_unpoisoned(&self.hook_runner.check_failure) =
+            result.as_ref().err().map(|(_, why)| why.clone());
         result
             .map(|()| EffectOutput::Nothing)
             .map_err(|(kind, why)| Failure::new(kind, why))
@@ -346,16 +350,16 @@ mod tests {
             ..Hooks::default()
         };
         let read = move || Ok((Checks::default(), hooks.clone()));
-        let local = HookRunner::new("n1".to_owned(), Arc::new(read));
+        let runner = HookRunner::new("n1".to_owned(), Arc::new(read));
         let long_ago = Instant::now() - UNDRAIN_RETRY_INTERVAL;
-        *locked(&local.undrain_failure) = Some((long_ago, "it failed".to_owned()));
-        local.retry_undrain_hook();
+        *lock_unpoisoned(&runner.undrain_failure) = Some((long_ago, "it failed".to_owned()));
+        runner.retry_undrain_hook();
         // On this single-threaded runtime, the retry task cannot start until this task yields, so
         // the drain gets the lock first.
-        local.on_drained(Millis::seconds(5)).await.unwrap();
-        drop(local.hook_lock.lock().await);
+        runner.on_drained(Millis::seconds(5)).await.unwrap();
+        drop(runner.hook_lock.lock().await);
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "left\n");
-        local.on_undrained().await;
+        runner.on_undrained().await;
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "left\nback\n");
     }
 
@@ -375,15 +379,15 @@ mod tests {
             ..Hooks::default()
         };
         let read = move || Ok((Checks::default(), hooks.clone()));
-        let local = HookRunner::new("n1".to_owned(), Arc::new(read));
-        local.run_named(&[], HookPhase::Before).await.unwrap();
+        let runner = HookRunner::new("n1".to_owned(), Arc::new(read));
+        runner.run_named(&[], HookPhase::Before).await.unwrap();
         assert!(!log.exists());
-        local.require_named(&names).await.unwrap();
-        local.run_named(&names, HookPhase::Before).await.unwrap();
+        runner.require_named(&names).await.unwrap();
+        runner.run_named(&names, HookPhase::Before).await.unwrap();
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "n1\n");
-        let failed = local.run_named(&names, HookPhase::After).await;
+        let failed = runner.run_named(&names, HookPhase::After).await;
         assert!(failed.unwrap_err().detail.contains("migrate.after failed"));
-        let missing = local
+        let missing = runner
             .require_named(&["other".parse().unwrap()])
             .await
             .unwrap_err();

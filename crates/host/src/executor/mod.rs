@@ -59,7 +59,7 @@ pub struct Executor {
     process: Arc<dyn ProcessManager>,
     link: Arc<dyn ClusterLink>,
     paths: HostPaths,
-    local: Arc<HookRunner>,
+    hook_runner: Arc<HookRunner>,
     /// Runs the data checks. `None` disables them.
     protector: Option<Protector>,
     /// Held for as long as this daemon runs actions. Child processes inherit it.
@@ -67,9 +67,9 @@ pub struct Executor {
     digests: Arc<DigestCache>,
     /// The prepared binary next to the install path, if this daemon has verified it. The mutex also
     /// serializes all work on those files.
-    verified: Arc<Mutex<Option<Prepared>>>,
+    prepared_binary: Arc<Mutex<Option<Prepared>>>,
     /// The binaries that the ledger references, which must not be pruned.
-    needed: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
+    needed_binaries: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
     /// When unused binaries were last pruned.
     last_pruned: std::sync::Mutex<Option<Instant>>,
     /// The most recent prefetch of an upcoming release.
@@ -109,20 +109,23 @@ impl Executor {
             process,
             link,
             paths,
-            local: HookRunner::empty(),
+            hook_runner: HookRunner::empty(),
             protector: None,
             lock,
             digests: Arc::default(),
-            verified: Arc::default(),
-            needed: Arc::default(),
+            prepared_binary: Arc::default(),
+            needed_binaries: Arc::default(),
             last_pruned: std::sync::Mutex::default(),
             prefetch: std::sync::Mutex::default(),
         }
     }
 
     /// Enables the hooks and checks from this host's configuration.
-    pub fn with_hooks(self, local: Arc<HookRunner>) -> Self {
-        Self { local, ..self }
+    pub fn with_hooks(self, hook_runner: Arc<HookRunner>) -> Self {
+        Self {
+            hook_runner,
+            ..self
+        }
     }
 
     /// Enables the data checks.
@@ -141,10 +144,10 @@ impl Executor {
         delegate: bool,
         copy_data: bool,
     ) -> Result<(), Failure> {
-        self.local.require_named(hooks).await?;
+        self.hook_runner.require_named(hooks).await?;
         if delegate {
-            let can = self.adapter.can_delegate();
-            can.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))?;
+            let supported = self.adapter.can_delegate();
+            supported.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))?;
         }
         if copy_data {
             self.check_can_copy_data().await?;
@@ -164,7 +167,7 @@ impl Executor {
                 running,
                 url,
                 back_up_data,
-                delegates,
+                hands_over_work: delegates,
                 hooks,
                 timeout,
             } => {
@@ -182,7 +185,10 @@ impl Executor {
             Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
             Effect::Undrain => self.undrain().await,
-            Effect::Flush { timeout, delegates } => self.flush(*timeout, *delegates).await,
+            Effect::Flush {
+                timeout,
+                hands_over_work: delegates,
+            } => self.flush(*timeout, *delegates).await,
             Effect::BackUp { digest, timeout } => {
                 self.retire_copy(*digest).await?;
                 self.back_up(digest, *timeout).await
@@ -204,7 +210,7 @@ impl Executor {
             } => self.stop(*timeout, *stays_down).await,
             Effect::Start {
                 digest,
-                with,
+                launch_config: with,
                 copy,
                 restore,
                 timeout,
@@ -264,9 +270,9 @@ impl HostEffects for Executor {
             self.prune().await;
             self.pin_root().await;
             self.start_prefetch();
-            self.local.retry_undrain_hook();
+            self.hook_runner.retry_undrain_hook();
             if let Some(protector) = &self.protector {
-                protector.tend().await;
+                protector.maintain_listener().await;
             }
             self.process.ensure_manager_running().await
         })

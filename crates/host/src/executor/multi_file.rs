@@ -50,11 +50,11 @@ impl Executor {
     async fn cwd_is_in_release(&self) -> bool {
         let install = self.paths.install.clone();
         let running = self.process.find_process().await;
-        let Ok(Some(life)) = running.map_err(process_failure) else {
+        let Ok(Some(identity)) = running.map_err(process_failure) else {
             return false;
         };
         let is_inside = move || {
-            let cwd = fs::read_link(format!("/proc/{}/cwd", life.pid)).ok()?;
+            let cwd = fs::read_link(format!("/proc/{}/cwd", identity.pid)).ok()?;
             let release = install.swap_path().canonicalize().ok()?;
             Some(cwd.starts_with(release))
         };

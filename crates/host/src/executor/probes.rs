@@ -32,44 +32,44 @@ impl Executor {
         // attributed to this one.
         let inspected = self.inspect_process().await;
         let health = self.health(response_timeout).await;
-        let (running, installed, unseen) = match inspected {
+        let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
                 (None, installed, Some(self.process_not_found_message()))
             }
             Ok((running, installed)) => {
                 let unhealthy = running.as_ref().filter(|_| !health.healthy);
-                let unseen = match unhealthy {
+                let process_error = match unhealthy {
                     Some(running) => self.port_mismatch(running.identity.pid).await,
                     None => None,
                 };
-                (running, installed, unseen)
+                (running, installed, process_error)
             }
             Err(error) => (None, None, Some(error.to_string())),
         };
-        let (runs, healthy) = (running.is_some(), health.healthy && running.is_some());
+        let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
         let managed = self.process.manager_status().await;
-        let is_locked = !runs && self.is_locked().await;
+        let is_locked = !is_running && self.is_locked().await;
         HealthProbe {
             at_ms,
             database: Database {
                 digest: running.as_ref().map(|running| running.digest),
                 installed,
-                version: health.version.filter(|_| runs || health.healthy),
+                version: health.version.filter(|_| is_running || health.healthy),
                 healthy,
                 drained,
             },
             reports_healthy: health.healthy,
-            process_error: unseen,
+            process_error,
             process: running
                 .map(|running| to_process(running.identity, self.process.restarts_after_crash())),
-            detail: match (runs, managed.is_held) {
+            detail: match (is_running, managed.stopped_by_operator) {
                 (true, _) => (!healthy).then_some(health.detail),
                 (false, _) if is_locked => Some(LOCKED.to_owned()),
                 (false, true) => Some(format!("stopped through {}", managed.name)),
                 (false, false) => Some("no database process found".to_owned()),
             },
             serves_alone: self.adapter.serves_without_peers(),
-            managed,
+            manager: managed,
         }
     }
 
@@ -119,7 +119,7 @@ impl Executor {
             self.digests.clone(),
             self.paths.install.program().to_owned(),
         );
-        run_blocking(move || match digests.of_path(&path) {
+        run_blocking(move || match digests.hash_path(&path) {
             Ok(digest) => Ok(Some(digest)),
             Err(error) if error.is_not_found() => Ok(None),
             Err(error) => Err(Error::Io(error)),
@@ -144,37 +144,37 @@ impl Executor {
         } = probe.database.clone();
         // The leader counts the nodes that serve clients. A database that reports healthy counts
         // even if its process was not found.
-        let hidden = probe
+        let error_while_healthy = probe
             .process_error
             .clone()
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
         Sample {
-            healthy: healthy || hidden.is_some(),
+            healthy: healthy || error_while_healthy.is_some(),
             version,
             digest,
             ready: switch.current().state == State::Ready,
             drained,
             safe_to_stop: self.adapter.safe_to_stop().await,
             disk_free_bytes: space.map_or(0, |space| space.bytes),
-            generation: ledger.newest,
+            generation: ledger.newest_generation,
             step: ledger.step(),
             remarks: Remarks {
-                unwell: probe.process_error.clone().or(probe.detail.clone()),
-                manager: Some(probe.managed.name.clone()).filter(|name| !name.is_empty()),
-                pending: probe.managed.pending.clone(),
-                trouble: hidden
+                unhealthy_reason: probe.process_error.clone().or(probe.detail.clone()),
+                manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
+                pending_changes: probe.manager.pending_changes.clone(),
+                problem: error_while_healthy
                     .or(ledger
                         .missing_data
                         .as_ref()
                         .map(|missing| ledger.missing_data_advice(missing)))
                     .or(probe.process_error.clone())
-                    .or(probe.managed.drift.clone())
-                    .or(probe.managed.trouble.clone())
-                    .or_else(|| self.local.problem(ledger.step()))
+                    .or(probe.manager.drift.clone())
+                    .or(probe.manager.problem.clone())
+                    .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| switch.stale_poll_warning()),
-                updater: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             },
         }
     }

@@ -36,7 +36,7 @@ impl Executor {
     pub(super) async fn start(
         &self,
         digest: &Digest,
-        with: LaunchConfig,
+        launch_config: LaunchConfig,
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
@@ -46,7 +46,7 @@ impl Executor {
         let installed = self.digests.cached_at(self.paths.install.program(), digest);
         self.process.set_installed_digest(installed);
         let started = async {
-            let identity = self.process.start(*digest, with).await?;
+            let identity = self.process.start(*digest, launch_config).await?;
             let running = RunningProcess::from_identity(identity, &self.digests).await?;
             running.ok_or_else(|| Error::StartFailed {
                 why: "the process exited immediately".to_owned(),
@@ -76,7 +76,7 @@ impl Executor {
 pub fn to_process(identity: ProcessIdentity, auto_restarts: bool) -> Process {
     Process {
         pid: identity.pid,
-        started: identity.start_ticks,
+        start_time: identity.start_ticks,
         supervised: auto_restarts,
     }
 }

@@ -27,12 +27,15 @@ impl Executor {
     /// Records the binaries that the ledger (the host's record of its update progress) references,
     /// to protect them from pruning.
     pub(super) fn record_needed(&self, ledger: &Ledger) {
-        *self.needed.lock().unwrap_or_else(PoisonError::into_inner) = ledger.needed_binaries();
+        *self
+            .needed_binaries
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = ledger.needed_binaries();
     }
 
     /// Returns the digests of the signed releases that can be installed next. They are kept because
     /// an operator may have uploaded them to a cluster that cannot download them again.
-    fn offered(&self) -> impl Iterator<Item = Digest> {
+    fn offered_digests(&self) -> impl Iterator<Item = Digest> {
         let (repository, _) = self.link.repository();
         let offers = repository.map(|repository| repository.metadata.offers);
         let offers = offers.into_iter().flatten();
@@ -60,11 +63,11 @@ impl Executor {
         ) {
             return;
         }
-        let Ok(mut verified) = self.verified.try_lock() else {
+        let Ok(mut verified) = self.prepared_binary.try_lock() else {
             return;
         };
         let needed = self
-            .needed
+            .needed_binaries
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
@@ -80,7 +83,7 @@ impl Executor {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
         let mut staged = needed.clone();
-        staged.extend(self.offered());
+        staged.extend(self.offered_digests());
         let paths = self.paths.clone();
         let keep_count = paths.fetch_config.releases_kept;
         let keep_count = keep_count.map_or(BACKUPS_KEPT, NonZeroUsize::get);

@@ -31,14 +31,14 @@ impl Executor {
             .await
             .map_err(|_| timed_out("draining", time_limit))?
             .map_err(adapter_failure)?;
-        self.local.on_drained(time_limit).await?;
-        self.local.run_named(hooks, HookPhase::Before).await?;
+        self.hook_runner.on_drained(time_limit).await?;
+        self.hook_runner.run_named(hooks, HookPhase::Before).await?;
         Ok(EffectOutput::Nothing)
     }
 
     pub(super) async fn undrain(&self) -> Result<EffectOutput, Failure> {
         self.adapter.undrain().await.map_err(adapter_failure)?;
-        self.local.on_undrained().await;
+        self.hook_runner.on_undrained().await;
         Ok(EffectOutput::Nothing)
     }
 
@@ -83,7 +83,7 @@ impl Executor {
     /// Asks each healthy peer database when it last saw this node. A peer that does not respond
     /// counts as unhealthy and is omitted.
     pub(super) async fn ask_peers(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
-        if self.adapter.rejoin_evidence() == RejoinEvidence::Itself {
+        if self.adapter.rejoin_evidence() == RejoinEvidence::LocalHealth {
             return Ok(EffectOutput::Peers(BTreeMap::new()));
         }
         let peers = self.link.peers();

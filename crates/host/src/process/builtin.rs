@@ -20,7 +20,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Error, ProcessIdentity, ProcessManager, proc};
 use crate::binary::KnownDigest;
-use crate::files::at;
+use crate::files::io_context;
 use crate::supervisor::{
     ConfigComparison, Outcome, Reply, Request, Settings, Status, SupervisorState,
 };
@@ -93,12 +93,15 @@ impl ProcessManager for BuiltinManager {
     fn start(
         &self,
         expected: Digest,
-        with: LaunchConfig,
+        launch_config: LaunchConfig,
     ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
         Box::pin(async move {
             self.ensure_supervisor().await?;
             let reply = self
-                .call(&self.start_request(expected, with), REQUEST_TIMEOUT)
+                .call(
+                    &self.start_request(expected, launch_config),
+                    REQUEST_TIMEOUT,
+                )
                 .await?;
             let status = into_result(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| Error::StartFailed {
@@ -136,27 +139,31 @@ impl ProcessManager for BuiltinManager {
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
         Box::pin(async move {
             let status = self.status().await.ok();
-            let configured = status.as_ref().and_then(|status| status.configured.clone());
+            let configured = status
+                .as_ref()
+                .and_then(|status| status.config_comparison.clone());
             let (difference, unreadable) = match configured {
                 Some(ConfigComparison::Unreadable { why }) => (None, Some(why)),
-                Some(ConfigComparison::Otherwise { how }) => (Some(how), None),
-                Some(ConfigComparison::AsItRuns) | None => (None, None),
+                Some(ConfigComparison::Differs { difference: how }) => (Some(how), None),
+                Some(ConfigComparison::Matches) | None => (None, None),
             };
             let unreadable = unreadable.map(|why| format!("invalid configuration: {why}"));
-            let is_ours = status.as_ref().is_some_and(|status| status.is_ours);
+            let is_ours = status
+                .as_ref()
+                .is_some_and(|status| status.started_by_supervisor);
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
-                is_held: false,
+                stopped_by_operator: false,
                 drift: unreadable.or_else(|| {
                     let difference = difference.clone().filter(|_| !is_ours)?;
                     Some(format!(
                         "the database was started outside aegis-updates and does not match its configuration: {difference}"
                     ))
                 }),
-                pending: difference.filter(|_| is_ours),
-                log: self.settings.log.display().to_string(),
+                pending_changes: difference.filter(|_| is_ours),
+                log_hint: self.settings.log.display().to_string(),
                 restarts: status.as_ref().map_or(0, |status| status.restarts),
-                trouble: status.and_then(|status| status.problem),
+                problem: status.and_then(|status| status.problem),
             }
         })
     }
@@ -185,19 +192,19 @@ impl BuiltinManager {
         if self.reexec_requested.load(Ordering::Relaxed) {
             return;
         }
-        let reply = self.call(&Request::Renew, STATUS_TIMEOUT).await;
+        let reply = self.call(&Request::Reexec, STATUS_TIMEOUT).await;
         let retry_later = reply.is_ok_and(|reply| reply.outcome != Outcome::Done);
         self.reexec_requested.store(!retry_later, Ordering::Relaxed);
     }
 
-    fn start_request(&self, expected: Digest, with: LaunchConfig) -> Request {
+    fn start_request(&self, expected: Digest, launch_config: LaunchConfig) -> Request {
         let installed = self
             .installed
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         Request::Start {
             expected,
-            with,
+            launch_config,
             installed: *installed,
         }
     }
@@ -243,15 +250,15 @@ impl BuiltinManager {
         let install_path = self.settings.install_path.clone();
         files::run_blocking(move || {
             let listening = proc::listening(port)
-                .map_err(|error| Error::Io(at("read", "/proc/net/tcp".as_ref())(error)))?;
-            let ours = |pid: u32| {
+                .map_err(|error| Error::Io(io_context("read", "/proc/net/tcp".as_ref())(error)))?;
+            let belongs_to_database = |pid: u32| {
                 let session = proc::session(pid);
                 let identity = state.database;
                 identity
                     .is_some_and(|identity| identity.pid == pid || session == Some(identity.pid))
                     || session.is_some_and(|session| state.sessions.contains(&session))
             };
-            if listening.sockets == 0 || listening.pid.is_some_and(ours) {
+            if listening.sockets == 0 || listening.pid.is_some_and(belongs_to_database) {
                 return Ok(());
             }
             Err(Error::ForeignDatabase {
@@ -278,15 +285,15 @@ impl BuiltinManager {
         let path = data_dir.join("supervisor.log");
         let open = move || {
             let log = supervisor::open_log(&path)?;
-            let same = log.try_clone().map_err(at("share", &path))?;
-            Ok((log, same))
+            let log_clone = log.try_clone().map_err(io_context("share", &path))?;
+            Ok((log, log_clone))
         };
         let (stdout, stderr) = files::run_blocking(open).await?;
         let spawn_count = self.spawn_count.fetch_add(1, Ordering::Relaxed);
         let command = self.commands.get(spawn_count % self.commands.len().max(1));
         let [program, arguments @ ..] = command.map_or(&[][..], Vec::as_slice) else {
-            let nothing = io::Error::other("no command is configured");
-            return Err(at("start a supervisor in", data_dir)(nothing));
+            let no_command = io::Error::other("no command is configured");
+            return Err(io_context("start a supervisor in", data_dir)(no_command));
         };
         let mut command = Command::new(program);
         command
@@ -299,7 +306,7 @@ impl BuiltinManager {
         command
             .spawn()
             .map(drop)
-            .map_err(at("start", program.as_ref()))
+            .map_err(io_context("start", program.as_ref()))
     }
 
     async fn call(&self, request: &Request, limit: Duration) -> Result<Reply, Error> {

@@ -22,7 +22,7 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{Error, ProcessIdentity, ProcessManager, proc};
-use crate::files::at;
+use crate::files::io_context;
 use crate::install::Install;
 use crate::{files, json_file};
 
@@ -137,9 +137,9 @@ impl ExternalManager {
     }
 
     async fn find(&self) -> Result<Option<ProcessIdentity>, Error> {
-        let known = self.cache().identity;
-        if known.is_some_and(ProcessIdentity::is_running) {
-            return Ok(known);
+        let cached = self.cache().identity;
+        if cached.is_some_and(ProcessIdentity::is_running) {
+            return Ok(cached);
         }
         let Some(pid) = self.refresh_status().await?.pid else {
             return Ok(None);
@@ -174,7 +174,7 @@ impl ExternalManager {
             _ if stays_down => self.backend.stop().await,
             true => identity
                 .signal(Signal::TERM)
-                .map_err(|error| Error::Io(at("signal", "the database".as_ref())(error))),
+                .map_err(|error| Error::Io(io_context("signal", "the database".as_ref())(error))),
             false => self.backend.restart().await,
         }
     }
@@ -220,7 +220,7 @@ impl ExternalManager {
             .cache()
             .identity
             .filter(|identity| identity.is_running());
-        let (status, trouble) = match status {
+        let (status, problem) = match status {
             Ok(status) => (
                 Some(status),
                 identity.and_then(|identity| self.backend.orphan_warning(identity.pid)),
@@ -229,17 +229,17 @@ impl ExternalManager {
         };
         // A manager that cannot be queried cannot restart the database either. Reporting this as
         // drift fails the update before the node is drained.
-        let query_error = trouble.clone().filter(|_| status.is_none());
+        let query_error = problem.clone().filter(|_| status.is_none());
         ManagerStatus {
             name: self.backend.name(),
-            is_held: status
+            stopped_by_operator: status
                 .as_ref()
                 .is_some_and(|status| status.state == ServiceState::Stopped),
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             drift: status.and_then(|status| status.drift).or(query_error),
-            pending: None,
-            log: self.backend.log_command(),
-            trouble,
+            pending_changes: None,
+            log_hint: self.backend.log_command(),
+            problem,
         }
     }
 }
@@ -277,10 +277,10 @@ impl ProcessManager for ExternalManager {
                     sleep(POLL_INTERVAL).await;
                 }
             };
-            let late = |_| Error::StillStopping {
+            let on_timeout = |_| Error::StillStopping {
                 timeout: stop_timeout,
             };
-            timeout(stop_timeout, ended).await.map_err(late)
+            timeout(stop_timeout, ended).await.map_err(on_timeout)
         })
     }
 

@@ -69,8 +69,9 @@ impl Launch {
         let (owner, open_files) = proc::owner_and_file_limit(pid)?;
         // By default a database gets this process's hard limit, so only a higher limit needs to be
         // recorded.
-        let ours = getrlimit(Resource::Nofile).maximum;
-        let open_files = open_files.filter(|files| ours.is_some_and(|ours| *files > ours));
+        let own_hard_limit = getrlimit(Resource::Nofile).maximum;
+        let open_files = open_files
+            .filter(|files| own_hard_limit.is_some_and(|own_hard_limit| *files > own_hard_limit));
         Some(Self {
             arguments: proc::command_line(pid)?.into_iter().skip(1).collect(),
             environment: proc::environment(pid)?,
@@ -99,7 +100,7 @@ impl Launch {
             ("configured with", &configured, &running),
         ] {
             let only = some.iter().filter(|option| !others.contains(option));
-            let only: Vec<_> = only.map(Opt::to_string).collect();
+            let only: Vec<_> = only.map(FlagWithValues::to_string).collect();
             if !only.is_empty() {
                 all.push(format!("{words} {}", only.join(" ")));
             }
@@ -160,23 +161,23 @@ fn is_database_variable(name: &str) -> bool {
 
 /// A flag with its values.
 #[derive(PartialEq, Eq)]
-struct Opt(Vec<String>);
+struct FlagWithValues(Vec<String>);
 
 /// Groups each flag with the values that follow it, preserving their order.
-fn options(arguments: &[String]) -> Vec<Opt> {
-    let mut options: Vec<Opt> = Vec::new();
+fn options(arguments: &[String]) -> Vec<FlagWithValues> {
+    let mut options: Vec<FlagWithValues> = Vec::new();
     for word in arguments {
         match options.last_mut() {
-            Some(Opt(words)) if !word.starts_with('-') && words[0].starts_with('-') => {
+            Some(FlagWithValues(words)) if !word.starts_with('-') && words[0].starts_with('-') => {
                 words.push(word.clone());
             }
-            _ => options.push(Opt(vec![word.clone()])),
+            _ => options.push(FlagWithValues(vec![word.clone()])),
         }
     }
     options
 }
 
-impl fmt::Display for Opt {
+impl fmt::Display for FlagWithValues {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.0[0].split('=').next().unwrap_or_default();
         let lower = name.to_ascii_lowercase();

@@ -43,7 +43,7 @@ pub use self::builtin::BuiltinManager;
 pub use self::external::ExternalManager;
 use crate::binary::{DigestCache, KnownDigest};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 /// Controls the database through whatever starts it and restarts it after a crash.
 ///
@@ -74,7 +74,7 @@ pub trait ProcessManager: Send + Sync + 'static {
     fn start(
         &self,
         expected: Digest,
-        with: LaunchConfig,
+        launch_config: LaunchConfig,
     ) -> BoxFuture<'_, Result<ProcessIdentity, Error>>;
 
     /// Restarts the process manager itself if it has died, and returns a description of the repair.
@@ -167,14 +167,14 @@ impl RunningProcess {
         let digests = Arc::clone(digests);
         files::run_blocking(move || {
             let executable = proc::open_executable(identity.pid);
-            let digest = executable.and_then(|file| digests.of_file(&file));
+            let digest = executable.and_then(|file| digests.hash_file(&file));
             match digest {
                 // The process may have exited during the hashing, and its PID may have been reused.
                 _ if !identity.is_running() => Ok(None),
                 Ok(digest) => Ok(Some(Self { identity, digest })),
                 Err(error) => {
                     let path = format!("/proc/{}/exe", identity.pid);
-                    Err(Error::Io(at("read", Path::new(&path))(error)))
+                    Err(Error::Io(io_context("read", Path::new(&path))(error)))
                 }
             }
         })
@@ -188,7 +188,7 @@ impl RunningProcess {
 /// of them would always be open and the drain would never finish.
 pub async fn count_active_connections(port: u16) -> Result<usize, Error> {
     let counted = files::run_blocking(move || proc::connections(port, std::process::id())).await;
-    counted.map_err(|error| Error::Io(at("read", "/proc/net/tcp".as_ref())(error)))
+    counted.map_err(|error| Error::Io(io_context("read", "/proc/net/tcp".as_ref())(error)))
 }
 
 #[cfg(test)]

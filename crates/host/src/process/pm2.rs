@@ -90,8 +90,8 @@ impl Pm2 {
             .env("HOME", home)
             .env("PM2_HOME", &self.home)
             .current_dir("/");
-        let other = rustix::process::getuid().as_raw() != pm2_daemon.owner.user;
-        let owner = other.then_some(&pm2_daemon.owner);
+        let is_other_user = rustix::process::getuid().as_raw() != pm2_daemon.owner.user;
+        let owner = is_other_user.then_some(&pm2_daemon.owner);
         session::set_new_session(&mut command, ResourceLimits::default(), owner);
         run(&self.name(), command).await
     }
@@ -197,7 +197,7 @@ pub fn is_pm2(pid: u32) -> bool {
 impl Pm2Daemon {
     /// Finds the `pm2` program on the daemon's `PATH`, or else next to its Node.js binary.
     fn find_cli(&self) -> Option<PathBuf> {
-        let beside = proc::executable_path(self.pid).and_then(|node| {
+        let next_to_node = proc::executable_path(self.pid).and_then(|node| {
             let directory = node.parent()?;
             Some(directory.join("pm2"))
         });
@@ -205,7 +205,9 @@ impl Pm2Daemon {
             .path
             .split(':')
             .map(|directory| Path::new(directory).join("pm2"));
-        on_path.chain(beside).find(|program| program.is_file())
+        on_path
+            .chain(next_to_node)
+            .find(|program| program.is_file())
     }
 }
 

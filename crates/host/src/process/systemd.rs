@@ -99,25 +99,25 @@ fn service_status(
     running: Option<Vec<String>>,
     process_env: Option<&BTreeMap<String, String>>,
 ) -> ServiceStatus {
-    let of = |name: &str| properties.get(name).map_or("", String::as_str);
-    let state = match (of("ActiveState"), of("SubState")) {
+    let lookup = |name: &str| properties.get(name).map_or("", String::as_str);
+    let state = match (lookup("ActiveState"), lookup("SubState")) {
         (_, "auto-restart" | "auto-restart-queued") => ServiceState::AwaitingRestart,
         ("failed", _) => ServiceState::Failed,
         ("inactive", _) => ServiceState::Stopped,
         _ => ServiceState::Up,
     };
     // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
-    let restarts = matches!(of("Restart"), "always" | "on-success");
-    let stop_timeout = parse_time_span(of("TimeoutStopUSec"));
+    let restarts = matches!(lookup("Restart"), "always" | "on-success");
+    let stop_timeout = parse_time_span(lookup("TimeoutStopUSec"));
     let kills_early = stop_timeout.is_some_and(|after| after < MIN_STOP_TIMEOUT);
     let stop_blocker = kills_early.then(|| {
-        let after = of("TimeoutStopUSec");
+        let after = lookup("TimeoutStopUSec");
         format!(
             "systemd would kill the database {after} into a shutdown, possibly while it is saving data; edit {unit} \
              and set TimeoutStopSec=300"
         )
     });
-    let drift = match argv(of("ExecStart")).zip(running) {
+    let drift = match argv(lookup("ExecStart")).zip(running) {
         _ if !restarts && kills_early => stop_blocker
             .as_ref()
             .map(|why| format!("{why} or Restart=always")),
@@ -127,8 +127,8 @@ fn service_status(
         )),
         // `EnvironmentFile=` overrides `Environment=`, so a unit that has one cannot be compared.
         _ => process_env
-            .filter(|_| of("EnvironmentFiles").is_empty())
-            .map(|process_env| changed_variables(&words(of("Environment")), process_env).join("`, `"))
+            .filter(|_| lookup("EnvironmentFiles").is_empty())
+            .map(|process_env| changed_variables(&words(lookup("Environment")), process_env).join("`, `"))
             .filter(|names| !names.is_empty())
             .map(|names| {
                 format!(
@@ -136,14 +136,14 @@ fn service_status(
                 )
             }),
     };
-    let pid = of("MainPID").parse().ok();
+    let pid = lookup("MainPID").parse().ok();
     ServiceStatus {
         pid: pid.filter(|pid| *pid != 0),
         state,
         auto_restart: restarts,
         drift,
         stop_blocker,
-        restart_count: of("NRestarts").parse().unwrap_or(0),
+        restart_count: lookup("NRestarts").parse().unwrap_or(0),
     }
 }
 
@@ -264,7 +264,7 @@ impl ServiceBackend for Systemd {
 mod tests {
     use super::*;
 
-    fn of(text: &str, running: &str) -> ServiceStatus {
+    fn lookup(text: &str, running: &str) -> ServiceStatus {
         let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
         let properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let running = running.split_whitespace().map(str::to_owned).collect();
@@ -282,7 +282,7 @@ mod tests {
     fn parses_systemctl_show_output() {
         let running = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nTimeoutStopUSec=1min 30s\n\
                     ExecStart={ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; pid=12 }";
-        let service_status = of(running, "/x/db --port 1");
+        let service_status = lookup(running, "/x/db --port 1");
         assert_eq!(
             (
                 service_status.pid,
@@ -293,7 +293,8 @@ mod tests {
             (Some(12), ServiceState::Up, true, 2)
         );
         assert_eq!(service_status.drift, None);
-        let with = |given| of(&format!("{running}\nEnvironment={given}"), "/x/db --port 1").drift;
+        let with =
+            |given| lookup(&format!("{running}\nEnvironment={given}"), "/x/db --port 1").drift;
         assert_eq!(with("A=1 \"B=two \\\"words\\\"\""), None);
         assert_eq!(
             with("A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
@@ -301,13 +302,13 @@ mod tests {
         );
         let drift = with("A=2 C=3").unwrap();
         assert!(drift.contains("different values for `A`, `C`"), "{drift}");
-        let drift = of(running, "/x/db --port 2").drift.unwrap();
+        let drift = lookup(running, "/x/db --port 2").drift.unwrap();
         assert!(drift.contains("with `1` instead of `2`"), "{drift}");
         let never = running.replace("always", "no");
-        let drift = of(&never, "/x/db --port 1").drift.unwrap();
+        let drift = lookup(&never, "/x/db --port 1").drift.unwrap();
         assert!(drift.contains("TimeoutStopSec=300"), "{drift}");
         let no_timeout = never.replace("1min 30s", "infinity");
-        assert_eq!(of(&no_timeout, "/x/db --port 1").drift, None);
+        assert_eq!(lookup(&no_timeout, "/x/db --port 1").drift, None);
         for (text, state) in [
             (
                 "ActiveState=activating\nSubState=auto-restart",
@@ -316,7 +317,7 @@ mod tests {
             ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
             ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
         ] {
-            let service_status = of(text, "");
+            let service_status = lookup(text, "");
             assert_eq!((service_status.pid, service_status.state), (None, state));
         }
     }

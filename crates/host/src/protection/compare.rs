@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::host_machine::{DataOutcome, Failure};
 
-use super::restart::SETTLE;
+use super::restart::SAMPLE_DURATION;
 use super::state::{Baseline, Restart, State};
 use super::{Protector, permanent_failure, transient_failure, verdict};
 use crate::adapter::REPLICATED_MODEL;
@@ -18,13 +18,13 @@ impl Protector {
     /// Runs the comparison and returns notes for the operator. Fails permanently if data is
     /// missing.
     pub(super) async fn compare(&self) -> Result<DataOutcome, Failure> {
-        let state = self.load().await.map_err(transient_failure)?;
+        let state = self.load_state().await.map_err(transient_failure)?;
         let mut notes = state.notes.clone();
-        let after = self.observe().await.map_err(transient_failure)?;
+        let after = self.take_baseline().await.map_err(transient_failure)?;
         if let Some(restart) = &state.restart {
             notes.extend(self.find_losses(restart, &state, after.as_ref()).await?);
         }
-        self.update(|state| {
+        self.update_state(|state| {
             state.restart = None;
             state.notes.clear();
             state.last_known = after.or(state.last_known.take());
@@ -51,7 +51,7 @@ impl Protector {
         if after.is_some_and(|after| expected.losses(&after.inventory).is_empty()) {
             return Ok(Vec::new());
         }
-        let (inventory, changing) = self.sample(SETTLE).await;
+        let (inventory, changing) = self.sample_inventory(SAMPLE_DURATION).await;
         if !self.adapter.health().await.healthy {
             return Err(transient_failure(
                 "the database became unhealthy while it was counted".to_owned(),
@@ -81,15 +81,15 @@ impl Protector {
         }
         // Clients that bypass the load balancer may be deleting records. To tell that from a loss,
         // run the old and the new binary on the copy that was saved at the stop.
-        let is_doubtful = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
-        let doubtful: Vec<_> = losses.extract_if(.., is_doubtful).collect();
-        if !doubtful.is_empty() {
+        let is_ambiguous = |loss: &mut Loss| busy.contains(&loss.model) && loss.error.is_none();
+        let ambiguous: Vec<_> = losses.extract_if(.., is_ambiguous).collect();
+        if !ambiguous.is_empty() {
             let confirmed = match after.filter(|_| !task.is_rollback && !task.policy.skip_rehearsal)
             {
                 Some(after) => self.losses_on_saved_copy(task, baseline, after).await.ok(),
                 None => None,
             };
-            for loss in doubtful {
+            for loss in ambiguous {
                 match &confirmed {
                     Some(confirmed) => {
                         losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
@@ -106,7 +106,7 @@ impl Protector {
         } else {
             Err(permanent_failure(format!(
                 "data is missing after the restart ({})",
-                verdict::list(&losses)
+                verdict::format_losses(&losses)
             )))
         }
     }

@@ -21,7 +21,7 @@ use super::describe;
 use crate::binary::install::copy;
 use crate::binary::require_space;
 use crate::data::COPIES;
-use crate::files::{Error, at};
+use crate::files::{Error, io_context};
 use crate::{data, files};
 
 pub const DIRECTORY: &str = COPIES;
@@ -93,7 +93,7 @@ impl Save {
     fn restore(&self, copy: &Path) -> Result<(), Error> {
         for name in &self.restore.files {
             // Without this check, restoring from a deleted copy would only delete the live files.
-            fs::metadata(copy.join(ID_FILE)).map_err(at("find the copy", copy))?;
+            fs::metadata(copy.join(ID_FILE)).map_err(io_context("find the copy", copy))?;
             let (saved, live) = (copy.join(name), self.data_dir.join(name));
             // A directory may be a mount point or a link to another disk, so remove only its
             // contents.
@@ -122,12 +122,12 @@ pub fn remove_scratch(data_dir: &Path) -> Result<(), String> {
 /// Copies `source` to the scratch directory. Also returns the files that never stopped changing.
 pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<PathBuf>), String> {
     remove_scratch(data_dir)?;
-    check_room(source, data_dir)?;
+    check_disk_space(source, data_dir)?;
     let scratch = scratch(data_dir);
     let entries = data_entries(source).map_err(describe)?;
     let mut torn = Vec::new();
     let mut copy_all = || {
-        fs::create_dir(&scratch).map_err(at("create", &scratch))?;
+        fs::create_dir(&scratch).map_err(io_context("create", &scratch))?;
         for entry in &entries {
             copy_tree(
                 entry,
@@ -136,7 +136,10 @@ pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<P
                 &mut torn,
             )?;
         }
-        copy_attributes(&fs::metadata(source).map_err(at("read", source))?, &scratch)
+        copy_attributes(
+            &fs::metadata(source).map_err(io_context("read", source))?,
+            &scratch,
+        )
     };
     if let Err(error) = copy_all() {
         remove_scratch(data_dir)?;
@@ -146,7 +149,7 @@ pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<P
 }
 
 /// Fails if a copy of `source` would not fit.
-pub fn check_room(source: &Path, data_dir: &Path) -> Result<(), String> {
+pub fn check_disk_space(source: &Path, data_dir: &Path) -> Result<(), String> {
     let root = root(data_dir)?;
     if data::supports_reflinks(&root) {
         return Ok(());
@@ -171,9 +174,9 @@ fn root(data_dir: &Path) -> Result<PathBuf, String> {
     let root = data_dir.join(DIRECTORY);
     match DirBuilder::new().mode(0o700).create(&root) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => {
-            Err(describe(at("create", &root)(error)))
+            Err(describe(io_context("create", &root)(error)))
         }
-        _ if fs::symlink_metadata(&root).is_ok_and(|found| found.is_dir()) => Ok(root),
+        _ if fs::symlink_metadata(&root).is_ok_and(|metadata| metadata.is_dir()) => Ok(root),
         _ => Err(format!("{} is not a directory", root.display())),
     }
 }
@@ -189,12 +192,12 @@ fn data_entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
 
 fn size(path: &Path, depth: usize) -> u64 {
     match fs::metadata(path) {
-        Ok(found) if found.is_dir() && depth < DEPTH_MAX => files::entries(path)
+        Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => files::entries(path)
             .unwrap_or_default()
             .iter()
             .map(|entry| size(entry, depth + 1))
             .sum(),
-        Ok(found) => found.blocks().saturating_mul(512),
+        Ok(metadata) => metadata.blocks().saturating_mul(512),
         Err(_) => 0,
     }
 }
@@ -203,14 +206,14 @@ fn size(path: &Path, depth: usize) -> u64 {
 /// followed, because a copied link would give a rehearsal access to live data.
 fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> Result<(), Error> {
     let mut copy = || {
-        let found = fs::metadata(from).map_err(at("read", from))?;
-        if found.is_dir() {
+        let metadata = fs::metadata(from).map_err(io_context("read", from))?;
+        if metadata.is_dir() {
             if depth >= DEPTH_MAX {
-                return Err(at("copy", from)(std::io::Error::other(
+                return Err(io_context("copy", from)(std::io::Error::other(
                     "it is nested too deeply",
                 )));
             }
-            fs::create_dir_all(to).map_err(at("create", to))?;
+            fs::create_dir_all(to).map_err(io_context("create", to))?;
             for entry in files::entries(from)? {
                 copy_tree(
                     &entry,
@@ -219,12 +222,12 @@ fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> R
                     torn,
                 )?;
             }
-        } else if !found.is_file() {
+        } else if !metadata.is_file() {
             return Ok(());
         } else if !copy_file(from, to)? {
             torn.push(from.to_owned());
         }
-        copy_attributes(&found, to)
+        copy_attributes(&metadata, to)
     };
     match copy() {
         // The running database deleted the file during the copy.
@@ -236,14 +239,14 @@ fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> R
 /// Returns false if the file changed during every attempt.
 fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
     let stamp = |file: &File| {
-        let found = file.metadata().map_err(at("read", from))?;
-        Ok::<_, Error>((found.len(), found.mtime(), found.mtime_nsec()))
+        let metadata = file.metadata().map_err(io_context("read", from))?;
+        Ok::<_, Error>((metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
     };
     for _ in 0..COPY_ATTEMPTS {
-        let source = File::open(from).map_err(at("open", from))?;
+        let source = File::open(from).map_err(io_context("open", from))?;
         let before = stamp(&source)?;
-        let target = File::create(to).map_err(at("create", to))?;
-        copy::copy_contents(&source, &target).map_err(at("copy to", to))?;
+        let target = File::create(to).map_err(io_context("create", to))?;
+        copy::copy_contents(&source, &target).map_err(io_context("copy to", to))?;
         if before.0 == 0 {
             // Aegis truncates a file before it rewrites it, so wait to see whether an empty file
             // grows.
@@ -260,25 +263,27 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
     Ok(false)
 }
 
-fn copy_attributes(of: &Metadata, to: &Path) -> Result<(), Error> {
+fn copy_attributes(source_metadata: &Metadata, to: &Path) -> Result<(), Error> {
     if rustix::process::geteuid().is_root() {
-        chown(to, Some(of.uid()), Some(of.gid())).map_err(at("set the owner of", to))?;
+        chown(to, Some(source_metadata.uid()), Some(source_metadata.gid()))
+            .map_err(io_context("set the owner of", to))?;
     }
-    fs::set_permissions(to, of.permissions()).map_err(at("set the mode of", to))
+    fs::set_permissions(to, source_metadata.permissions())
+        .map_err(io_context("set the mode of", to))
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
     let removed = match fs::symlink_metadata(path) {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(metadata) if metadata.is_dir() => fs::remove_dir_all(path),
         Ok(_) => fs::remove_file(path),
         Err(_) => Ok(()),
     };
-    removed.map_err(at("remove", path))
+    removed.map_err(io_context("remove", path))
 }
 
 fn sync_file_system(path: &Path) -> Result<(), Error> {
-    let file = File::open(path).map_err(at("open", path))?;
-    rustix::fs::syncfs(file).map_err(files::errno_at("sync", path))
+    let file = File::open(path).map_err(io_context("open", path))?;
+    rustix::fs::syncfs(file).map_err(files::errno_context("sync", path))
 }
 
 #[cfg(test)]

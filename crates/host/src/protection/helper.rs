@@ -21,7 +21,7 @@ use tokio::process::Command;
 
 use super::{copies, describe, listener, trial};
 use crate::adapter::Adapter;
-use crate::files::{at, run_blocking};
+use crate::files::{io_context, run_blocking};
 use crate::install::Install;
 use crate::process::ProcessIdentity;
 use crate::{files, json_file};
@@ -40,7 +40,8 @@ pub enum Job {
     /// Removes the scratch copy from this data directory.
     RemoveScratch(PathBuf),
     /// Checks that a copy of this data directory would fit.
-    CheckRoom(PathBuf),
+    #[serde(rename = "CheckRoom")]
+    CheckDiskSpace(PathBuf),
     /// Saves a copy of the data, and restores files from an earlier one.
     Save(copies::Save),
     /// Stores the writes that peers replicate while the database is down, and replays them.
@@ -49,7 +50,7 @@ pub enum Job {
 
 /// Wraps a job or a result, because `json_file` stores only JSON objects.
 #[derive(Serialize, Deserialize)]
-struct Document<T> {
+struct JobDocument<T> {
     content: T,
 }
 
@@ -81,7 +82,7 @@ impl Helper {
             .mode(0o700)
             .create(&self.directory);
         created
-            .map_err(at("create", &self.directory))
+            .map_err(io_context("create", &self.directory))
             .map_err(describe)
     }
 
@@ -97,9 +98,9 @@ impl Helper {
             .await;
         let output = output.map_err(|error| format!("cannot start the helper process: {error}"))?;
         let result =
-            json_file::read::<Document<Result<T, String>>>(&file.0.with_extension("result"));
+            json_file::read::<JobDocument<Result<T, String>>>(&file.0.with_extension("result"));
         result.map_err(describe)?.map_or_else(
-            || Err(failure("the helper process", &output)),
+            || Err(describe_failure("the helper process", &output)),
             |result| result.content,
         )
     }
@@ -118,10 +119,10 @@ impl Helper {
 
     /// Removes the job files and scratch copies that an earlier daemon left behind.
     pub(super) async fn clean_up(&self) -> Result<(), String> {
-        let own = owner_prefix();
+        let own_prefix = owner_prefix();
         for path in files::entries(&self.directory).unwrap_or_default() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if !name.starts_with("job-") || name.starts_with(&own) {
+            if !name.starts_with("job-") || name.starts_with(&own_prefix) {
                 continue;
             }
             let job = read(&path);
@@ -144,7 +145,7 @@ impl Helper {
         let path = self.directory.join(format!("{}{number}", owner_prefix()));
         run_blocking(move || {
             helper.create_directory()?;
-            json_file::write(&path, &Document { content: job }).map_err(describe)?;
+            json_file::write(&path, &JobDocument { content: job }).map_err(describe)?;
             Ok(path)
         })
         .await
@@ -168,12 +169,12 @@ fn owner_prefix() -> String {
     let pid = std::process::id();
     format!(
         "job-{pid}-{}-",
-        ProcessIdentity::from_pid(pid).map_or(0, |life| life.start_ticks)
+        ProcessIdentity::from_pid(pid).map_or(0, |identity| identity.start_ticks)
     )
 }
 
 pub fn read(path: &Path) -> Result<Job, String> {
-    let document = json_file::read::<Document<Job>>(path).map_err(describe)?;
+    let document = json_file::read::<JobDocument<Job>>(path).map_err(describe)?;
     document
         .map(|job| job.content)
         .ok_or_else(|| "the job was cancelled".to_owned())
@@ -200,7 +201,7 @@ pub async fn execute(
             files::remove_durably(path).map_err(describe)?;
             return listener::run(settings, directory).await;
         }
-        Job::CheckRoom(data_dir) => to_json(copies::check_room(&data_dir, &data_dir)),
+        Job::CheckDiskSpace(data_dir) => to_json(copies::check_disk_space(&data_dir, &data_dir)),
         Job::ProbeSandbox => to_json(trial::probe().await),
         Job::ProbeListener => to_json(listener::probe().await),
         Job::Trial(trial) => {
@@ -219,7 +220,7 @@ pub async fn execute(
     if path.exists() {
         json_file::write(
             &path.with_extension("result"),
-            &Document { content: result },
+            &JobDocument { content: result },
         )
         .map_err(describe)
     } else {
@@ -232,16 +233,16 @@ pub async fn execute(
 fn lock_copies(directory: &Path) -> Result<File, String> {
     let path = directory.join("copies.lock");
     let file = File::create(&path)
-        .map_err(at("create", &path))
+        .map_err(io_context("create", &path))
         .map_err(describe)?;
     flock(&file, FlockOperation::LockExclusive)
-        .map_err(files::errno_at("lock", &path))
+        .map_err(files::errno_context("lock", &path))
         .map_err(describe)?;
     Ok(file)
 }
 
 /// Returns a command for a system tool such as `ip` or `nft`.
-pub(super) fn tool(name: &str) -> Command {
+pub(super) fn tool_command(name: &str) -> Command {
     let mut command = Command::new(name);
     command
         .env("PATH", PATH)
@@ -251,7 +252,7 @@ pub(super) fn tool(name: &str) -> Command {
 }
 
 /// Runs a tool, and returns its error output if it fails.
-pub(super) async fn succeed(command: &mut Command) -> Result<(), String> {
+pub(super) async fn run_tool(command: &mut Command) -> Result<(), String> {
     let name = command
         .as_std()
         .get_program()
@@ -259,12 +260,12 @@ pub(super) async fn succeed(command: &mut Command) -> Result<(), String> {
         .into_owned();
     match command.output().await {
         Ok(output) if output.status.success() => Ok(()),
-        Ok(output) => Err(failure(&name, &output)),
+        Ok(output) => Err(describe_failure(&name, &output)),
         Err(error) => Err(format!("cannot run {name}: {error}")),
     }
 }
 
-pub(super) fn failure(name: &str, output: &std::process::Output) -> String {
+pub(super) fn describe_failure(name: &str, output: &std::process::Output) -> String {
     let stderr = String::from_utf8_lossy(&output.stderr);
     match stderr.lines().next() {
         Some(first) => format!("{name} failed: {first}"),

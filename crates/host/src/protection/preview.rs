@@ -32,39 +32,39 @@ impl DataPreview {
     }
 
     /// Returns the warnings for the operator, from the cache if it is recent.
-    pub async fn cautions(&self) -> Vec<String> {
+    pub async fn warnings(&self) -> Vec<String> {
         let mut cache = self.cache.lock().await;
-        if let Some((_, cautions)) = cache
+        if let Some((_, warnings)) = cache
             .as_ref()
             .filter(|(at, _)| at.elapsed() < CACHE_LIFETIME)
         {
-            return cautions.clone();
+            return warnings.clone();
         }
-        let cautions = self.examine().await;
-        *cache = Some((Instant::now(), cautions.clone()));
-        cautions
+        let warnings = self.collect_warnings().await;
+        *cache = Some((Instant::now(), warnings.clone()));
+        warnings
     }
 
-    async fn examine(&self) -> Vec<String> {
+    async fn collect_warnings(&self) -> Vec<String> {
         let limits = match self.adapter.inventory_limits().await {
             Ok(limits) => limits,
             Err(why) => return vec![format!("data is not checked: {why}")],
         };
-        let mut cautions = Vec::from_iter(limits.map(str::to_owned));
+        let mut warnings = Vec::from_iter(limits.map(str::to_owned));
         if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
-            cautions.push(format!(
+            warnings.push(format!(
                 "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
             ));
         }
         if self.adapter.accepts_replication().await {
             if let Err(why) = self.helper.run::<()>(Job::ProbeListener).await {
-                cautions.push(format!(
+                warnings.push(format!(
                     "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
                 ));
             }
         } else if matches!(*self.adapter, Adapter::Aegis(_)) {
-            cautions.push("Aegis replicates nothing when users or TLS are configured, so no writes are stored for replay".to_owned());
+            warnings.push("Aegis replicates nothing when users or TLS are configured, so no writes are stored for replay".to_owned());
         }
-        cautions
+        warnings
     }
 }

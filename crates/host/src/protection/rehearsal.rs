@@ -16,7 +16,7 @@ use aegis_updates_core::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 use super::Protector;
 use super::helper::Job;
 use super::state::{Baseline, State};
-use super::trial::{self, Observed, Step, Trial, TrialResult};
+use super::trial::{self, Step, StepOutput, Trial, TrialResult};
 use super::verdict::{self, RollbackDecision, RollbackFacts};
 use crate::data::DatabaseDataDir;
 use crate::files::run_blocking;
@@ -29,14 +29,14 @@ const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal"
 impl Protector {
     /// Returns notes for the operator, or the reason to refuse the plan.
     pub(super) async fn rehearse(&self, task: &DataTask) -> Result<Vec<String>, String> {
-        let Some(live) = self.observe().await? else {
-            let is_unhealthy = self.load().await?.last_known.is_some();
+        let Some(live) = self.take_baseline().await? else {
+            let is_unhealthy = self.load_state().await?.last_known.is_some();
             let note = "not rehearsed, because the database is unhealthy or cannot be counted";
             return Ok(Vec::from_iter(
                 (is_unhealthy || task.policy.rehearse_only).then(|| note.to_owned()),
             ));
         };
-        self.update(|state| state.last_known = Some(live.clone()))
+        self.update_state(|state| state.last_known = Some(live.clone()))
             .await?;
         let unknown = live.inventory.unknown();
         let unknown = unknown.inspect(|(model, why)| tracing::warn!(model, why, "cannot count"));
@@ -81,7 +81,7 @@ impl Protector {
         live: &Baseline,
     ) -> Result<Vec<String>, String> {
         let Some(data_dir) = self.data_dir_of(&live.launch) else {
-            let judged = verdict::judge_upgrade(self.without_data_dir(live)?, &task.policy);
+            let judged = verdict::judge_upgrade(self.losses_without_data_dir(live)?, &task.policy);
             return judged
                 .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
         };
@@ -97,14 +97,14 @@ impl Protector {
                 "the configured data directory is not the one in use. {SKIP_ADVICE}"
             ));
         }
-        let current = self.step(live.binary, &live.launch).await?;
-        let mut steps = vec![self.step(task.target, &launch).await?];
+        let current = self.build_step(live.binary, &live.launch).await?;
+        let mut steps = vec![self.build_step(task.target, &launch).await?];
         steps.extend((task.target != live.binary).then(|| current.clone()));
         // `None` copies the live data. Step 0 is the new binary. If it failed on files that changed
         // during the copy, try once more.
-        let mut result = self.trial(task, live, None, steps.clone()).await?;
+        let mut result = self.run_trial(task, live, None, steps.clone()).await?;
         if !result.live.torn.is_empty() && result.inventory(0).is_err() {
-            result = self.trial(task, live, None, steps.clone()).await?;
+            result = self.run_trial(task, live, None, steps.clone()).await?;
         }
         let mut losses = result.live.suspected_losses(new_inventory(&result, 0)?);
         let mut new = 0;
@@ -112,7 +112,7 @@ impl Protector {
         // first gives an exact reference.
         if losses.iter().any(|loss| !task.policy.accepts(&loss.model)) {
             steps.insert(0, current);
-            result = self.trial(task, live, None, steps).await?;
+            result = self.run_trial(task, live, None, steps).await?;
             new = 1;
             let control = control_inventory(&result)?;
             let mut volatile = result.live.restart_losses(control);
@@ -140,7 +140,7 @@ impl Protector {
         live: &Baseline,
     ) -> Result<RollbackDecision, String> {
         let Some(data_dir) = self.data_dir_of(&live.launch) else {
-            let volatile = self.without_data_dir(live)?;
+            let volatile = self.losses_without_data_dir(live)?;
             let facts = RollbackFacts {
                 volatile,
                 ..RollbackFacts::default()
@@ -150,16 +150,16 @@ impl Protector {
         if self.restores_whole_directory(task.target).await {
             return Ok(RollbackDecision::default());
         }
-        let state = self.load().await?;
-        let current = self.step(live.binary, &live.launch).await?;
-        let old = self.old_step(&state, task.target, live).await?;
+        let state = self.load_state().await?;
+        let current = self.build_step(live.binary, &live.launch).await?;
+        let old = self.build_rollback_step(&state, task.target, live).await?;
         let result = self
-            .trial(task, live, None, vec![current.clone(), old])
+            .run_trial(task, live, None, vec![current.clone(), old])
             .await?;
         let control = control_inventory(&result)?;
         let unreadable = unreadable(control, result.inventory(1));
         let mut facts = RollbackFacts {
-            restorable: self.restorable(&state, task.target, &unreadable),
+            restorable: self.restorable_models(&state, task.target, &unreadable),
             volatile: result.live.restart_losses(control),
             unreadable,
             unchanged: BTreeSet::new(),
@@ -171,14 +171,14 @@ impl Protector {
                 ..current
             };
             let saved = self
-                .trial(task, live, Some(task.target), vec![step])
+                .run_trial(task, live, Some(task.target), vec![step])
                 .await?;
             let observed = saved.steps.first().and_then(|step| step.as_ref().ok());
-            for (model, then) in observed
+            for (model, earlier) in observed
                 .into_iter()
-                .flat_map(|Observed { digests, .. }| digests)
+                .flat_map(|StepOutput { digests, .. }| digests)
             {
-                if self.adapter.content_digest(model, &data_dir).await == Ok(*then) {
+                if self.adapter.content_digest(model, &data_dir).await == Ok(*earlier) {
                     facts.unchanged.insert(model.clone());
                 }
             }
@@ -195,13 +195,15 @@ impl Protector {
         baseline: &Baseline,
         is_exact: bool,
     ) -> Result<RollbackDecision, String> {
-        let state = self.load().await?;
+        let state = self.load_state().await?;
         if state.copy_of(task.target).is_none() {
             return Ok(RollbackDecision::default());
         }
         let tried = async {
-            let old = self.old_step(&state, task.target, baseline).await?;
-            self.trial(task, baseline, None, vec![old]).await
+            let old = self
+                .build_rollback_step(&state, task.target, baseline)
+                .await?;
+            self.run_trial(task, baseline, None, vec![old]).await
         };
         let mut unreadable = match tried.await {
             Ok(result) => unreadable(&baseline.inventory, result.inventory(0)),
@@ -212,7 +214,7 @@ impl Protector {
         // If the baseline is out of date or the model was being written to, a lower count may come
         // from ordinary deletes. Only an emptied table then counts.
         unreadable.retain(|loss| is_exact && !baseline.busy.contains(&loss.model) || loss.emptied);
-        let restorable = self.restorable(&state, task.target, &unreadable);
+        let restorable = self.restorable_models(&state, task.target, &unreadable);
         let facts = RollbackFacts {
             unchanged: if is_exact {
                 restorable.clone()
@@ -235,10 +237,12 @@ impl Protector {
         after: &Baseline,
     ) -> Result<Vec<Loss>, String> {
         let steps = vec![
-            self.step(before.binary, &before.launch).await?,
-            self.step(after.binary, &after.launch).await?,
+            self.build_step(before.binary, &before.launch).await?,
+            self.build_step(after.binary, &after.launch).await?,
         ];
-        let result = self.trial(task, before, Some(before.binary), steps).await?;
+        let result = self
+            .run_trial(task, before, Some(before.binary), steps)
+            .await?;
         Ok(control_inventory(&result)?.losses(new_inventory(&result, 1)?))
     }
 
@@ -251,7 +255,7 @@ impl Protector {
 
     /// Handles an unknown data directory. An in-memory database loses all of its records. For any
     /// other, this is a configuration error.
-    fn without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
+    fn losses_without_data_dir(&self, live: &Baseline) -> Result<Vec<Loss>, String> {
         if self.adapter.is_in_memory_without_data_dir() {
             Ok(live.inventory.losses(&Inventory::default()))
         } else {
@@ -262,7 +266,7 @@ impl Protector {
     }
 
     /// Returns the models in `losses` whose files can be restored from the copy that `target` left.
-    pub(super) fn restorable(
+    pub(super) fn restorable_models(
         &self,
         state: &State,
         target: Digest,
@@ -277,7 +281,7 @@ impl Protector {
 
     /// Returns the trial step for the rollback target. Under the built-in supervisor, it gets the
     /// arguments that it last ran with, as in a real rollback.
-    async fn old_step(
+    async fn build_rollback_step(
         &self,
         state: &State,
         target: Digest,
@@ -285,28 +289,33 @@ impl Protector {
     ) -> Result<Step, String> {
         let read = self.configured_launch.clone();
         let is_supervised = run_blocking(move || read().is_some()).await;
-        let then = state.copy_of(target).map(|copy| &copy.launch);
-        let then = then.filter(|then| {
-            is_supervised && self.data_dir_of(then) == self.data_dir_of(&live.launch)
+        let earlier = state.copy_of(target).map(|copy| &copy.launch);
+        let earlier = earlier.filter(|earlier| {
+            is_supervised && self.data_dir_of(earlier) == self.data_dir_of(&live.launch)
         });
-        self.step(target, then.unwrap_or(&live.launch)).await
+        self.build_step(target, earlier.unwrap_or(&live.launch))
+            .await
     }
 
-    async fn step(&self, binary: Digest, launch: &Launch) -> Result<Step, String> {
+    async fn build_step(&self, binary: Digest, launch: &Launch) -> Result<Step, String> {
         let name = binary.to_string();
-        let mut places: Vec<PathBuf> = match self.install.releases_dir() {
+        let mut candidates: Vec<PathBuf> = match self.install.releases_dir() {
             Some(releases) => vec![releases.join(&name)],
-            None => self.binaries.iter().map(|kept| kept.join(&name)).collect(),
+            None => self
+                .binaries
+                .iter()
+                .map(|directory| directory.join(&name))
+                .collect(),
         };
         if self
-            .load()
+            .load_state()
             .await?
             .last_known
             .is_some_and(|known| known.binary == binary)
         {
-            places.push(self.install.swap_path().to_owned());
+            candidates.push(self.install.swap_path().to_owned());
         }
-        let release = places.into_iter().find(|place| place.exists());
+        let release = candidates.into_iter().find(|candidate| candidate.exists());
         Ok(Step {
             release: release.ok_or_else(|| {
                 format!(
@@ -321,7 +330,7 @@ impl Protector {
 
     /// Runs `steps` on a copy of the live data. If `saved` names a binary, the source is instead
     /// the data that was saved when that binary was replaced.
-    async fn trial(
+    async fn run_trial(
         &self,
         task: &DataTask,
         baseline: &Baseline,
@@ -337,7 +346,7 @@ impl Protector {
                 saved,
                 steps,
                 address: super::replay::resolve_one(&self.address).await?,
-                memory_bytes: running.and_then(|life| trial::resident_bytes(life.pid)),
+                memory_bytes: running.and_then(|identity| trial::resident_bytes(identity.pid)),
                 start_timeout: task.start_timeout,
                 stop_timeout: task.stop_timeout,
                 daemon: ProcessIdentity::from_pid(std::process::id()),
@@ -376,7 +385,7 @@ fn rollback_note(new: &Inventory, old: Result<&Inventory, &str>) -> Option<Strin
         Ok(losses) if losses.is_empty() => return None,
         Ok(losses) => format!(
             "cannot read all that the new one writes ({})",
-            verdict::list(&losses)
+            verdict::format_losses(&losses)
         ),
         Err(_) => "does not start on the new one's data".to_owned(),
     };

@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep};
 use super::Protector;
 use super::helper::Job;
 use super::listener::{Control, Settings};
-use super::state::{Baseline, Hold, RowGaps};
+use super::state::{Baseline, RowGaps, WriteHold};
 use super::verdict::accept_flag;
 use crate::process::launch::argument;
 
@@ -65,7 +65,7 @@ impl Protector {
         baseline: &Baseline,
     ) -> Result<Option<String>, String> {
         let held = async {
-            let hold = match self.load().await?.hold {
+            let hold = match self.load_state().await?.hold {
                 Some(hold) => hold,
                 None => {
                     let Some(listener) = self.listener_settings(baseline).await? else {
@@ -74,8 +74,9 @@ impl Protector {
                     self.helper.run::<()>(Job::ProbeListener).await?;
                     self.control().clear_report()?;
                     let row_gaps = self.row_gaps(&RowGaps::new()).await;
-                    let hold = Hold { listener, row_gaps };
-                    self.update(|state| state.hold = Some(hold.clone())).await?;
+                    let hold = WriteHold { listener, row_gaps };
+                    self.update_state(|state| state.hold = Some(hold.clone()))
+                        .await?;
                     hold
                 }
             };
@@ -93,10 +94,10 @@ impl Protector {
     /// Lets the listener replay the stored writes and waits for it to finish. Pauses the plan if
     /// any writes were dropped.
     pub(super) async fn replay(&self) -> Result<DataOutcome, String> {
-        let Some(hold) = self.load().await?.hold else {
+        let Some(hold) = self.load_state().await?.hold else {
             return Ok(DataOutcome::default());
         };
-        self.update(|state| {
+        self.update_state(|state| {
             state
                 .restart
                 .iter_mut()
@@ -124,7 +125,7 @@ impl Protector {
                 }
             }
         }
-        self.update(|state| state.hold = None).await?;
+        self.update_state(|state| state.hold = None).await?;
         Ok(DataOutcome {
             notes,
             pause: report.dropped > 0,
@@ -133,13 +134,13 @@ impl Protector {
     }
 
     /// Called every second. Renews the listener's lease, and restarts a listener that was killed.
-    pub async fn tend(&self) {
+    pub async fn maintain_listener(&self) {
         if !self.may_hold_writes.swap(false, Ordering::Relaxed) {
             return;
         }
-        let tended = async {
+        let result = async {
             self.helper.clean_up().await?;
-            let Some(hold) = self.load().await?.hold else {
+            let Some(hold) = self.load_state().await?.hold else {
                 return Ok(());
             };
             self.may_hold_writes.store(true, Ordering::Relaxed);
@@ -151,7 +152,7 @@ impl Protector {
                 Ok(())
             }
         };
-        if let Err(why) = tended.await {
+        if let Err(why) = result.await {
             tracing::warn!(why, "cannot maintain the data checks");
         }
     }
@@ -177,7 +178,7 @@ impl Protector {
             if Instant::now() >= end {
                 return Err(format!(
                     "the write listener has {} statements left",
-                    control.pending()
+                    control.pending_count()
                 ));
             }
             sleep(POLL).await;
@@ -255,7 +256,8 @@ impl Protector {
                 .iter()
                 .map(|peer| self.adapter.row_counts(&peer.address)),
         );
-        let (Some(own), theirs) = tokio::join!(self.adapter.row_counts(&self.address), theirs)
+        let (Some(local_counts), theirs) =
+            tokio::join!(self.adapter.row_counts(&self.address), theirs)
         else {
             return RowGaps::new();
         };
@@ -265,9 +267,9 @@ impl Protector {
             .zip(&theirs)
             .filter_map(|(peer, tables)| Some((peer, tables.as_ref()?)))
         {
-            for table in own.keys().chain(tables.keys()) {
-                let [ours, theirs] =
-                    [&own, tables].map(|rows| rows.get(table).map_or(0, |n| n.cast_signed()));
+            for table in local_counts.keys().chain(tables.keys()) {
+                let [ours, theirs] = [&local_counts, tables]
+                    .map(|rows| rows.get(table).map_or(0, |n| n.cast_signed()));
                 if ours != theirs {
                     gaps.entry(peer.name.clone())
                         .or_default()

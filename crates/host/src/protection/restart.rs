@@ -25,7 +25,7 @@ use crate::inventory::Inventory;
 
 /// How long the record counts are sampled. Aegis retries an outgoing replicated write for 0.6 s, so
 /// sampling for longer before the stop lets those writes finish.
-pub const SETTLE: Duration = Duration::from_secs(1);
+pub const SAMPLE_DURATION: Duration = Duration::from_secs(1);
 /// Allows two consecutive updates to both be rolled back.
 const COPIES_KEPT: usize = 2;
 
@@ -42,7 +42,10 @@ impl Protector {
             Err(why) if is_recovery => outcome.notes.push(format!("data checks incomplete: {why}")),
             result => result?,
         }
-        outcome.protection.holds_writes = self.load().await.is_ok_and(|state| state.hold.is_some());
+        outcome.protection.holds_writes = self
+            .load_state()
+            .await
+            .is_ok_and(|state| state.hold.is_some());
         Ok(outcome)
     }
 
@@ -52,7 +55,7 @@ impl Protector {
         outcome: &mut DataOutcome,
         is_recovery: &mut bool,
     ) -> Result<(), String> {
-        let state = self.load().await?;
+        let state = self.load_state().await?;
         let has_leftover = state.restart.is_some();
         // After a failed update, the current binary's counts may already lack data.
         let failed = state
@@ -60,12 +63,12 @@ impl Protector {
             .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
         let follows_failure = failed.is_some();
         if has_leftover && !follows_failure {
-            self.update(|state| state.restart = None).await?;
+            self.update_state(|state| state.restart = None).await?;
         }
         let live = if follows_failure {
             None
         } else {
-            self.observe().await?
+            self.take_baseline().await?
         };
         let is_live = live.is_some();
         let is_exact = is_live
@@ -90,7 +93,7 @@ impl Protector {
             .notes
             .extend(self.hold_writes(&task, &baseline).await?);
         if is_live {
-            (baseline.inventory, baseline.busy) = self.sample(SETTLE).await;
+            (baseline.inventory, baseline.busy) = self.sample_inventory(SAMPLE_DURATION).await;
         }
         if baseline.replicates && !self.is_holding() {
             baseline.busy.insert(REPLICATED_MODEL.to_owned());
@@ -121,15 +124,15 @@ impl Protector {
             .data_dir_of(&restart.baseline.launch)
             .filter(|_| !restart.files_done && !restart.task.policy.recovery)
         {
-            self.helper.run::<()>(Job::CheckRoom(data_dir)).await?;
+            self.helper.run::<()>(Job::CheckDiskSpace(data_dir)).await?;
         }
         let can_stay_down = self.process.check_can_stay_stopped().await.is_ok();
         outcome.protection = Protection {
-            compares: true,
+            comparison_due: true,
             stays_down: can_stay_down && !restart.files_done,
             holds_writes: false,
         };
-        self.update(|state| state.restart = Some(restart.clone()))
+        self.update_state(|state| state.restart = Some(restart.clone()))
             .await?;
         // If the process manager cannot keep the database stopped, copy the drained node's data
         // now. A restore cannot be done early, and relies on the start lock instead.
@@ -156,7 +159,8 @@ impl Protector {
             // Without a rehearsal, restore the models that the operator named in `--accept-loss`.
             let mut accepted = baseline.inventory.losses(&Inventory::default());
             accepted.retain(|loss| task.policy.accepts(&loss.model));
-            restart.restore = Some(self.restorable(&self.load().await?, task.target, &accepted));
+            restart.restore =
+                Some(self.restorable_models(&self.load_state().await?, task.target, &accepted));
         } else if is_live {
             let decision = match self.rehearse_rollback(task, baseline).await {
                 Err(why) if task.policy.recovery => RollbackDecision {
@@ -174,7 +178,7 @@ impl Protector {
     /// Whether this binary must be installed without execute permission (the start lock), because
     /// its data may have to be restored first.
     pub async fn awaits_restore(&self, binary: Digest) -> bool {
-        let restart = self.load().await.unwrap_or_default().restart;
+        let restart = self.load_state().await.unwrap_or_default().restart;
         restart.is_some_and(|restart| {
             restart.task.target == binary && !restart.files_done && restart.may_restore()
         })
@@ -184,7 +188,7 @@ impl Protector {
     pub async fn before_start(&self, binary: Digest, is_running: bool) -> Result<(), Failure> {
         // An unreadable state file already fails the other data checks. It must not also keep the
         // database down.
-        let Some(mut restart) = self.load().await.unwrap_or_default().restart else {
+        let Some(mut restart) = self.load_state().await.unwrap_or_default().restart else {
             return Ok(());
         };
         if binary != restart.task.target {
@@ -202,7 +206,8 @@ impl Protector {
         let is_recovery = restart.task.policy.recovery;
         restart.is_started = true;
         let prepared = if restart.files_done || is_running {
-            self.update(|state| state.restart = Some(restart)).await
+            self.update_state(|state| state.restart = Some(restart))
+                .await
         } else {
             self.copy_and_restore(restart).await
         };
@@ -214,7 +219,7 @@ impl Protector {
                 );
                 let note = format!("data was not copied or restored: {why}");
                 // A full disk must not keep the database down.
-                let _ = self.update(|state| state.notes.push(note)).await;
+                let _ = self.update_state(|state| state.notes.push(note)).await;
                 Ok(())
             }
             result => result.map_err(permanent_failure),
@@ -234,7 +239,7 @@ impl Protector {
                 notes: vec![format!("data checks incomplete: {why}")],
             });
             restart.restore = Some(decision.restore);
-            self.update(|state| {
+            self.update_state(|state| {
                 state.restart = Some(restart.clone());
                 state.notes.extend(decision.notes);
             })
@@ -242,11 +247,11 @@ impl Protector {
         }
         let Restart { task, baseline, .. } = &restart;
         let models = restart.restore.clone().unwrap_or_default();
-        let mut kept = self.load().await?.copies;
+        let mut retained_copies = self.load_state().await?.copies;
         if !task.is_rollback {
-            kept.retain(|copy| copy.binary != baseline.binary);
-            kept.push(baseline.clone());
-            kept.drain(..kept.len().saturating_sub(COPIES_KEPT));
+            retained_copies.retain(|copy| copy.binary != baseline.binary);
+            retained_copies.push(baseline.clone());
+            retained_copies.drain(..retained_copies.len().saturating_sub(COPIES_KEPT));
         }
         let files = models
             .iter()
@@ -258,7 +263,7 @@ impl Protector {
                 baseline.binary.to_string()
             },
             id: format!("{}-{}", task.generation, task.target),
-            keep: kept.iter().map(|copy| copy.binary).collect(),
+            keep: retained_copies.iter().map(|copy| copy.binary).collect(),
             restore: Restore {
                 from: task.target,
                 files: files.collect(),
@@ -281,9 +286,9 @@ impl Protector {
             )
         };
         restart.files_done = true;
-        self.update(|state| {
+        self.update_state(|state| {
             state.notes.extend(models.iter().map(restored));
-            (state.copies, state.restart) = (kept, Some(restart));
+            (state.copies, state.restart) = (retained_copies, Some(restart));
         })
         .await
     }

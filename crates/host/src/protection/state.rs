@@ -32,7 +32,7 @@ pub struct State {
     /// The baseline of each saved copy of the data directory, oldest first.
     pub copies: Vec<Baseline>,
     /// Set while replicated writes are stored.
-    pub hold: Option<Hold>,
+    pub hold: Option<WriteHold>,
     /// Findings that have not been reported to the operator yet.
     pub notes: Vec<String>,
 }
@@ -66,7 +66,7 @@ pub struct Restart {
 
 /// The state of the listener that stores the peers' replicated writes while the database is down.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Hold {
+pub struct WriteHold {
     pub listener: super::listener::Settings,
     /// By how many rows each table differed from each peer's before the restart.
     pub row_gaps: RowGaps,
@@ -98,15 +98,15 @@ impl State {
 }
 
 impl Protector {
-    pub(super) async fn load(&self) -> Result<State, String> {
+    pub(super) async fn load_state(&self) -> Result<State, String> {
         let path = self.helper.directory.join("state.json");
         let state = run_blocking(move || json_file::read(&path)).await;
         Ok(state.map_err(describe)?.unwrap_or_default())
     }
 
     /// Applies a change and persists it. Only one effect runs at a time, so no lock is needed.
-    pub(super) async fn update(&self, change: impl FnOnce(&mut State)) -> Result<(), String> {
-        let mut state = self.load().await?;
+    pub(super) async fn update_state(&self, change: impl FnOnce(&mut State)) -> Result<(), String> {
+        let mut state = self.load_state().await?;
         change(&mut state);
         let helper = self.helper.clone();
         run_blocking(move || {
@@ -118,7 +118,7 @@ impl Protector {
 
     /// Takes a baseline from the running database. Returns `None` if it is unhealthy or cannot be
     /// counted.
-    pub(super) async fn observe(&self) -> Result<Option<Baseline>, String> {
+    pub(super) async fn take_baseline(&self) -> Result<Option<Baseline>, String> {
         if !self.adapter.health().await.healthy {
             return Ok(None);
         }
@@ -144,7 +144,10 @@ impl Protector {
     }
 
     /// Counts repeatedly for `duration`. Returns the last inventory and the models that changed.
-    pub(super) async fn sample(&self, duration: Duration) -> (Inventory, BTreeSet<String>) {
+    pub(super) async fn sample_inventory(
+        &self,
+        duration: Duration,
+    ) -> (Inventory, BTreeSet<String>) {
         let end = Instant::now() + duration;
         let (mut last, mut busy) = (self.adapter.inventory().await, BTreeSet::new());
         loop {

@@ -22,7 +22,7 @@ use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
 use super::copies;
-use super::helper::{failure, succeed, tool};
+use super::helper::{describe_failure, run_tool, tool_command};
 use super::verdict::LiveCounts;
 use crate::adapter::Adapter;
 use crate::install::Install;
@@ -34,7 +34,7 @@ use crate::supervisor::log;
 
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.
-const PRIVATE: &str = "/dev/shm";
+const PRIVATE_TMPFS: &str = "/dev/shm";
 const POLL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
 const LOG_LINE_CHARS: usize = 160;
@@ -68,7 +68,7 @@ pub struct Step {
 
 /// The record counts and content digests that one step found.
 #[derive(Debug, Serialize, Deserialize)]
-pub struct Observed {
+pub struct StepOutput {
     pub inventory: Inventory,
     pub digests: BTreeMap<String, Digest>,
 }
@@ -77,7 +77,7 @@ pub struct Observed {
 pub struct TrialResult {
     pub live: LiveCounts,
     /// The result of each step, up to and including the first that failed.
-    pub steps: Vec<Result<Observed, String>>,
+    pub steps: Vec<Result<StepOutput, String>>,
 }
 
 impl TrialResult {
@@ -93,12 +93,12 @@ impl TrialResult {
 }
 
 pub fn resident_bytes(pid: u32) -> Option<u64> {
-    kilobytes(&format!("/proc/{pid}/status"), "VmRSS:")
+    read_proc_bytes(&format!("/proc/{pid}/status"), "VmRSS:")
 }
 
 /// Checks that this host allows the namespaces and mounts that a trial needs.
 pub async fn probe() -> Result<(), String> {
-    succeed(unshare().args([
+    run_tool(unshare().args([
         "sh",
         "-c",
         "ip link set lo up && mount -t tmpfs tmpfs /dev/shm",
@@ -119,7 +119,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
         .memory_bytes
         .unwrap_or_else(|| copies::data_bytes(source));
     if let Some(available) =
-        kilobytes("/proc/meminfo", "MemAvailable:").filter(|free| *free < needed)
+        read_proc_bytes("/proc/meminfo", "MemAvailable:").filter(|free| *free < needed)
     {
         return Err(format!(
             "it needs {} MiB of memory and {} MiB are available",
@@ -169,7 +169,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
 }
 
 fn unshare() -> Command {
-    let mut command = tool("unshare");
+    let mut command = tool_command("unshare");
     if !geteuid().is_root() {
         command.arg("--map-root-user");
     }
@@ -184,7 +184,7 @@ fn unshare() -> Command {
     command
 }
 
-async fn enter_namespaces() -> Result<Vec<Result<Observed, String>>, String> {
+async fn enter_namespaces() -> Result<Vec<Result<StepOutput, String>>, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = unshare();
     command
@@ -205,7 +205,7 @@ async fn enter_namespaces() -> Result<Vec<Result<Observed, String>>, String> {
         .wait_with_output()
         .await
         .map_err(|error| error.to_string())?;
-    serde_json::from_slice(&output.stdout).map_err(|_| failure("the sandbox", &output))
+    serde_json::from_slice(&output.stdout).map_err(|_| describe_failure("the sandbox", &output))
 }
 
 /// The first process inside the namespaces. Prints the result of each step as JSON.
@@ -226,7 +226,7 @@ pub async fn run_isolated(
     isolate(&trial.data_dir).await?;
     let mut results = Vec::new();
     for (index, step) in trial.steps.iter().enumerate() {
-        let directory = Path::new(PRIVATE).join(index.to_string());
+        let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut child = start(step, &directory, install).await?;
         let mut result = observe(&mut child, trial, step, adapter).await;
         if result.is_ok() && index + 1 < trial.steps.len() {
@@ -243,23 +243,24 @@ pub async fn run_isolated(
 }
 
 async fn isolate(data_dir: &Path) -> Result<(), String> {
-    succeed(tool("ip").args(["link", "set", "lo", "up"])).await?;
+    run_tool(tool_command("ip").args(["link", "set", "lo", "up"])).await?;
     // Makes every address local, so the database can bind the one in its arguments.
-    succeed(tool("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
+    run_tool(tool_command("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
     // The rest is best effort: the host may lack IPv6, or /proc may be read-only.
-    let _ = succeed(tool("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"])).await;
+    let _ = run_tool(tool_command("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"]))
+        .await;
     let _ = fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
     let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
     // If memory runs out, the kernel kills the rehearsal before the live database.
     let _ = fs::write("/proc/self/oom_score_adj", "1000");
-    succeed(
-        tool("mount")
+    run_tool(
+        tool_command("mount")
             .arg("--bind")
             .arg(copies::scratch(data_dir))
             .arg(data_dir),
     )
     .await?;
-    succeed(tool("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE])).await
+    run_tool(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await
 }
 
 async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child, String> {
@@ -272,8 +273,8 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
         .map_err(failed)?;
     if install.link().is_some() {
         fs::create_dir(&release).map_err(failed)?;
-        succeed(
-            tool("mount")
+        run_tool(
+            tool_command("mount")
                 .args(["--bind", "-o", "ro"])
                 .arg(&step.release)
                 .arg(&release),
@@ -313,7 +314,7 @@ async fn observe(
     trial: &Trial,
     step: &Step,
     adapter: &Adapter,
-) -> Result<Observed, String> {
+) -> Result<StepOutput, String> {
     let mut last_probe = String::new();
     let healthy = async {
         loop {
@@ -349,7 +350,7 @@ async fn observe(
             digests.insert(model.clone(), digest);
         }
     }
-    Ok(Observed { inventory, digests })
+    Ok(StepOutput { inventory, digests })
 }
 
 /// Stops the database with SIGTERM and waits for it to save its data, which the next step reads.
@@ -390,7 +391,7 @@ fn with_log(why: String, path: &Path) -> String {
 }
 
 /// Reads a size from a `/proc` file, in bytes.
-fn kilobytes(path: &str, label: &str) -> Option<u64> {
+fn read_proc_bytes(path: &str, label: &str) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     let value = text.lines().find_map(|line| line.strip_prefix(label))?;
     Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)

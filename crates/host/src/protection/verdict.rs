@@ -63,7 +63,7 @@ pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
     first
 }
 
-pub fn list(losses: &[Loss]) -> String {
+pub fn format_losses(losses: &[Loss]) -> String {
     let each: Vec<_> = losses.iter().map(Loss::to_string).collect();
     each.join("; ")
 }
@@ -85,7 +85,7 @@ pub fn judge_upgrade(losses: Vec<Loss>, policy: &DataPolicy) -> Result<Vec<Strin
         let flag = accept_flag(policy, refused.iter().map(|loss| loss.model.as_str()));
         return Err(format!(
             "the restart would lose data ({}). To proceed anyway, add {flag}",
-            list(&refused)
+            format_losses(&refused)
         ));
     }
     let note = |loss| format!("accepted loss of {loss}");
@@ -188,7 +188,10 @@ mod tests {
             "keys=9 vault=2 timeseries=4 graph=3",
         );
         live.torn.insert("graph".to_owned());
-        assert_eq!(list(&live.restart_losses(&control)), "vault: 1 of 1");
+        assert_eq!(
+            format_losses(&live.restart_losses(&control)),
+            "vault: 1 of 1"
+        );
     }
 
     #[test]
@@ -197,7 +200,7 @@ mod tests {
         assert!(live.suspected_losses(&inventory("vault=0")).is_empty());
         live.fill_gaps(&inventory("vault=1"));
         assert_eq!(
-            list(&live.suspected_losses(&inventory("vault=0"))),
+            format_losses(&live.suspected_losses(&inventory("vault=0"))),
             "vault: 1 of 1"
         );
     }

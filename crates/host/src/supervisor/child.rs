@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::log;
 use super::protocol::ProcessExit;
-use crate::files::{Error, at};
+use crate::files::{Error, io_context};
 use crate::process::launch::Launch;
 use crate::process::{ProcessIdentity, proc};
 use crate::{files, session};
@@ -40,12 +40,15 @@ pub struct DatabaseProcess {
 impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`.
     pub async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
-        let failed = |doing| at(doing, program);
+        let failed = |doing| io_context(doing, program);
         let path = log.to_owned();
         let log = files::run_blocking(move || log::open(&path)).await?;
         // `spawn` returns the same error for a missing binary and a missing directory.
         let metadata = tokio::fs::metadata(&launch.working_dir).await;
-        metadata.map_err(at("enter the working directory", &launch.working_dir))?;
+        metadata.map_err(io_context(
+            "enter the working directory",
+            &launch.working_dir,
+        ))?;
         let mut command = Command::new(program);
         command
             .args(&launch.arguments)
@@ -107,11 +110,11 @@ impl DatabaseProcess {
             }
         };
         ProcessExit {
-            life: self.identity,
+            identity: self.identity,
             code: status.and_then(|status| status.code()),
             signal: status.and_then(|status| status.signal()),
-            lived_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
-            asked: self.stopping,
+            uptime_ms: u64::try_from(self.uptime().as_millis()).unwrap_or(u64::MAX),
+            stop_requested: self.stopping,
         }
     }
 

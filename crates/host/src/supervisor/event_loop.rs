@@ -56,7 +56,7 @@ pub struct SupervisorLoop {
     database: Option<DatabaseProcess>,
     /// The digest in the last start request. That binary may run even if the allowlist does not
     /// include it.
-    expected: Option<Digest>,
+    expected_digest: Option<Digest>,
     backoff: Backoff,
     /// When the database is next started automatically.
     start_at: Option<Instant>,
@@ -67,7 +67,7 @@ pub struct SupervisorLoop {
     /// The last log rotation error, kept so that it is logged only once.
     log_problem: Option<String>,
     /// The cached comparison with the configuration, and when it was made.
-    configured: Option<(Instant, ConfigComparison)>,
+    config_comparison: Option<(Instant, ConfigComparison)>,
     /// Stop requests that are waiting for the database to exit, with their deadlines.
     pending_stops: Vec<(Instant, oneshot::Sender<Reply>)>,
     /// A newer aegis-updates binary to re-execute. Setting it ends the loop.
@@ -97,7 +97,7 @@ impl SupervisorLoop {
         }
         let start_delay = match state.desired {
             DesiredState::Up => Duration::ZERO,
-            DesiredState::Down => settings.back_after,
+            DesiredState::Down => settings.auto_start_after,
         };
         let start_at = database.is_none().then(|| Instant::now() + start_delay);
         Ok(Self {
@@ -107,14 +107,14 @@ impl SupervisorLoop {
             state,
             digests,
             database,
-            expected: None,
+            expected_digest: None,
             backoff: Backoff::default(),
             start_at,
             restarts: 0,
             last_exit: None,
             problem: None,
             log_problem: None,
-            configured: None,
+            config_comparison: None,
             pending_stops: Vec::new(),
             reexec_path: None,
         })
@@ -166,7 +166,7 @@ impl SupervisorLoop {
                 self.refresh_comparison().await;
                 self.send_reply(reply, Outcome::Done);
             }
-            Request::Renew => {
+            Request::Reexec => {
                 let stops = |database: &DatabaseProcess| database.stopping;
                 let outcome = if self.database.as_ref().is_some_and(stops) {
                     Outcome::StillStopping
@@ -182,19 +182,19 @@ impl SupervisorLoop {
             }
             Request::Start {
                 expected,
-                with,
+                launch_config,
                 installed,
             } => {
                 if let Some(installed) = installed {
                     self.digests.insert(installed);
                 }
                 self.set_desired(DesiredState::Up).await;
-                self.expected = Some(expected);
+                self.expected_digest = Some(expected);
                 self.backoff.reset();
                 let outcome = match &self.database {
                     Some(database) if database.stopping => Outcome::StillStopping,
                     Some(_) => Outcome::Done,
-                    None => self.start(Some(with)).await,
+                    None => self.start(Some(launch_config)).await,
                 };
                 self.send_reply(reply, outcome);
             }
@@ -202,7 +202,7 @@ impl SupervisorLoop {
     }
 
     async fn refresh_comparison(&mut self) {
-        let known = self.configured.as_ref();
+        let known = self.config_comparison.as_ref();
         if known.is_some_and(|(at, _)| at.elapsed() < COMPARISON_CACHE_TTL) {
             return;
         }
@@ -216,11 +216,11 @@ impl SupervisorLoop {
             )
         });
         let configured = match compared.await {
-            Ok(None) => ConfigComparison::AsItRuns,
-            Ok(Some(how)) => ConfigComparison::Otherwise { how },
+            Ok(None) => ConfigComparison::Matches,
+            Ok(Some(how)) => ConfigComparison::Differs { difference: how },
             Err(why) => ConfigComparison::Unreadable { why },
         };
-        self.configured = Some((Instant::now(), configured));
+        self.config_comparison = Some((Instant::now(), configured));
     }
 
     async fn set_desired(&mut self, desired: DesiredState) {
@@ -236,7 +236,7 @@ impl SupervisorLoop {
     fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
         self.problem = None;
         let Some(database) = &mut self.database else {
-            self.start_at = Some(Instant::now() + self.settings.back_after);
+            self.start_at = Some(Instant::now() + self.settings.auto_start_after);
             return self.send_reply(reply, Outcome::Done);
         };
         self.start_at = None;
@@ -254,15 +254,15 @@ impl SupervisorLoop {
         tracing::info!(?exit, "database exited");
         self.database = None;
         self.set_database(None).await;
-        let uptime = Duration::from_millis(exit.lived_ms);
-        let requested = exit.asked;
+        let uptime = Duration::from_millis(exit.uptime_ms);
+        let requested = exit.stop_requested;
         self.last_exit = Some(exit);
         for (_, reply) in std::mem::take(&mut self.pending_stops) {
             self.send_reply(reply, Outcome::Done);
         }
         let now = Instant::now();
         let delay = match self.state.desired {
-            DesiredState::Down => self.settings.back_after,
+            DesiredState::Down => self.settings.auto_start_after,
             // The exit was requested, and a start request has arrived since. This is not a crash.
             DesiredState::Up if requested => Duration::ZERO,
             DesiredState::Up => self.backoff.record_failure(now, uptime),
@@ -301,12 +301,12 @@ impl SupervisorLoop {
 
     /// Starts an allowed binary, and schedules a retry on failure. `launch_config` is `Some` if the
     /// daemon requested the start, and `None` for an automatic one.
-    async fn start(&mut self, with: Option<LaunchConfig>) -> Outcome {
+    async fn start(&mut self, launch_config: Option<LaunchConfig>) -> Outcome {
         self.start_at = None;
         self.rotate_log().await;
-        let outcome = match self.select_binary(with.is_some()).await {
+        let outcome = match self.select_binary(launch_config.is_some()).await {
             Err(why) => Outcome::NotAllowed { why },
-            Ok(program) => match self.spawn_database(&program, with).await {
+            Ok(program) => match self.spawn_database(&program, launch_config).await {
                 Ok(()) => {
                     self.problem = program.fallback_reason;
                     Outcome::Done
@@ -332,7 +332,7 @@ impl SupervisorLoop {
     /// package upgrade, it falls back to the last good binary among the backups.
     async fn select_binary(&self, requested: bool) -> Result<AllowedBinary, String> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
-        let expected = self.expected;
+        let expected = self.expected_digest;
         let selection = files::run_blocking(move || {
             let allowed = state::allowed(&settings.data_dir).map_err(|error| {
                 format!(
@@ -341,7 +341,7 @@ impl SupervisorLoop {
                 )
             })?;
             let path = settings.install_path.clone();
-            let why = match digests.of_path(&path) {
+            let why = match digests.hash_path(&path) {
                 Err(error) => format!("{error}: {}", error.source),
                 Ok(found) => {
                     let may_run = match (requested, &allowed) {
@@ -364,7 +364,7 @@ impl SupervisorLoop {
             };
             let backups = allowed.into_iter().flatten().filter(|_| !requested);
             let mut backups = backups.map(|digest| (settings.backup_path(&digest), digest));
-            let good = backups.find(|(path, digest)| digests.of_path(path).ok() == Some(*digest));
+            let good = backups.find(|(path, digest)| digests.hash_path(path).ok() == Some(*digest));
             match good {
                 Some((path, digest)) => Ok(AllowedBinary {
                     path,
@@ -385,10 +385,14 @@ impl SupervisorLoop {
 
     /// Chooses the launch settings. A plan's start reloads the configuration. A rollback or an
     /// automatic restart reuses the binary's earlier settings, if they are known.
-    async fn select_launch(&mut self, digest: &Digest, with: Option<LaunchConfig>) -> Launch {
-        let before = match with {
+    async fn select_launch(
+        &mut self,
+        digest: &Digest,
+        launch_config: Option<LaunchConfig>,
+    ) -> Launch {
+        let before = match launch_config {
             Some(LaunchConfig::Configured { .. }) => None,
-            Some(LaunchConfig::Before { plan }) => self.state.launch_of(digest, plan),
+            Some(LaunchConfig::Previous { plan }) => self.state.launch_of(digest, plan),
             None => self.state.launch_of(digest, None),
         };
         if let Some(before) = before {
@@ -412,15 +416,15 @@ impl SupervisorLoop {
     async fn spawn_database(
         &mut self,
         program: &AllowedBinary,
-        with: Option<LaunchConfig>,
+        launch_config: Option<LaunchConfig>,
     ) -> Result<(), String> {
-        let launch = self.select_launch(&program.digest, with).await;
+        let launch = self.select_launch(&program.digest, launch_config).await;
         let database = DatabaseProcess::start(&program.path, &launch, &self.settings.log)
             .await
             .map_err(|error| format!("{error}: {}", error.source))?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
         let running = files::run_blocking(move || {
-            proc::open_executable(pid).and_then(|file| digests.of_file(&file))
+            proc::open_executable(pid).and_then(|file| digests.hash_file(&file))
         });
         // If the file was replaced between the check and the start, an unverified binary is
         // running.
@@ -438,9 +442,9 @@ impl SupervisorLoop {
             Some(why) => tracing::error!(pid, %digest, "{why}"),
         }
         self.state.started = Some(database.identity);
-        let plan = match with {
+        let plan = match launch_config {
             Some(LaunchConfig::Configured { plan }) => Some(plan),
-            Some(LaunchConfig::Before { .. }) | None => None,
+            Some(LaunchConfig::Previous { .. }) | None => None,
         };
         self.state.record_launch(Some(digest), launch, plan);
         self.state.installed = self.digests.cached_at(&program.path, &digest);
@@ -491,9 +495,9 @@ impl SupervisorLoop {
             last_exit: self.last_exit.clone(),
             crash_loop: self.backoff.is_crash_loop(Instant::now()),
             problem: self.problem.clone(),
-            is_ours: self.state.started == self.state.database,
-            configured: self
-                .configured
+            started_by_supervisor: self.state.started == self.state.database,
+            config_comparison: self
+                .config_comparison
                 .as_ref()
                 .map(|(_, configured)| configured.clone()),
         }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::files::{Error, at};
+use crate::files::{Error, io_context};
 
 const DEV_NULL: &str = "/dev/null";
 /// The most that `tail` reads. It holds about a thousand typical lines and fits in one message
@@ -26,7 +26,7 @@ pub fn open(path: &Path) -> Result<File, Error> {
         tracing::error!(%error, path = %path.display(), "failed to open the log file; output is discarded until the next start");
         OpenOptions::new().write(true).open(DEV_NULL)
     })
-    .map_err(at("open", DEV_NULL.as_ref()))
+    .map_err(io_context("open", DEV_NULL.as_ref()))
 }
 
 /// Rotates the log if it exceeds `size_max`, and returns whether it did.
@@ -46,12 +46,12 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
         let from = numbered(path, number);
         if from.exists() {
             let to = numbered(path, number + 1);
-            fs::rename(&from, &to).map_err(at("rename to", &to))?;
+            fs::rename(&from, &to).map_err(io_context("rename to", &to))?;
         }
     }
     let copied = if older > 0 {
         let first = numbered(path, 1);
-        fs::copy(path, &first).map_err(at("copy the log to", &first))
+        fs::copy(path, &first).map_err(io_context("copy the log to", &first))
     } else {
         Ok(0)
     };
@@ -61,7 +61,7 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
         .write(true)
         .open(path)
         .and_then(|file| file.set_len(0))
-        .map_err(at("truncate the log", path))?;
+        .map_err(io_context("truncate the log", path))?;
     copied.map(|_| true)
 }
 
@@ -84,7 +84,7 @@ pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
 }
 
 fn numbered(path: &Path, number: u32) -> PathBuf {
-    crate::files::beside(path, "", &format!(".{number}"))
+    crate::files::sibling_path(path, "", &format!(".{number}"))
 }
 
 #[cfg(test)]

@@ -36,8 +36,8 @@ pub use self::event_loop::SettingsLoader;
 pub use self::protocol::DesiredState;
 pub use self::protocol::{ConfigComparison, Outcome, Reply, Request, Status};
 pub(crate) use self::state::SupervisorState;
-pub use self::state::write_allowed;
-use super::files::{self, at};
+pub use self::state::write_allowlist;
+use super::files::{self, io_context};
 
 const DIRECTORY_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -59,8 +59,11 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
     // good enough.
     let _ = rustix::process::setsid();
     let signals = |kind| {
-        signal(kind)
-            .map_err(|error| Error::Io(at("install signal handlers in", Path::new("/"))(error)))
+        signal(kind).map_err(|error| {
+            Error::Io(io_context("install signal handlers in", Path::new("/"))(
+                error,
+            ))
+        })
     };
     // Installing a handler keeps SIGHUP from terminating the process. The stream is never read.
     let _hangup = signals(SignalKind::hangup())?;
@@ -120,11 +123,11 @@ async fn wait_until_removed(lock: &File, directory: &Path) {
 /// Locks the directory itself, because creating a lock file would fail on a full disk.
 fn lock(path: &Path) -> Result<File, Error> {
     let file = File::open(path)
-        .map_err(at("open", path))
+        .map_err(io_context("open", path))
         .map_err(Error::Io)?;
     match file.try_lock() {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Error::AlreadyRunning),
-        Err(TryLockError::Error(error)) => Err(Error::Io(at("lock", path)(error))),
+        Err(TryLockError::Error(error)) => Err(Error::Io(io_context("lock", path)(error))),
     }
 }

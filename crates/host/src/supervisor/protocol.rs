@@ -19,7 +19,8 @@ pub enum Request {
     Status,
     /// Asks the supervisor to re-execute itself if its binary was replaced. Sent when a daemon
     /// starts, and rejected while the database is stopping.
-    Renew,
+    #[serde(rename = "renew")]
+    Reexec,
     /// Stops the database with a single SIGTERM. It stays down until a `Start` arrives or
     /// `Settings::auto_start_after` elapses.
     Stop {
@@ -30,7 +31,8 @@ pub enum Request {
     Start {
         expected: Digest,
         /// Whether to use the current configuration or the binary's earlier settings.
-        with: LaunchConfig,
+        #[serde(rename = "with")]
+        launch_config: LaunchConfig,
         /// The digest that the daemon has already computed for the installed file. Hashing a large
         /// file again on a slow disk would take minutes.
         #[serde(default)]
@@ -92,10 +94,12 @@ pub struct Status {
     pub problem: Option<String>,
     /// Whether a built-in supervisor started the running process. If not, the process has settings
     /// that did not come from the configuration.
-    pub is_ours: bool,
+    #[serde(rename = "is_ours")]
+    pub started_by_supervisor: bool,
     /// `None` until the first comparison.
     #[serde(default)]
-    pub configured: Option<ConfigComparison>,
+    #[serde(rename = "configured")]
+    pub config_comparison: Option<ConfigComparison>,
 }
 
 /// How the configuration compares with the running process, and so what the next planned start
@@ -104,9 +108,14 @@ pub struct Status {
 #[serde(tag = "is", rename_all = "snake_case")]
 pub enum ConfigComparison {
     /// The process matches the configuration.
-    AsItRuns,
+    #[serde(rename = "as_it_runs")]
+    Matches,
     /// The process differs from the configuration.
-    Otherwise { how: String },
+    #[serde(rename = "otherwise")]
+    Differs {
+        #[serde(rename = "how")]
+        difference: String,
+    },
     /// The configuration could not be loaded, for example because of a syntax error.
     Unreadable { why: String },
 }
@@ -115,12 +124,15 @@ pub enum ConfigComparison {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProcessExit {
     /// The process that exited.
-    pub life: ProcessIdentity,
+    #[serde(rename = "life")]
+    pub identity: ProcessIdentity,
     /// `code` and `signal` are both `None` for a process adopted from another parent, because only
     /// the parent can read the exit status.
     pub code: Option<i32>,
     pub signal: Option<i32>,
-    pub lived_ms: u64,
+    #[serde(rename = "lived_ms")]
+    pub uptime_ms: u64,
     /// Whether the supervisor had asked the process to stop.
-    pub asked: bool,
+    #[serde(rename = "asked")]
+    pub stop_requested: bool,
 }

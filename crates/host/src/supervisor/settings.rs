@@ -42,7 +42,8 @@ pub struct Settings {
     /// How long a stopped database stays down without a start request. A start normally follows a
     /// stop within moments, so after this long the daemon is presumed dead and the supervisor
     /// starts the database.
-    pub back_after: Duration,
+    #[serde(rename = "back_after")]
+    pub auto_start_after: Duration,
     /// Sends SIGKILL if a stop times out. Killing the database while it is saving loses data.
     pub kill_after_stop_timeout: bool,
     /// Stops the database before exiting on a signal. This is for a container's PID 1, whose exit
@@ -77,7 +78,7 @@ impl Settings {
             environment: BTreeMap::new(),
             log_size_max: 50 << 20,
             logs_kept: 5,
-            back_after: Duration::from_secs(60),
+            auto_start_after: Duration::from_secs(60),
             kill_after_stop_timeout: false,
             foreground: false,
             owner: None,

@@ -35,8 +35,8 @@ pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     let path = path(&data_dir);
     let mut failed = false;
     loop {
-        let at = path.clone();
-        let listening = files::run_blocking(move || listen(&at)).await;
+        let socket_path = path.clone();
+        let listening = files::run_blocking(move || listen(&socket_path)).await;
         match listening.and_then(|(socket, inode)| Ok((UnixListener::from_std(socket)?, inode))) {
             Ok((listener, inode)) => {
                 failed = false;

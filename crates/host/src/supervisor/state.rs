@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::protocol::DesiredState;
 use super::settings::Settings;
 use crate::binary::KnownDigest;
-use crate::files::{Error, at};
+use crate::files::{Error, io_context};
 use crate::json_file;
 use crate::json_file::{read, write};
 use crate::process::launch::Launch;
@@ -87,7 +87,7 @@ impl SupervisorState {
         };
         if !state.database.is_some_and(ProcessIdentity::is_running) {
             state.database = find_unrecorded_database(settings)
-                .map_err(at("list the processes in", Path::new("/proc")))?;
+                .map_err(io_context("list the processes in", Path::new("/proc")))?;
         }
         Ok(state)
     }
@@ -112,11 +112,11 @@ impl SupervisorState {
     }
 
     fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
-        let of = |wanted: Option<&Digest>| {
+        let newest_for = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
             newest_first.find(|launched| launched.digest.as_ref() == wanted)
         };
-        of(Some(digest)).or_else(|| of(None))
+        newest_for(Some(digest)).or_else(|| newest_for(None))
     }
 
     pub fn newest_launch(&self) -> Option<&Launch> {
@@ -160,17 +160,17 @@ struct Allowlist {
 
 /// Writes the allowlist: the binaries that the supervisor may start without a request from the
 /// daemon, in order of preference. Blocking.
-pub fn write_allowed(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
+pub fn write_allowlist(data_dir: &Path, digests: &[Digest]) -> Result<(), Error> {
     let allowed = Allowlist {
         digests: digests.to_vec(),
     };
-    write(&allowed_path(data_dir), &allowed)
+    write(&allowlist_path(data_dir), &allowed)
 }
 
 /// Reads the allowlist. Returns `None` if no daemon has written one, in which case any installed
 /// binary may run. Blocking.
 pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
-    let allowed: Option<Allowlist> = read(&allowed_path(data_dir))?;
+    let allowed: Option<Allowlist> = read(&allowlist_path(data_dir))?;
     Ok(allowed.map(|allowed| allowed.digests))
 }
 
@@ -181,13 +181,16 @@ pub fn allowed(data_dir: &Path) -> Result<Option<Vec<Digest>>, Error> {
 /// process started.
 fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIdentity>> {
     let installed = settings.install().executable_paths();
-    let ours = |pid: &u32| {
+    let runs_database_binary = |pid: &u32| {
         let path = proc::executable_path(*pid);
         path.is_some_and(|path| {
             installed.contains(&path) || path.parent() == Some(&settings.backups)
         })
     };
-    let running: Vec<u32> = proc::processes()?.into_iter().filter(ours).collect();
+    let running: Vec<u32> = proc::processes()?
+        .into_iter()
+        .filter(runs_database_binary)
+        .collect();
     let same_arguments = |pid: &&u32| {
         let words = proc::command_line(**pid);
         words.is_some_and(|words| words.get(1..) == Some(settings.arguments.as_slice()))
@@ -204,13 +207,13 @@ fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIde
     Ok(found.and_then(ProcessIdentity::from_pid))
 }
 
-fn allowed_path(data_dir: &Path) -> PathBuf {
+fn allowlist_path(data_dir: &Path) -> PathBuf {
     data_dir.join("allowed.json")
 }
 
 fn boot_id() -> Result<String, Error> {
     let path = Path::new(BOOT_ID);
-    let text = std::fs::read_to_string(path).map_err(at("read", path))?;
+    let text = std::fs::read_to_string(path).map_err(io_context("read", path))?;
     Ok(text.trim().to_owned())
 }
 
@@ -280,9 +283,9 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         assert_eq!(allowed(directory.path()).unwrap(), None);
         let digest = Digest::of(b"release");
-        write_allowed(directory.path(), &[digest]).unwrap();
+        write_allowlist(directory.path(), &[digest]).unwrap();
         assert_eq!(allowed(directory.path()).unwrap(), Some(vec![digest]));
-        std::fs::write(allowed_path(directory.path()), b"{").unwrap();
+        std::fs::write(allowlist_path(directory.path()), b"{").unwrap();
         assert!(allowed(directory.path()).is_err());
     }
 }

@@ -112,13 +112,13 @@ impl LocalRepository {
             roles: HashMap::new(),
             _extra: HashMap::new(),
         };
-        let of = [
+        let entry = [
             (RoleType::Root, root_keys, threshold),
             (RoleType::Snapshot, keys, NonZeroU64::MIN),
             (RoleType::Targets, keys, NonZeroU64::MIN),
             (RoleType::Timestamp, keys, NonZeroU64::MIN),
         ];
-        for (role, files, threshold) in of {
+        for (role, files, threshold) in entry {
             assign_keys(&mut root, role, files, threshold).await?;
         }
         self.write_root(root, root_keys).await?;
@@ -226,7 +226,7 @@ impl LocalRepository {
         if manifest
             .certificates
             .iter()
-            .any(|of| !of.has_subject(&sha256))
+            .any(|entry| !entry.has_subject(&sha256))
         {
             return Err(format!(
                 "a certificate does not match {}: either its builder produced a different binary from the source, or \
@@ -359,7 +359,7 @@ impl LocalRepository {
     pub(super) async fn load(&self) -> CommandResult<(tough::Repository, PathBuf)> {
         let root = self.root_path()?;
         let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
-        let at = |name: &str| {
+        let directory_url = |name: &str| {
             let path = self.directory.join(name);
             let path = fs::canonicalize(&path).or_else(|error| match error.kind() {
                 ErrorKind::NotFound => {
@@ -371,10 +371,11 @@ impl LocalRepository {
             Url::from_directory_path(&path).map_err(|()| format!("invalid path {}", path.display()))
         };
         // Accept expired metadata, so that it can be renewed.
-        let loaded = RepositoryLoader::new(&text, at("metadata")?, at("targets")?)
-            .expiration_enforcement(ExpirationEnforcement::Unsafe)
-            .load()
-            .await;
+        let loaded =
+            RepositoryLoader::new(&text, directory_url("metadata")?, directory_url("targets")?)
+                .expiration_enforcement(ExpirationEnforcement::Unsafe)
+                .load()
+                .await;
         Ok((loaded.map_err(|error| format_chain(&error))?, root))
     }
 

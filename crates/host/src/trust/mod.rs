@@ -38,12 +38,12 @@ use self::transport::MetadataSource;
 pub use self::verify::{SignedRelease, VerifiedRepository};
 use crate::binary::FetchConfig;
 use crate::files as disk;
-use crate::files::{at, read_if_present, run_blocking, write_durably};
+use crate::files::{io_context, read_if_present, run_blocking, write_durably};
 
 /// The trusted root: the newest one that this host has reached from its first.
 const ROOT: &str = "root.json";
 /// Holds the SHA-256 digest that the first root must have, from the join token.
-const EXPECTED: &str = "expected-root";
+const EXPECTED_ROOT: &str = "expected-root";
 /// Holds the newest metadata that this host has accepted, so that it can reject older versions.
 const METADATA: &str = "metadata";
 
@@ -83,13 +83,13 @@ impl Keyring {
     /// yet, pins and returns the root of `repository`. Returns `None` if there is neither.
     pub async fn root(&self, repository: Option<&Repository>) -> Result<Option<Vec<u8>>, Error> {
         let (path, offered) = (self.directory.join(ROOT), repository.cloned());
-        let expected = self.directory.join(EXPECTED);
+        let expected = self.directory.join(EXPECTED_ROOT);
         let root = run_blocking(move || {
             let _guard = ROOT_WRITE_LOCK
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner);
-            if let Some(own) = read_if_present(&path).map_err(Error::Io)? {
-                return Ok(Some(own));
+            if let Some(pinned) = read_if_present(&path).map_err(Error::Io)? {
+                return Ok(Some(pinned));
             }
             let Some(offered) = offered else {
                 return Ok(None);
@@ -105,9 +105,9 @@ impl Keyring {
     /// Records the digest of the root that a joining host must start with. Call it before the host
     /// reads the log.
     pub fn set_expected_root(directory: &Path, root: &Digest) -> Result<(), disk::Error> {
-        fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
+        fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
         write_durably(
-            &directory.join(EXPECTED),
+            &directory.join(EXPECTED_ROOT),
             root.to_string().as_bytes(),
             0o600,
         )
@@ -135,7 +135,7 @@ impl Keyring {
             return Ok(None);
         }
         let repository = repository.ok_or(Error::NoRepository)?;
-        let stored = MetadataSource::Kept(repository.metadata.files.clone().into());
+        let stored = MetadataSource::InMemory(repository.metadata.files.clone().into());
         let datastore = self.directory.join(METADATA);
         let policy = self.attestation_policy()?;
         let read = verify::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
@@ -172,16 +172,24 @@ impl Keyring {
     ) -> Result<VerifiedRepository, Error> {
         let offered = repository.root.as_bytes();
         // Passing `None` reads the pinned root without pinning the offered one.
-        let own = self.root(None).await?.filter(|own| own != offered);
+        let pinned = self.root(None).await?.filter(|pinned| pinned != offered);
         let mut trusted_root = offered;
-        if let Some(own) = &own {
+        if let Some(pinned) = &pinned {
             // Check that a new host, which has no accepted metadata, could start from the offered
             // root.
             let empty = self.scratch_datastore(false).await?;
             let files = files.clone();
-            let none = AttestationPolicy::default();
-            verify::read(offered, repository, files, empty.path(), &none, wall_ms).await?;
-            trusted_root = own;
+            let no_policy = AttestationPolicy::default();
+            verify::read(
+                offered,
+                repository,
+                files,
+                empty.path(),
+                &no_policy,
+                wall_ms,
+            )
+            .await?;
+            trusted_root = pinned;
         }
         // Start from a copy of the accepted metadata, so that older versions are rejected.
         let datastore = self.scratch_datastore(true).await?;
@@ -252,22 +260,22 @@ impl Keyring {
     /// metadata in the log, which it may be using to stage a release.
     async fn scratch_datastore(&self, copied: bool) -> Result<TempDir, Error> {
         let directory = self.directory.clone();
-        let made = run_blocking(move || {
+        let task = run_blocking(move || {
             let scratch = tempfile::tempdir_in(&directory)
-                .map_err(at("create a temporary directory in", &directory))?;
+                .map_err(io_context("create a temporary directory in", &directory))?;
             if !copied {
                 return Ok(scratch);
             }
             let stored = directory.join(METADATA);
-            fs::create_dir_all(&stored).map_err(at("create the directory", &stored))?;
-            for entry in fs::read_dir(&stored).map_err(at("list", &stored))? {
-                let entry = entry.map_err(at("list", &stored))?;
+            fs::create_dir_all(&stored).map_err(io_context("create the directory", &stored))?;
+            for entry in fs::read_dir(&stored).map_err(io_context("list", &stored))? {
+                let entry = entry.map_err(io_context("list", &stored))?;
                 let copied = fs::copy(entry.path(), scratch.path().join(entry.file_name()));
-                copied.map_err(at("copy", &entry.path()))?;
+                copied.map_err(io_context("copy", &entry.path()))?;
             }
             Ok(scratch)
         });
-        made.await.map_err(Error::Io)
+        task.await.map_err(Error::Io)
     }
 }
 
@@ -346,7 +354,7 @@ mod tests {
             window: None,
             cohorts: BTreeSet::new(),
         };
-        for (expected, root, begins) in [
+        for (expected, root, pinned_root) in [
             ("first", "first", Some("first")),
             ("newer", "first", Some("newer")),
             ("first", "hostile", None),
@@ -356,7 +364,11 @@ mod tests {
             let keyring = Keyring::new(directory.path().to_owned(), &FetchConfig::default());
             let found = keyring.root(Some(&offered(root))).await;
             let found = found.ok().flatten();
-            assert_eq!(found.as_deref(), begins.map(str::as_bytes), "{expected}");
+            assert_eq!(
+                found.as_deref(),
+                pinned_root.map(str::as_bytes),
+                "{expected}"
+            );
         }
     }
 

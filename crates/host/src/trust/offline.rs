@@ -33,16 +33,16 @@ impl LocalRepository {
 
 /// Returns the newest metadata in an offline copy, by file name.
 pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
-    let shown = copy.display();
+    let copy_name = copy.display();
     if copy.join("metadata").is_dir() {
         return LocalRepository::new(copy.to_owned()).newest_metadata();
     }
     if copy.is_dir() {
         return Err(format!(
-            "{shown} is not a release repository; specify the directory that contains `metadata` and `targets`"
+            "{copy_name} is not a release repository; specify the directory that contains `metadata` and `targets`"
         ));
     }
-    let file = File::open(copy).map_err(|error| format!("{shown}: {error}"))?;
+    let file = File::open(copy).map_err(|error| format!("{copy_name}: {error}"))?;
     let mut files = BTreeMap::new();
     let read = archive::for_each_file(&file, |name, bytes| {
         if let Some(name) = metadata_file_name(name) {
@@ -50,10 +50,10 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
         }
         Ok(None::<()>)
     });
-    read.map_err(|error| format!("{shown}: {error}"))?;
+    read.map_err(|error| format!("{copy_name}: {error}"))?;
     if files.is_empty() {
         return Err(format!(
-            "{shown} is not a release repository; the archive must contain the `metadata` and `targets` directories"
+            "{copy_name} is not a release repository; the archive must contain the `metadata` and `targets` directories"
         ));
     }
     let names = newest(files.keys().cloned());
@@ -135,8 +135,8 @@ fn metadata_file_name(path: &Path) -> Option<String> {
 /// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
 fn text(bytes: &mut dyn Read) -> io::Result<String> {
     let mut text = String::new();
-    let most = METADATA_SIZE_MAX as u64;
-    bytes.take(most + 1).read_to_string(&mut text)?;
+    let size_max = METADATA_SIZE_MAX as u64;
+    bytes.take(size_max + 1).read_to_string(&mut text)?;
     if text.len() > METADATA_SIZE_MAX {
         Err(io::Error::other(
             "the repository metadata exceeds the cluster's size limit",

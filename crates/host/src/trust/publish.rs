@@ -91,31 +91,31 @@ mod tests {
     #[test]
     fn publish_excludes_keys_and_stale_or_partial_updates() {
         let directory = tempfile::tempdir().unwrap();
-        let [own, old, web] = ["own", "old", "web"].map(|name| directory.path().join(name));
+        let [source, old, web] = ["own", "old", "web"].map(|name| directory.path().join(name));
         let write = |path: PathBuf, text: &str| {
             fs::create_dir_all(parent(&path)).unwrap();
             fs::write(path, text).unwrap();
         };
         let published_timestamp = || fs::read_to_string(web.join(TIMESTAMP)).unwrap();
         for name in [TIMESTAMP, "metadata/1.targets.json", "metadata/root.key"] {
-            write(own.join(name), "1");
+            write(source.join(name), "1");
             write(old.join(name), "1");
         }
-        publish(&own, &web).unwrap();
+        publish(&source, &web).unwrap();
         assert!(!web.join("metadata/root.key").exists());
         let program = format!("targets/{}.aegis", Digest::of(b"2"));
         for name in [TIMESTAMP, "metadata/2.targets.json", &program] {
-            write(own.join(name), "2");
+            write(source.join(name), "2");
         }
         fs::create_dir_all(web.join(&program)).unwrap();
-        publish(&own, &web).unwrap_err();
+        publish(&source, &web).unwrap_err();
         assert_eq!(
             published_timestamp(),
             "1",
             "the timestamp must not advance if a binary was not written"
         );
         fs::remove_dir(web.join(&program)).unwrap();
-        assert!(publish(&own, &web).unwrap().ends_with("new files: 3"));
+        assert!(publish(&source, &web).unwrap().ends_with("new files: 3"));
         assert!(publish(&old, &web).unwrap_err().contains("newer copy"));
         assert_eq!(published_timestamp(), "2");
     }

@@ -28,43 +28,48 @@ const LIMITS: Limits = Limits {
 #[derive(Clone)]
 pub enum MetadataSource {
     /// Files that are already in memory, by name, such as those stored in the log.
-    Kept(Arc<BTreeMap<String, String>>),
+    InMemory(Arc<BTreeMap<String, String>>),
     /// Files that are downloaded from the repository on demand.
     Fetched {
         client: Arc<Client>,
         /// The files downloaded so far, by name.
-        seen: Arc<Mutex<BTreeMap<String, String>>>,
+        downloaded: Arc<Mutex<BTreeMap<String, String>>>,
     },
 }
 
 impl MetadataSource {
-    pub fn from(client: Client) -> Self {
+    pub fn from_client(client: Client) -> Self {
         Self::Fetched {
             client: Arc::new(client),
-            seen: Arc::default(),
+            downloaded: Arc::default(),
         }
     }
 
     /// Returns all in-memory files, or all files that have been downloaded, by name.
-    pub fn seen(&self) -> BTreeMap<String, String> {
+    pub fn loaded_files(&self) -> BTreeMap<String, String> {
         match self {
-            Self::Kept(files) => (**files).clone(),
-            Self::Fetched { seen, .. } => {
+            Self::InMemory(files) => (**files).clone(),
+            Self::Fetched {
+                downloaded: seen, ..
+            } => {
                 let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
                 seen.clone()
             }
         }
     }
 
-    async fn text(&self, url: &Url) -> Result<String, TransportError> {
+    async fn read_file(&self, url: &Url) -> Result<String, TransportError> {
         let name = url.path().rsplit('/').next().unwrap_or_default();
         let not_found = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
         let failed = |cause: Box<dyn StdError + Send + Sync>| {
             TransportError::new_with_cause(TransportErrorKind::Other, url.as_str(), cause)
         };
         match self {
-            Self::Kept(files) => files.get(name).cloned().ok_or_else(not_found),
-            Self::Fetched { client, seen } => {
+            Self::InMemory(files) => files.get(name).cloned().ok_or_else(not_found),
+            Self::Fetched {
+                client,
+                downloaded: seen,
+            } => {
                 let origin = client.at(url.as_str());
                 let origin = origin.map_err(|error| failed(error.into()))?;
                 let bytes = read_to_vec(&origin, &LIMITS)
@@ -90,7 +95,7 @@ impl MetadataSource {
 #[async_trait]
 impl Transport for MetadataSource {
     async fn fetch(&self, url: Url) -> Result<TransportStream, TransportError> {
-        let text = self.text(&url).await?;
+        let text = self.read_file(&url).await?;
         Ok(Box::pin(once(ready(Ok(Bytes::from(text))))))
     }
 }
@@ -98,7 +103,7 @@ impl Transport for MetadataSource {
 impl fmt::Debug for MetadataSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Kept(_) => "Kept",
+            Self::InMemory(_) => "Kept",
             Self::Fetched { .. } => "Fetched",
         })
     }

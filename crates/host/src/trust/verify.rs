@@ -130,7 +130,7 @@ pub async fn read(
                 snapshot: snapshot.version.get(),
                 targets: targets.version.get(),
             },
-            files: files.seen(),
+            files: files.loaded_files(),
             revoked,
             disputed: releases.iter().filter_map(SignedRelease::dispute).collect(),
             offers: automatic_offers(&releases),
@@ -223,7 +223,8 @@ fn describe_error(error: &tough::error::Error) -> String {
 
 /// Creates the datastore directory for `tough` and removes its record of the last run.
 fn prepare_datastore(directory: &Path) -> Result<(), disk::Error> {
-    std::fs::create_dir_all(directory).map_err(disk::at("create the directory", directory))?;
+    std::fs::create_dir_all(directory)
+        .map_err(disk::io_context("create the directory", directory))?;
     disk::remove_durably(&directory.join(LAST_RUN))
 }
 
@@ -232,7 +233,9 @@ fn prepare_datastore(directory: &Path) -> Result<(), disk::Error> {
 fn newer_root(files: &MetadataSource, initial_root: &Root, final_root: &Root) -> Option<String> {
     let is_newer = final_root.version > initial_root.version;
     let name = format!("{}.root.json", final_root.version);
-    is_newer.then(|| files.seen().remove(&name)).flatten()
+    is_newer
+        .then(|| files.loaded_files().remove(&name))
+        .flatten()
 }
 
 /// Returns the earliest expiry in Unix milliseconds, the role that it belongs to, and the same time
@@ -335,13 +338,14 @@ impl VerifiedRepository {
 
     /// Returns the release with this version for this host's platform, if it is unambiguous.
     pub fn find(&self, version: &Version) -> Option<&SignedRelease> {
-        let mut same = self.releases.iter().filter(|listed| {
+        let mut matching = self.releases.iter().filter(|listed| {
             let manifest = &listed.manifest;
             manifest.version.cmp_precedence(version).is_eq() && manifest.platform == platform()
         });
-        let found = same.next()?;
+        let found = matching.next()?;
         // Do not guess between two different binaries with the same version.
-        same.all(|other| other.sha256 == found.sha256)
+        matching
+            .all(|other| other.sha256 == found.sha256)
             .then_some(found)
     }
 }
@@ -435,9 +439,9 @@ impl SignedRelease {
             });
         }
         match &self.builders {
-            Err(doubt) => Err(Error::Uncertified {
+            Err(error) => Err(Error::Uncertified {
                 version: version.clone(),
-                doubt: doubt.clone(),
+                doubt: error.clone(),
             }),
             Ok(_) => Ok(()),
         }

@@ -26,8 +26,8 @@ pub struct Problem {
 /// Returns all problems in the configuration. It is valid if there are none.
 pub fn check(config: &Config) -> Vec<Problem> {
     let mut problems = Vec::new();
-    listeners(config, &mut problems);
-    timing(config, &mut problems);
+    check_listeners(config, &mut problems);
+    check_timing(config, &mut problems);
     database(config, &mut problems);
     if let Some(proxy) = &config.origins.proxy
         && !is_http(proxy)
@@ -41,9 +41,11 @@ pub fn check(config: &Config) -> Vec<Problem> {
             format!("`{}` cannot be used {}", refused.url, refused.why),
         ));
     }
-    let wrong = config.checks.iter();
-    let wrong = wrong.filter_map(|(name, check)| Some((name, check.problem()?)));
-    problems.extend(wrong.map(|(name, why)| Problem::new("checks", format!("{name} {why}"))));
+    let invalid_checks = config.checks.iter();
+    let invalid_checks =
+        invalid_checks.filter_map(|(name, check)| Some((name, check.config_error()?)));
+    problems
+        .extend(invalid_checks.map(|(name, why)| Problem::new("checks", format!("{name} {why}"))));
     if config.cluster.max_voters == 0 || config.cluster.max_voters.is_multiple_of(2) {
         problems.push(Problem::new(
             "cluster.max_voters",
@@ -53,7 +55,7 @@ pub fn check(config: &Config) -> Vec<Problem> {
     problems
 }
 
-fn listeners(config: &Config, problems: &mut Vec<Problem>) {
+fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
     let listen = &config.listen;
     let plain = config.tls.is_none() && !listen.insecure_plaintext;
     if plain && !listen.api.ip().is_loopback() {
@@ -72,8 +74,8 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
         ("listen.probes", listen.probes),
         ("listen.agent_check", listen.agent_check),
     ];
-    for (at, (key, address)) in all.iter().enumerate() {
-        let taken = all[..at].iter().find(|(_, other)| other == address);
+    for (index, (key, address)) in all.iter().enumerate() {
+        let taken = all[..index].iter().find(|(_, other)| other == address);
         if let Some((other, _)) = taken.filter(|_| address.port() != 0) {
             problems.push(Problem::new(
                 key,
@@ -94,7 +96,7 @@ fn listeners(config: &Config, problems: &mut Vec<Problem>) {
 }
 
 /// Checks the Raft timing, the quorum loss grace period and the request timeouts.
-pub(super) fn timing(config: &Config, problems: &mut Vec<Problem>) {
+pub(super) fn check_timing(config: &Config, problems: &mut Vec<Problem>) {
     let (heartbeat, min, max) = config.raft.timing();
     if !(heartbeat.0 > 0 && heartbeat.0 * 2 <= min.0 && min < max) {
         problems.push(Problem::new(
@@ -158,9 +160,9 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
             ));
         }
     }
-    release_link(database, problems);
-    let by_name = matches!(database.manager, Some(Manager::Systemd | Manager::Pm2));
-    if by_name && database.unit.is_none() {
+    check_release_link(database, problems);
+    let needs_unit = matches!(database.manager, Some(Manager::Systemd | Manager::Pm2));
+    if needs_unit && database.unit.is_none() {
         let why = "is required: set it to the systemd unit or PM2 process name of the database";
         problems.push(Problem::new("database.unit", why));
     }
@@ -193,7 +195,7 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
     }
 }
 
-fn release_link(database: &Database, problems: &mut Vec<Problem>) {
+fn check_release_link(database: &Database, problems: &mut Vec<Problem>) {
     if let Some(link) = &database.release_link {
         if !database.install_path.starts_with(link) || database.install_path == *link {
             let why = "must be a parent directory of database.install_path";

@@ -46,6 +46,6 @@ fn with_earlier_lan_timing(config: &Config) -> Option<Config> {
 
 fn has_valid_timing(config: &Config) -> bool {
     let mut problems = Vec::new();
-    check::timing(config, &mut problems);
+    check::check_timing(config, &mut problems);
     problems.is_empty()
 }

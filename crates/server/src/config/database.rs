@@ -183,8 +183,8 @@ impl Database {
     /// Returns the database's working directory. The default is outside the release directory, so
     /// files written there survive an update.
     pub fn works_in(&self) -> PathBuf {
-        let beside = || files::parent(self.install().swap_path()).to_owned();
-        self.working_dir.clone().unwrap_or_else(beside)
+        let install_parent = || files::parent(self.install().swap_path()).to_owned();
+        self.working_dir.clone().unwrap_or_else(install_parent)
     }
 
     /// Redacts environment values and the secrets in URLs. Variable names stay visible.

@@ -14,13 +14,13 @@ pub struct Problem {
 /// The parser's position within a line.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
-    Before,
+    LineStart,
     Name,
     BeforeValue,
     Value,
     Escaped,
-    Single,
-    Double,
+    SingleQuoted,
+    DoubleQuoted,
     DoubleEscaped,
     Comment,
     CommentEscaped,
@@ -35,29 +35,29 @@ pub fn parse(text: &str) -> Result<Vec<(String, String)>, Problem> {
         });
     }
     let mut parser = Parser {
-        found: Vec::new(),
+        variables: Vec::new(),
         name: String::new(),
         value: String::new(),
         trimmed_len: 0,
         line: 1,
     };
-    let mut state = State::Before;
+    let mut state = State::LineStart;
     for char in text.chars() {
         state = parser.feed(state, char)?;
         parser.line += usize::from(char == '\n');
     }
     match state {
-        State::Before | State::Comment | State::CommentEscaped => {}
-        State::Single | State::Double | State::DoubleEscaped => {
+        State::LineStart | State::Comment | State::CommentEscaped => {}
+        State::SingleQuoted | State::DoubleQuoted | State::DoubleEscaped => {
             return Err(parser.error("unterminated quote"));
         }
         _ => parser.finish_variable(state)?,
     }
-    Ok(parser.found)
+    Ok(parser.variables)
 }
 
 struct Parser {
-    found: Vec<(String, String)>,
+    variables: Vec<(String, String)>,
     name: String,
     value: String,
     /// The length of `value` without its trailing unquoted whitespace, which is trimmed.
@@ -67,19 +67,19 @@ struct Parser {
 
 impl Parser {
     fn feed(&mut self, state: State, char: char) -> Result<State, Problem> {
-        let (ends, blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
+        let (is_line_end, blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
         Ok(match state {
-            State::Before => match char {
+            State::LineStart => match char {
                 '#' | ';' => State::Comment,
-                _ if ends || blank => State::Before,
+                _ if is_line_end || blank => State::LineStart,
                 _ => {
                     self.name.push(char);
                     State::Name
                 }
             },
-            State::Name | State::BeforeValue | State::Value if ends => {
+            State::Name | State::BeforeValue | State::Value if is_line_end => {
                 self.finish_variable(state)?;
-                State::Before
+                State::LineStart
             }
             State::Name if char == '=' => State::BeforeValue,
             State::Name => {
@@ -87,23 +87,23 @@ impl Parser {
                 State::Name
             }
             State::BeforeValue | State::Value if char == '\\' => State::Escaped,
-            State::BeforeValue if char == '\'' => State::Single,
-            State::BeforeValue if char == '"' => State::Double,
+            State::BeforeValue if char == '\'' => State::SingleQuoted,
+            State::BeforeValue if char == '"' => State::DoubleQuoted,
             State::BeforeValue if blank => State::BeforeValue,
             State::BeforeValue | State::Value => {
                 self.push(char, !blank);
                 State::Value
             }
             State::Escaped => {
-                if !ends {
+                if !is_line_end {
                     self.push(char, true);
                 }
                 State::Value
             }
-            State::Single if char == '\'' => State::BeforeValue,
-            State::Double if char == '"' => State::BeforeValue,
-            State::Double if char == '\\' => State::DoubleEscaped,
-            State::Single | State::Double => {
+            State::SingleQuoted if char == '\'' => State::BeforeValue,
+            State::DoubleQuoted if char == '"' => State::BeforeValue,
+            State::DoubleQuoted if char == '\\' => State::DoubleEscaped,
+            State::SingleQuoted | State::DoubleQuoted => {
                 self.push(char, true);
                 state
             }
@@ -116,10 +116,10 @@ impl Parser {
                         self.push(char, true);
                     }
                 }
-                State::Double
+                State::DoubleQuoted
             }
             State::Comment if char == '\\' => State::CommentEscaped,
-            State::Comment if ends => State::Before,
+            State::Comment if is_line_end => State::LineStart,
             State::Comment | State::CommentEscaped => State::Comment,
         })
     }
@@ -142,10 +142,12 @@ impl Parser {
             return Err(self.error("expected NAME=value"));
         }
         let mut letters = name.chars();
-        let begins = letters
+        let has_valid_start = letters
             .next()
             .is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
-        if !begins || !letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_') {
+        if !has_valid_start
+            || !letters.all(|letter| letter.is_ascii_alphanumeric() || letter == '_')
+        {
             let exported = name.starts_with("export ");
             let why = if exported {
                 "systemd ignores lines that start with `export`; use NAME=value".to_owned()
@@ -154,7 +156,7 @@ impl Parser {
             };
             return Err(self.error(&why));
         }
-        self.found.push((name.to_owned(), value));
+        self.variables.push((name.to_owned(), value));
         Ok(())
     }
 

@@ -83,22 +83,22 @@ pub fn parse(
 }
 
 fn override_key(merged: &mut MergedValue, variable: &str, value: &str) -> Result<(), Error> {
-    let mut at = merged;
+    let mut current = merged;
     for key in keys(&variable[PREFIX.len()..]) {
-        if let MergedValue::Variable(_) = at {
-            *at = MergedValue::Table(BTreeMap::new());
+        if let MergedValue::Variable(_) = current {
+            *current = MergedValue::Table(BTreeMap::new());
         }
-        let MergedValue::Table(table) = at else {
+        let MergedValue::Table(table) = current else {
             return Err(Error::NotATable {
                 variable: variable.to_owned(),
                 key,
             });
         };
-        at = table
+        current = table
             .entry(key)
             .or_insert_with(|| MergedValue::Variable(String::new()));
     }
-    *at = MergedValue::Variable(value.to_owned());
+    *current = MergedValue::Variable(value.to_owned());
     Ok(())
 }
 

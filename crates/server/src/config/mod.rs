@@ -208,12 +208,12 @@ impl Default for Listen {
     /// Binds only to loopback, because TLS is off by default. The ports avoid 9090, which the
     /// database uses.
     fn default() -> Self {
-        let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
+        let loopback = |port| SocketAddr::from(([127, 0, 0, 1], port));
         Self {
-            api: at(7460),
-            members: at(7461),
-            probes: at(7462),
-            agent_check: at(7463),
+            api: loopback(7460),
+            members: loopback(7461),
+            probes: loopback(7462),
+            agent_check: loopback(7463),
             members_advertised: None,
             api_advertised: None,
             page_names: Vec::new(),
@@ -258,15 +258,17 @@ impl Raft {
 impl Listen {
     /// Returns the address at which other members reach this one.
     pub fn members_address(&self) -> String {
-        let own = || self.members.to_string();
-        self.members_advertised.clone().unwrap_or_else(own)
+        let from_listener = || self.members.to_string();
+        self.members_advertised
+            .clone()
+            .unwrap_or_else(from_listener)
     }
 
     /// Returns the URL at which clients reach this member's API.
     pub fn api_address(&self, tls: bool) -> String {
         let scheme = if tls { "https" } else { "http" };
-        let own = || format!("{scheme}://{}", self.api);
-        self.api_advertised.clone().unwrap_or_else(own)
+        let from_listener = || format!("{scheme}://{}", self.api);
+        self.api_advertised.clone().unwrap_or_else(from_listener)
     }
 }
 

@@ -6,8 +6,8 @@ use super::load::{Error, parse};
 use super::{Config, Profile};
 
 fn read(text: &str, variables: &[(&str, &str)]) -> Result<Config, Error> {
-    let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
-    parse(text, "config.toml", variables.iter().map(own))
+    let to_owned_pair = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+    parse(text, "config.toml", variables.iter().map(to_owned_pair))
 }
 
 fn problem_keys(text: &str, variables: &[(&str, &str)]) -> Vec<&'static str> {

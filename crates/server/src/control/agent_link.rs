@@ -52,7 +52,7 @@ impl ClusterLink for AgentLink {
                 until.wall_ms <= self.member_service.wall_ms()
             }
         };
-        let until = plan.and_then(|plan| plan.until);
+        let until = plan.and_then(|plan| plan.drain_expiry);
         Some(AppliedState::for_node(
             node,
             plan,
@@ -91,7 +91,7 @@ impl ClusterLink for AgentLink {
 
     fn upcoming_release(&self) -> Option<Release> {
         let state = self.member_service.replica().state();
-        roll_newest::awaited(&state).cloned()
+        roll_newest::release_to_prefetch(&state).cloned()
     }
 
     fn choose_source_peer(&self, excluded: &[NodeName]) -> Option<NodeName> {
@@ -103,7 +103,7 @@ impl ClusterLink for AgentLink {
             None => state.nodes.keys().collect(),
         };
         nodes.retain(|name| !excluded.contains(name));
-        peer_fetch::sender(&nodes, &self.node).cloned()
+        peer_fetch::tree_parent(&nodes, &self.node).cloned()
     }
 
     fn fetch_piece(

@@ -18,8 +18,8 @@ struct Entries {
     by_key: BTreeMap<String, Entry>,
     bytes: usize,
     /// A counter that increases with every access, used to order entries by recency.
-    uses: u64,
-    reads: u64,
+    access_counter: u64,
+    read_count: u64,
     hits: u64,
 }
 
@@ -37,9 +37,9 @@ impl Cache {
     /// Returns the value for `key`. If its epoch is below `floor`, evicts it and returns `None`.
     pub fn get(&self, key: &str, floor: u64) -> Option<CachedValue> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.uses += 1;
-        entries.reads += 1;
-        let now = entries.uses;
+        entries.access_counter += 1;
+        entries.read_count += 1;
+        let now = entries.access_counter;
         if entries.by_key.get(key)?.epoch < floor {
             entries.remove(key);
             return None;
@@ -62,9 +62,9 @@ impl Cache {
             return false;
         }
         entries.remove(&key);
-        entries.uses += 1;
+        entries.access_counter += 1;
         entries.bytes += key.len() + value.len();
-        let used = entries.uses;
+        let used = entries.access_counter;
         entries.by_key.insert(
             key,
             Entry {
@@ -89,7 +89,7 @@ impl Cache {
     /// Returns the fraction of reads that were hits.
     pub fn hit_ratio(&self) -> f64 {
         let entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        entries.hits as f64 / entries.reads.max(1) as f64
+        entries.hits as f64 / entries.read_count.max(1) as f64
     }
 }
 

@@ -12,26 +12,30 @@ use aegis_updates_raft::store::{AppendTime, ClockReading};
 /// Within one boot this uses the boot clock, which includes suspend and never jumps. After a reboot
 /// it is the time since boot. Only the wall clock could measure more, and a wall-clock jump must
 /// not look like an outage.
-pub fn idle_ms(newest: &AppendTime, now: &ClockReading) -> u64 {
-    if newest.boot_id == now.boot_id {
-        return now.boottime_ms.saturating_sub(newest.boottime_ms);
+pub fn idle_ms(last_append: &AppendTime, now: &ClockReading) -> u64 {
+    if last_append.boot_id == now.boot_id {
+        return now.boottime_ms.saturating_sub(last_append.boottime_ms);
     }
     now.boottime_ms
 }
 
 /// Returns the longest interval without evidence of a quorum. `quorum_times` are the times at which
 /// there was such evidence, and the last interval ends at `now`. Returns `None` if there are none.
-pub fn longest_outage_ms(signs: &[AppendTime], now: &ClockReading) -> Option<u64> {
-    let moment = |sign: &AppendTime| ClockReading {
-        boot_id: sign.boot_id.clone(),
-        boottime_ms: sign.boottime_ms,
+pub fn longest_outage_ms(quorum_times: &[AppendTime], now: &ClockReading) -> Option<u64> {
+    let clock_reading = |quorum_time: &AppendTime| ClockReading {
+        boot_id: quorum_time.boot_id.clone(),
+        boottime_ms: quorum_time.boottime_ms,
         wall_ms: now.wall_ms,
     };
-    let ends = signs.iter().skip(1).map(moment).chain([now.clone()]);
-    let gaps = signs
+    let ends = quorum_times
+        .iter()
+        .skip(1)
+        .map(clock_reading)
+        .chain([now.clone()]);
+    let gaps = quorum_times
         .iter()
         .zip(ends)
-        .map(|(sign, end)| idle_ms(sign, &end));
+        .map(|(quorum_time, end)| idle_ms(quorum_time, &end));
     gaps.max()
 }
 
@@ -42,17 +46,17 @@ pub fn longest_outage_ms(signs: &[AppendTime], now: &ClockReading) -> Option<u64
 /// applied that entry only when it resumed, so the time since the last append is used if it is
 /// longer.
 pub fn estimate_wall_ms(
-    head: &ClusterMeta,
-    newest: Option<&AppendTime>,
+    meta: &ClusterMeta,
+    last_append: Option<&AppendTime>,
     now: &ClockReading,
     elapsed_ms: u64,
 ) -> u64 {
-    let is_same_boot = |newest: &&AppendTime| newest.boot_id == now.boot_id;
-    let idle_ms = newest
+    let is_same_boot = |last_append: &&AppendTime| last_append.boot_id == now.boot_id;
+    let idle_ms = last_append
         .filter(is_same_boot)
-        .map_or(0, |newest| idle_ms(newest, now));
+        .map_or(0, |last_append| idle_ms(last_append, now));
     let since_ms = elapsed_ms.max(idle_ms);
-    head.clock.wall_ms.saturating_add(since_ms)
+    meta.clock.wall_ms.saturating_add(since_ms)
 }
 
 /// Returns the wall clock in Unix milliseconds, as stored in the log. Times before 1970 become 0.
@@ -72,7 +76,7 @@ mod tests {
         }
     }
 
-    fn moment(boot_id: &str, boottime_ms: u64, wall_ms: i64) -> ClockReading {
+    fn clock_reading(boot_id: &str, boottime_ms: u64, wall_ms: i64) -> ClockReading {
         ClockReading {
             boot_id: boot_id.to_owned(),
             boottime_ms,
@@ -83,9 +87,15 @@ mod tests {
     #[test]
     fn idle_time_ignores_wall_clock_jumps() {
         for wall_ms in [-1, 5_000, 9_000_000, i64::MAX] {
-            let newest = appended("a", 1_000);
-            assert_eq!(idle_ms(&newest, &moment("a", 4_000, wall_ms)), 3_000);
-            assert_eq!(idle_ms(&newest, &moment("b", 400, wall_ms)), 400);
+            let last_append = appended("a", 1_000);
+            assert_eq!(
+                idle_ms(&last_append, &clock_reading("a", 4_000, wall_ms)),
+                3_000
+            );
+            assert_eq!(
+                idle_ms(&last_append, &clock_reading("b", 400, wall_ms)),
+                400
+            );
         }
     }
 
@@ -93,15 +103,15 @@ mod tests {
     /// outage.
     #[test]
     fn late_apply_does_not_set_wall_time_back() {
-        let mut head = ClusterMeta::default();
-        head.clock.wall_ms = 1_000_000;
-        let now = moment("a", 10_000, 0);
-        let stamped = |head: &ClusterMeta, boot_id, elapsed_ms| {
-            estimate_wall_ms(head, Some(&appended(boot_id, 1_000)), &now, elapsed_ms)
+        let mut meta = ClusterMeta::default();
+        meta.clock.wall_ms = 1_000_000;
+        let now = clock_reading("a", 10_000, 0);
+        let stamped = |meta: &ClusterMeta, boot_id, elapsed_ms| {
+            estimate_wall_ms(meta, Some(&appended(boot_id, 1_000)), &now, elapsed_ms)
         };
-        assert_eq!(stamped(&head, "a", 5), 1_009_000);
-        assert_eq!(stamped(&head, "a", 9_500), 1_009_500);
-        assert_eq!(stamped(&head, "b", 5), 1_000_005);
-        assert_eq!(estimate_wall_ms(&head, None, &now, 5), 1_000_005);
+        assert_eq!(stamped(&meta, "a", 5), 1_009_000);
+        assert_eq!(stamped(&meta, "a", 9_500), 1_009_500);
+        assert_eq!(stamped(&meta, "b", 5), 1_000_005);
+        assert_eq!(estimate_wall_ms(&meta, None, &now, 5), 1_000_005);
     }
 }

@@ -67,18 +67,18 @@ pub type SnapshotDigest = (SnapshotId, Digest);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LastApplied {
     pub index: u64,
-    pub at: Instant,
+    pub applied_at: Instant,
 }
 
 impl StateMachine {
     pub fn new(fatal: Fatal) -> (Self, Arc<PublishedState>) {
-        let newest = LastApplied {
+        let last_applied = LastApplied {
             index: 0,
-            at: Instant::now(),
+            applied_at: Instant::now(),
         };
         let published = Arc::new(PublishedState {
             state: RwLock::default(),
-            last_applied: watch::channel(newest).0,
+            last_applied: watch::channel(last_applied).0,
             index: watch::channel(0).0,
             recent: Mutex::default(),
             snapshot_digest: watch::channel(None).0,
@@ -147,8 +147,11 @@ impl PublishedState {
     /// Updates the last applied entry without waking any watcher.
     fn set_last_applied(&self, index: u64) {
         let at = Instant::now();
-        self.last_applied.send_if_modified(|newest| {
-            *newest = LastApplied { index, at };
+        self.last_applied.send_if_modified(|last_applied| {
+            *last_applied = LastApplied {
+                index,
+                applied_at: at,
+            };
             false
         });
     }
@@ -178,7 +181,7 @@ impl StateMachine {
     /// If the entry at `index` raised a write fence, captures the state and its digest for the
     /// state snapshot. This must happen immediately, because the next entry can change the state.
     fn capture_snapshot(&self, state: &State, index: u64) {
-        if let Some(id) = snapshots::begun_at(state, index) {
+        if let Some(id) = snapshots::fenced_at(state, index) {
             let fenced = Some((id, Arc::new(state.clone())));
             *self
                 .published
@@ -232,7 +235,7 @@ impl Application for StateMachine {
             EntryKind::Normal { .. } => {
                 let applied = apply_payload(state, position, payload);
                 // Stop at an unsupported cluster version, or this member's state could diverge.
-                let supported = version::Supported::OURS.check(state.head.version);
+                let supported = version::Supported::THIS_BUILD.check(state.head.version);
                 match applied.and_then(|applied| supported.map(|()| applied)) {
                     Ok((result, facts)) => {
                         reply = encode_reply(&result);
@@ -376,7 +379,7 @@ mod tests {
 
     use super::*;
 
-    const NEWER: version::Cluster = version::Cluster(version::Supported::OURS.newest.0 + 1);
+    const NEWER: version::Cluster = version::Cluster(version::Supported::THIS_BUILD.newest.0 + 1);
 
     fn entry(index: u64) -> EntryContext {
         EntryContext {

@@ -103,8 +103,8 @@ pub async fn run(
 /// Delivers the events in the next page of the journal.
 async fn deliver_pending(service: &MemberService, config: &NotifyConfig) {
     let replica = service.replica();
-    let leads = || replica.opened_term().is_some();
-    if !leads() {
+    let is_leader = || replica.opened_term().is_some();
+    if !is_leader() {
         return;
     }
     let state = replica.state();
@@ -126,7 +126,7 @@ async fn deliver_pending(service: &MemberService, config: &NotifyConfig) {
                 tracing::warn!(%why, event = message.event, "failed to deliver a notification; retrying");
                 sleep(pause).await;
                 pause = RETRY_DELAY_MAX.min(pause * 2);
-                if !leads() {
+                if !is_leader() {
                     return;
                 }
             }
@@ -141,7 +141,8 @@ async fn deliver_pending(service: &MemberService, config: &NotifyConfig) {
 
 async fn save_cursor(service: &MemberService, cursor: JournalCursor) {
     let replica = service.replica();
-    let submitted = replica.submit(replica.member_request(RecordNotified { place: cursor }.into()));
+    let submitted =
+        replica.submit(replica.member_request(RecordNotified { position: cursor }.into()));
     if let Err(why) = submitted.await {
         tracing::debug!(%why, "failed to record notification progress; notifications may be sent again");
     }
@@ -220,8 +221,8 @@ fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
         plan.finalize_cost(state.run_ms());
     }
     let (most, longest) = (
-        plan.cost.away_most,
-        format_duration(plan.cost.away_longest_ms),
+        plan.cost.max_out_of_rotation,
+        format_duration(plan.cost.longest_out_of_rotation_ms),
     );
     let all = state.nodes.len();
     (most > 0).then(|| {

@@ -48,8 +48,9 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
     let mut applied = replica.published().watch();
     let mut progress = replica.member().watch();
     loop {
-        let deciding = replica.opened_term().is_some() && replica.state().live_plan().is_some();
-        let poll_interval = if deciding {
+        let has_active_plan =
+            replica.opened_term().is_some() && replica.state().active_plan().is_some();
+        let poll_interval = if has_active_plan {
             ACTIVE_POLL_INTERVAL
         } else {
             IDLE_POLL_INTERVAL
@@ -72,7 +73,7 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
             }
         };
         // While a plan is active, a fast iteration is followed by a proportionally short pause.
-        sleep(if deciding {
+        sleep(if has_active_plan {
             DEBOUNCE.min(last_duration * PAUSE_FACTOR)
         } else {
             DEBOUNCE
@@ -105,22 +106,22 @@ async fn reconcile_once(replica: &Replica, evidence: &SampleStore) -> bool {
 
 /// Proposes a decision, and returns whether it was committed and accepted.
 async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
-    let what = name_of(&command);
+    let command_name = name_of(&command);
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
     match replica
         .propose_in_term(term, replica.member_request(command), deadline)
         .await
     {
         Ok(written) => {
-            tracing::debug!(%what, index = written.index, "committed a decision");
+            tracing::debug!(%command_name, index = written.index, "committed a decision");
             return true;
         }
         Err(WriteError::Refused(refusal @ Refusal::Internal { .. })) => {
-            tracing::error!(%what, %refusal, "a decision failed with an internal error");
+            tracing::error!(%command_name, %refusal, "a decision failed with an internal error");
         }
         // An earlier entry made the decision obsolete, or it was not committed. The next iteration
         // decides again.
-        Err(error) => tracing::debug!(%what, %error, "a decision was not applied"),
+        Err(error) => tracing::debug!(%command_name, %error, "a decision was not applied"),
     }
     false
 }
@@ -190,7 +191,7 @@ pub async fn probe_unreachable(
 }
 
 fn unreachable_hosts(view: &ClusterView) -> impl Iterator<Item = &NodeName> {
-    let unreachable_hosts = |heard: &Liveness| !matches!(heard, Liveness::Recent { .. });
+    let unreachable_hosts = |liveness: &Liveness| !matches!(liveness, Liveness::Recent { .. });
     view.hosts
         .iter()
         .filter(move |(_, host)| unreachable_hosts(&host.liveness))

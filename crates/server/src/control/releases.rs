@@ -29,7 +29,7 @@ pub async fn watch(
             _ = stop.changed() => return,
             () = sleep(interval.min(ACTIVE_PLAN_INTERVAL)) => {}
         }
-        let has_active_plan = service.replica().state().live_plan().is_some();
+        let has_active_plan = service.replica().state().active_plan().is_some();
         if !has_active_plan && last_poll.elapsed() < interval {
             continue;
         }

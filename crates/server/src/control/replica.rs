@@ -74,9 +74,9 @@ struct Inner {
     timeouts: Timeouts,
     /// When this member last stamped an entry. This keeps two concurrent proposals from both
     /// counting the same elapsed time.
-    stamped: Mutex<Instant>,
+    last_stamped_at: Mutex<Instant>,
     /// The last time that the leader confirmed to this member that it had a quorum.
-    contact: Mutex<Option<Instant>>,
+    last_quorum_contact: Mutex<Option<Instant>>,
     /// Whether the local clock disagrees with the majority. Stored so that only changes are logged.
     clock_is_wrong: AtomicBool,
 }
@@ -95,8 +95,8 @@ impl Replica {
             evidence,
             clock,
             timeouts,
-            stamped: Mutex::new(Instant::now()),
-            contact: Mutex::new(None),
+            last_stamped_at: Mutex::new(Instant::now()),
+            last_quorum_contact: Mutex::new(None),
             clock_is_wrong: AtomicBool::new(false),
         }))
     }
@@ -177,8 +177,8 @@ impl Replica {
                 Some(leader) => self.forward(MemberId(leader), &call, deadline).await,
                 None => Err(Unavailable::NoLeader.into()),
             };
-            let lost = match attempt {
-                Err(WriteError::NotWritten(lost)) => lost,
+            let unavailable = match attempt {
+                Err(WriteError::NotWritten(unavailable)) => unavailable,
                 // The new leader has not applied `OpenTerm` yet. Retrying is safe, because this
                 // rejection changes nothing and is not stored under the idempotency key.
                 Err(WriteError::Refused(Refusal::TermNotOpen)) => Unavailable::NoLeader,
@@ -194,7 +194,7 @@ impl Replica {
                 () = sleep_until(deadline.min(Instant::now() + pause)) => {}
             }
             if Instant::now() + RETRY_DELAY >= deadline {
-                return Err(lost.into());
+                return Err(unavailable.into());
             }
             pause = RETRY_DELAY_MAX.min(pause * 2);
         }
@@ -222,7 +222,7 @@ impl Replica {
     /// Rejects a command that needs a later cluster version. In the log, it would stop the members
     /// that cannot decode it.
     fn check_cluster_version(&self, command: &Command) -> Result<(), WriteError> {
-        let (asked, current) = (command.since(), self.state().head.version);
+        let (asked, current) = (command.min_cluster_version(), self.state().head.version);
         if asked > current {
             Err(WriteError::Refused(Refusal::ClusterVersion {
                 asked,
@@ -237,7 +237,11 @@ impl Replica {
     /// cluster versions the daemons support.
     fn fill_leader_fields(&self, term: u64, command: &mut Command) {
         let (node, heard) = match command {
-            Command::ReleaseSlot(ReleaseSlot { node, heard, .. }) => (node, heard),
+            Command::ReleaseSlot(ReleaseSlot {
+                node,
+                is_reachable: heard,
+                ..
+            }) => (node, heard),
             Command::OpenMembership(OpenMembership {
                 change: Change::Remove { node, reachable },
             }) => (node, reachable),
@@ -286,10 +290,10 @@ impl Replica {
     /// entry, up to a fixed limit.
     fn stamp(&self, call: WriteRequest) -> Submission {
         let now = Instant::now();
-        let applied_at = self.0.published.last_applied().at;
+        let applied_at = self.0.published.last_applied().applied_at;
         let mut stamped = self
             .0
-            .stamped
+            .last_stamped_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let elapsed = now.saturating_duration_since(applied_at.max(*stamped));
@@ -329,7 +333,7 @@ impl Replica {
             .majority_wall_ms(term, voters, self.me(), own_ms);
         let Some(wall_ms) = wall_ms else {
             // This is read after the state, so it cannot overestimate the state's age.
-            let elapsed_ms = millis(self.0.published.last_applied().at.elapsed());
+            let elapsed_ms = millis(self.0.published.last_applied().applied_at.elapsed());
             let newest = self.member().idle_since();
             let now = self.0.clock.now();
             return clock::estimate_wall_ms(&state.head, newest.as_ref(), &now, elapsed_ms);
@@ -384,7 +388,7 @@ impl Replica {
     pub fn record_contact(&self, at: Instant) {
         let mut contact = self
             .0
-            .contact
+            .last_quorum_contact
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         *contact = Some(contact.map_or(at, |known| known.max(at)));
@@ -394,10 +398,10 @@ impl Replica {
     pub fn commit_age(&self) -> Duration {
         let contact = *self
             .0
-            .contact
+            .last_quorum_contact
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let applied_at = self.0.published.last_applied().at;
+        let applied_at = self.0.published.last_applied().applied_at;
         let known = contact.map_or(applied_at, |contact| contact.max(applied_at));
         let heard = known.elapsed();
         let view = self.consensus();

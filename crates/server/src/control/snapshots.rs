@@ -34,12 +34,13 @@ pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receive
         let is_obsolete = |state: &State| {
             let snapshot_record = state.snapshots.get(&snapshot);
             // `found` holds the digest that each node has already submitted.
-            snapshot_record.is_none_or(|snapshot_record| snapshot_record.found.contains_key(&node))
+            snapshot_record
+                .is_none_or(|snapshot_record| snapshot_record.reported_digests.contains_key(&node))
         };
         let mut approval = ApproveSnapshot {
             snapshot,
             node: node.clone(),
-            found: digest,
+            digest,
             signed: None,
         };
         let statement = approval.statement(&replica.state());
@@ -57,14 +58,16 @@ pub async fn run_backups(
 ) {
     let (replica, node) = (service.replica(), service.identity().node);
     let mut applied = service.watch_applied();
-    let mut done = None;
-    let due = |state: &State| {
+    let mut last_backed_up = None;
+    let pending_backup = |state: &State| {
         let mut open = state.snapshots.open();
         open.find(|snapshot_record| snapshot_record.awaits_backup_of(&node))
             .map(|snapshot_record| snapshot_record.id)
     };
     loop {
-        let Some(snapshot) = due(&replica.state()).filter(|id| Some(*id) != done) else {
+        let Some(snapshot) =
+            pending_backup(&replica.state()).filter(|id| Some(*id) != last_backed_up)
+        else {
             tokio::select! {
                 _ = stop.changed() => return,
                 changed = applied.changed() => if changed.is_err() { return },
@@ -75,19 +78,19 @@ pub async fn run_backups(
             _ = stop.changed() => return,
             made = adapter.back_up() => made.map_err(|error| error.to_string()),
         };
-        let note = RecordBackup {
+        let record_backup = RecordBackup {
             snapshot,
             node: node.clone(),
-            made,
+            result: made,
         };
         submit_with_retry(
             &service,
-            note.into(),
-            |state| due(state) != Some(snapshot),
+            record_backup.into(),
+            |state| pending_backup(state) != Some(snapshot),
             &stop,
         )
         .await;
-        done = Some(snapshot);
+        last_backed_up = Some(snapshot);
     }
 }
 

@@ -129,7 +129,7 @@ async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> Tick
     let Some(term) = replica.opened_term() else {
         return TickLatency::default();
     };
-    let clock_is_stale = replica.published().last_applied().at.elapsed() >= CLOCK_AGE_MAX;
+    let clock_is_stale = replica.published().last_applied().applied_at.elapsed() >= CLOCK_AGE_MAX;
     if !replica.state().has_pending_deadline() && !clock_is_stale {
         return TickLatency { term, ms: 0 };
     }

@@ -56,7 +56,7 @@ mod tests {
         watcher.changed().await.unwrap();
         // The interval started slightly before the test read the clock.
         assert!(woken.elapsed() >= MIN_INTERVAL / 2, "{:?}", woken.elapsed());
-        let again = tokio::time::timeout(MIN_INTERVAL * 2, watcher.changed()).await;
-        assert!(again.is_err(), "no entry was applied after the burst");
+        let next_wakeup = tokio::time::timeout(MIN_INTERVAL * 2, watcher.changed()).await;
+        assert!(next_wakeup.is_err(), "no entry was applied after the burst");
     }
 }

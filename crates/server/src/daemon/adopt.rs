@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::files;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::Launch;
 use aegis_updates_host::process::proc;
@@ -51,7 +51,7 @@ struct RunningDatabase {
 
 /// Detects the database and generates its configuration. Blocking.
 pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
-    let database = find(options.port)?;
+    let database = find_database(options.port)?;
     let argument_value = |names: &[&str]| argument(&database.launch.arguments, names);
     let node_id = argument_value(&["--node-id"]);
     let name = options.name.clone().or_else(|| node_id.clone());
@@ -189,7 +189,8 @@ impl GeneratedConfig {
     /// secrets. Blocking.
     pub fn write(&self, config: &Path) -> Result<(), files::Error> {
         let directory = files::parent(config);
-        std::fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
+        std::fs::create_dir_all(directory)
+            .map_err(io_context("create the directory", directory))?;
         if let Some((path, text)) = &self.environment {
             files::write_durably(path, text.as_bytes(), 0o600)?;
         }
@@ -219,7 +220,7 @@ impl RunningDatabase {
 
 /// Finds the database that listens on `port`. Without a port, finds it by its binary's name, and
 /// then by the default port.
-fn find(port: Option<u16>) -> Result<RunningDatabase, String> {
+fn find_database(port: Option<u16>) -> Result<RunningDatabase, String> {
     let failed = |error: std::io::Error| format!("failed to read /proc: {error}");
     let pid = match port {
         Some(port) => proc::listening(port).map_err(failed)?.pid,

@@ -97,7 +97,7 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
         None => Authority::create(&cluster, now).map_err(Error::Credentials)?,
     };
     let request = Request::create().map_err(Error::Credentials)?;
-    let key = key_of(&request.csr_pem)?;
+    let key = key_hash(&request.csr_pem)?;
     let hosts = [host_of(&config.listen.members_address())];
     let certificate_pem = authority
         .issue(&request.csr_pem, &cluster, FOUNDER.0, &hosts, now)
@@ -140,7 +140,7 @@ fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -
         peer: config.listen.members_address(),
         zone: config.node.zone.clone(),
         key: Some(key),
-        watched: config.node.joins_watched,
+        observe_only: config.node.joins_watched,
         settings: Settings {
             quorum_loss_grace_ms: config.cluster.quorum_loss_grace.0,
             url_allow: config.cluster.url_allow.clone(),
@@ -159,21 +159,21 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     let dirs = DataDirectory::of(config);
     dirs.create().map_err(Error::Directories)?;
     let former = FormerMember::find(config, ticket, &dirs)?;
-    let joining = joining(&dirs.data_dir)?;
+    let pending_join = pending_join(&dirs.data_dir)?;
     let join_request = JoinRequest {
         joiner: JoinCluster {
             token: ticket.hash(),
-            nonce: joining.nonce,
+            nonce: pending_join.nonce,
             node: config.node.name.clone(),
             address: config.database.told_address().to_owned(),
             api: config.listen.api_address(config.tls.is_some()),
             peer: config.listen.members_address(),
             zone: config.node.zone.clone(),
-            key: Some(key_of(&joining.csr_pem)?),
-            watched: config.node.joins_watched,
+            key: Some(key_hash(&pending_join.csr_pem)?),
+            observe_only: config.node.joins_watched,
         },
-        csr_pem: joining.csr_pem.clone(),
-        supports: Some(version::Supported::OURS),
+        csr_pem: pending_join.csr_pem.clone(),
+        supports: Some(version::Supported::THIS_BUILD),
         owned_by: marker::owner(config.database.install().swap_path())
             .ok()
             .flatten(),
@@ -192,10 +192,10 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     let credentials = Credentials {
         authority_pem: admitted.authority_pem,
         certificate_pem: admitted.certificate_pem,
-        key_pem: joining.key_pem,
+        key_pem: pending_join.key_pem,
     };
     credentials.save(&dirs.tls).map_err(Error::Credentials)?;
-    if let Some(root) = &ticket.releases {
+    if let Some(root) = &ticket.repository_root {
         Keyring::set_expected_root(&dirs.trust, root).map_err(Error::Directories)?;
     }
     let identity = Identity {
@@ -214,18 +214,18 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
 
 /// Returns the nonce and key of an earlier attempt, or generates new ones and saves them before
 /// they are sent.
-fn joining(data_dir: &Path) -> Result<PendingJoin, Error> {
-    if let Some(joining) = PendingJoin::load(data_dir).map_err(Error::Identity)? {
-        return Ok(joining);
+fn pending_join(data_dir: &Path) -> Result<PendingJoin, Error> {
+    if let Some(pending_join) = PendingJoin::load(data_dir).map_err(Error::Identity)? {
+        return Ok(pending_join);
     }
     let request = Request::create().map_err(Error::Credentials)?;
-    let joining = PendingJoin {
+    let pending_join = PendingJoin {
         nonce: Digest::from_bytes(random::bytes()),
         csr_pem: request.csr_pem,
         key_pem: request.key_pem,
     };
-    joining.save(data_dir).map_err(Error::Identity)?;
-    Ok(joining)
+    pending_join.save(data_dir).map_err(Error::Identity)?;
+    Ok(pending_join)
 }
 
 async fn send_join_request(
@@ -285,7 +285,7 @@ fn check_not_member(config: &Config) -> Result<(), Error> {
     }
 }
 
-fn key_of(csr_pem: &str) -> Result<Digest, Error> {
+fn key_hash(csr_pem: &str) -> Result<Digest, Error> {
     let key = pki::public_key_hash(csr_pem).map_err(Error::Credentials)?;
     Ok(Digest::from_bytes(key))
 }

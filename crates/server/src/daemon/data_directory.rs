@@ -5,7 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use aegis_updates_host::files;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 
 use crate::config::Config;
 
@@ -29,16 +29,16 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     pub fn of(config: &Config) -> Self {
-        let within = |name: &str| config.node.data_dir.join(name);
+        let subdirectory = |name: &str| config.node.data_dir.join(name);
         Self {
             data_dir: config.node.data_dir.clone(),
-            raft: within("raft"),
-            ledger: within("ledger"),
-            artifacts: within("artifacts"),
-            backups: within("backups"),
-            tls: within("tls"),
-            trust: within("trust"),
-            supervisor: within("supervisor"),
+            raft: subdirectory("raft"),
+            ledger: subdirectory("ledger"),
+            artifacts: subdirectory("artifacts"),
+            backups: subdirectory("backups"),
+            tls: subdirectory("tls"),
+            trust: subdirectory("trust"),
+            supervisor: subdirectory("supervisor"),
         }
     }
 
@@ -73,7 +73,7 @@ impl DataDirectory {
                 .recursive(true)
                 .mode(0o700)
                 .create(directory)
-                .map_err(at("create the directory", directory))?;
+                .map_err(io_context("create the directory", directory))?;
         }
         Ok(())
     }

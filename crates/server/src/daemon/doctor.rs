@@ -43,16 +43,16 @@ pub struct Finding {
 /// Runs every check. Some of them block.
 pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     let mut findings = Vec::new();
-    let mut about = |about: &str, problem: Option<String>| {
-        let about = about.to_owned();
+    let mut report = |report: &str, problem: Option<String>| {
+        let report = report.to_owned();
         findings.push(Finding {
-            name: about,
+            name: report,
             problem,
         });
     };
     let configured = check(config).iter().map(ToString::to_string).collect();
     let configured = [configured, host::problems(config)].concat();
-    about(
+    report(
         "configuration",
         Some(configured.join("; ")).filter(|all| !all.is_empty()),
     );
@@ -62,15 +62,15 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         ("listen.probes", config.listen.probes),
         ("listen.agent_check", config.listen.agent_check),
     ] {
-        about(&format!("{name} {address}"), check_port(address, path));
+        report(&format!("{name} {address}"), check_port(address, path));
     }
-    run_host_checks(config, path, &mut about);
+    run_host_checks(config, path, &mut report);
     match host::adapter(config) {
         Ok(adapter) => {
             let sample = adapter.health().await;
-            about("database", (!sample.healthy).then_some(sample.detail));
+            report("database", (!sample.healthy).then_some(sample.detail));
         }
-        Err(error) => about("database", Some(error.to_string())),
+        Err(error) => report("database", Some(error.to_string())),
     }
     let identity = Identity::load(&config.node.data_dir, &config.node.name);
     let cluster = identity.ok().flatten().map(|identity| identity.cluster);
@@ -81,7 +81,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         .ok()
         .flatten()
         .filter(|owner| Some(owner) != cluster.as_ref());
-    about(
+    report(
         "ownership",
         owner.map(|owner| {
             let marker = marker::path(installed.swap_path());
@@ -93,7 +93,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         }),
     );
     if is_member {
-        about("quorum", check_quorum(config).await);
+        report("quorum", check_quorum(config).await);
     }
     let port = host::port(config).unwrap_or_default();
     let pid = proc::find_database(&installed, port);
@@ -101,7 +101,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         None => check_process_manager(config, path).await,
         check_manager_supported => check_manager_supported,
     };
-    about("process manager", manager);
+    report("process manager", manager);
     findings
 }
 
@@ -110,8 +110,8 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
 pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     move || {
         let mut all = Vec::new();
-        run_host_checks(&config, &path, |about, problem| {
-            all.extend(problem.map(|problem| format!("{about}: {problem}")))
+        run_host_checks(&config, &path, |report, problem| {
+            all.extend(problem.map(|problem| format!("{report}: {problem}")))
         });
         all
     }
@@ -119,21 +119,21 @@ pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String>
 
 /// Runs the checks for problems that can arise while the daemon is running and that health samples
 /// do not show.
-fn run_host_checks(config: &Config, path: &Path, mut about: impl FnMut(&str, Option<String>)) {
-    about("configuration permissions", check_config_permissions(path));
-    about(&member_address_label(config), check_member_address(config));
+fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Option<String>)) {
+    report("configuration permissions", check_config_permissions(path));
+    report(&member_address_label(config), check_member_address(config));
     let dirs = DataDirectory::of(config);
     let installed = config.database.install();
     let install = files::parent(installed.swap_path());
-    about(
+    report(
         &format!("install directory {}", install.display()),
         check_writable(install).or_else(|| check_release_link(&installed)),
     );
-    about(
+    report(
         &format!("disk space in {}", dirs.data_dir.display()),
         check_disk_space(&dirs.data_dir),
     );
-    about("clock", check_clock());
+    report("clock", check_clock());
 }
 
 fn check_release_link(installed: &Install) -> Option<String> {
@@ -173,7 +173,7 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
                 Some(Manager::Pm2) => ("pm2 start", "pm2 logs"),
                 _ => return Some("the database is not running".to_owned()),
             };
-            Some(if manager.manager_status().await.is_held {
+            Some(if manager.manager_status().await.stopped_by_operator {
                 format!(
                     "the database was stopped outside aegis-updates. Start it with `{start} {unit}`"
                 )
@@ -231,11 +231,11 @@ fn check_port(address: SocketAddr, config: &Path) -> Option<String> {
     let holder = proc::listening(address.port()).ok()?.pid;
     let program = holder.and_then(proc::executable_path);
     let args = holder.and_then(proc::command_line).unwrap_or_default();
-    let serves = args.get(1).is_some_and(|verb| verb == "serve");
+    let is_daemon = args.get(1).is_some_and(|verb| verb == "serve");
     let holder_config = args.iter().skip_while(|arg| *arg != "--config").nth(1);
     let holder_config = holder_config.map_or(Path::new(DEFAULT_PATH), Path::new);
     // The port is held by the daemon for this configuration.
-    if serves && (holder_config == config || holder_config.file_name() == config.file_name()) {
+    if is_daemon && (holder_config == config || holder_config.file_name() == config.file_name()) {
         return None;
     }
     let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));

@@ -14,7 +14,7 @@ use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_host::adapter::{Adapter, Aegis, Http, RejoinEvidence, aegis, http};
 use aegis_updates_host::binary::Client;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::json_file::is_too_new;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
@@ -74,11 +74,11 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                     None => config.node.name.to_string(),
                 },
                 timeout: database.timeout.as_duration(),
-                authority: database.ca_file.clone(),
+                ca_file: database.ca_file.clone(),
                 tls_name: database.tls_name.clone(),
                 rejoin_evidence: match database.rejoin_evidence {
                     database::RejoinEvidence::Peers => RejoinEvidence::Peers,
-                    database::RejoinEvidence::Own => RejoinEvidence::Itself,
+                    database::RejoinEvidence::Own => RejoinEvidence::LocalHealth,
                 },
             };
             Adapter::Aegis(Aegis::new(settings, credentials).map_err(Error::Adapter)?)
@@ -198,7 +198,7 @@ impl ManagerSelection {
     /// the saved one, or else the built-in supervisor.
     fn detect(database: &Database, port: u16, dirs: &DataDirectory) -> Result<Self, Error> {
         let path = dirs.data_dir.join("manager.json");
-        let own = Self {
+        let builtin = Self {
             manager: Manager::Own,
             unit: String::new(),
             pm2_home: None,
@@ -207,13 +207,13 @@ impl ManagerSelection {
             return match json_file::read(&path) {
                 // Only a parse error has this kind. The file is rewritten when the database runs.
                 Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
-                    Ok(own)
+                    Ok(builtin)
                 }
-                known => Ok(known.map_err(Error::Io)?.unwrap_or(own)),
+                known => Ok(known.map_err(Error::Io)?.unwrap_or(builtin)),
             };
         };
         let found = match detect_manager(pid) {
-            DetectedManager::Builtin | DetectedManager::Unmanaged => own,
+            DetectedManager::Builtin | DetectedManager::Unmanaged => builtin,
             DetectedManager::Systemd { unit } => Self {
                 manager: Manager::Systemd,
                 unit,
@@ -265,7 +265,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     let dirs = DataDirectory::of(config);
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
-        let text = std::fs::read_to_string(path).map_err(at("read", path));
+        let text = std::fs::read_to_string(path).map_err(io_context("read", path));
         let read = environment::parse(&text.map_err(Error::Io)?);
         environment.extend(read.map_err(|problem| Error::Environment {
             path: path.clone(),

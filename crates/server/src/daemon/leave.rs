@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::{fs, io};
 
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::{binary, files, marker};
 
@@ -47,7 +47,7 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
         };
         match removed {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(describe(at("remove", path)(error)));
+                return Err(describe(io_context("remove", path)(error)));
             }
             _ => {}
         }

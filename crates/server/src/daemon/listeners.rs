@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use aegis_updates_host::files;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::readiness::{ReadinessSwitch, serve_agent_check};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
@@ -79,8 +79,8 @@ fn names(config: &Config) -> AllowedHosts {
     // `false`: TLS is off here.
     let advertised = url::Url::parse(&listen.api_address(false)).ok();
     let advertised = advertised.and_then(|url| Some(url.host_str()?.to_owned()));
-    let own = advertised.into_iter().chain([config.node.name.to_string()]);
-    AllowedHosts::Listed(own.chain(listen.page_names.clone()).collect())
+    let own_names = advertised.into_iter().chain([config.node.name.to_string()]);
+    AllowedHosts::Listed(own_names.chain(listen.page_names.clone()).collect())
 }
 
 /// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
@@ -107,22 +107,22 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
 /// whether that daemon is still running. The executor lock, which a running daemon holds, does.
 fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
-    fs::create_dir_all(directory).map_err(at("create the directory", directory))?;
+    fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            return Err(at("remove", path)(error));
+            return Err(io_context("remove", path)(error));
         }
         _ => {}
     }
-    let listener = UnixListener::bind(path).map_err(at("listen on", path))?;
+    let listener = UnixListener::bind(path).map_err(io_context("listen on", path))?;
     let mode = fs::Permissions::from_mode(CONTROL_SOCKET_MODE);
-    fs::set_permissions(path, mode).map_err(at("set the mode of", path))?;
+    fs::set_permissions(path, mode).map_err(io_context("set the mode of", path))?;
     Ok(listener)
 }
 
 /// Spawns a task for each listener. They run until `stop` is cancelled.
 pub fn serve(
-    work: &mut JoinSet<()>,
+    tasks: &mut JoinSet<()>,
     listeners: Listeners,
     member_service: Arc<MemberService>,
     switch: &ReadinessSwitch,
@@ -141,20 +141,20 @@ pub fn serve(
     let routes = router::router(&shared);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
     let acceptor = acceptor.transpose().map_err(Error::Tls)?;
-    work.spawn(listen::serve_tcp(
+    tasks.spawn(listen::serve_tcp(
         api,
         acceptor,
         routes.clone(),
         stop.clone(),
     ));
-    work.spawn(reload_certificate(tls.clone(), stop.clone()));
-    work.spawn(listen::serve_unix(control, routes, stop.clone()));
+    tasks.spawn(reload_certificate(tls.clone(), stop.clone()));
+    tasks.spawn(listen::serve_unix(control, routes, stop.clone()));
     let probe_ip = probes.local_addr().map(|address| address.ip());
     let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
     let probe_routes = probes::router(shared, tls.clone(), probe_ip);
-    work.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
+    tasks.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
     let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
-    work.spawn(async move {
+    tasks.spawn(async move {
         tokio::select! {
             () = check => {}
             () = stop.cancelled() => {}

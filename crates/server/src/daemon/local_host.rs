@@ -50,8 +50,8 @@ const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
 pub struct DaemonHost {
     /// The readiness that this host reports to load balancers.
-    pub switch: ReadinessSwitch,
-    pub places: HostPaths,
+    pub readiness: ReadinessSwitch,
+    pub paths: HostPaths,
     /// The addresses in the current configuration.
     pub addresses: UpdateAddresses,
     /// The directory with this member's certificates and keys.
@@ -64,7 +64,7 @@ pub struct DaemonHost {
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Supplies the data-loss warnings for a plan preview. `None` if the database adapter cannot be
     /// built, in which case the daemon fails to start anyway.
-    pub data: Option<DataPreview>,
+    pub data_preview: Option<DataPreview>,
 }
 
 impl LocalHost for DaemonHost {
@@ -76,7 +76,7 @@ impl LocalHost for DaemonHost {
         Box::pin(async move {
             let doctor = self.doctor.clone();
             let problems = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
-            let install = &self.places.install;
+            let install = &self.paths.install;
             let archive = archive_digest(&request.url).filter(|_| install.link().is_some());
             let unfit = match require_writable(files::parent(install.swap_path())) {
                 Ok(()) if install.link().is_some() && archive.is_none() => {
@@ -95,25 +95,25 @@ impl LocalHost for DaemonHost {
                 .await;
             let has_bytes = piece.and_then(|piece| piece.size);
             let artifact = match (&unfit, has_bytes) {
-                (None, None) => Some(self.size(&request.url, origins).await),
+                (None, None) => Some(self.fetch_size(&request.url, origins).await),
                 _ => None,
             };
             HostCheck {
-                disk_free_bytes: free_space(&self.places.artifacts)
+                disk_free_bytes: free_space(&self.paths.artifacts)
                     .ok()
-                    .map(|room| room.bytes),
-                unfit,
+                    .map(|space| space.bytes),
+                install_error: unfit,
                 artifact,
-                has_bytes,
-                wrong: problems.await.ok().and_then(Result::ok).unwrap_or_default(),
+                stored_bytes: has_bytes,
+                problems: problems.await.ok().and_then(Result::ok).unwrap_or_default(),
             }
         })
     }
 
     fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(async move {
-            match &self.data {
-                Some(data) => data.cautions().await,
+            match &self.data_preview {
+                Some(data) => data.warnings().await,
                 None => Vec::new(),
             }
         })
@@ -139,8 +139,8 @@ impl LocalHost for DaemonHost {
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
         Box::pin(async move {
             let client = self.client(origins)?;
-            let artifacts = self.places.artifacts.clone();
-            let installed = self.places.install.program().to_owned();
+            let artifacts = self.paths.artifacts.clone();
+            let installed = self.paths.install.program().to_owned();
             // Spawned so that the download continues after the timeout, and a retry finds it
             // further along.
             let fetching = tokio::spawn(async move {
@@ -166,16 +166,16 @@ impl LocalHost for DaemonHost {
         upload: Upload,
     ) -> BoxFuture<'_, Result<Digest, String>> {
         Box::pin(async move {
-            if !self.shares() {
+            if !self.shares_releases() {
                 upload.discard_body().await;
                 return Err(
                     "this host does not share releases with its peers (origins.shares is false); upload to another host"
                         .to_owned(),
                 );
             }
-            let stored = upload.store(&self.places.artifacts, &sha256).await;
+            let stored = upload.store(&self.paths.artifacts, &sha256).await;
             let stored = stored.map_err(|error| error.to_string())?;
-            let installed = self.places.install.program().to_owned();
+            let installed = self.paths.install.program().to_owned();
             let program = archive::program(stored, sha256, installed).await;
             program.map_err(|error| error.to_string())
         })
@@ -189,21 +189,21 @@ impl LocalHost for DaemonHost {
     ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
         Box::pin(async move {
             let files = match origins {
-                Some(origins) => {
-                    MetadataSource::from(self.client(origins).map_err(trust::Error::Unreadable)?)
-                }
-                None => MetadataSource::Kept(repository.metadata.files.clone().into()),
+                Some(origins) => MetadataSource::from_client(
+                    self.client(origins).map_err(trust::Error::Unreadable)?,
+                ),
+                None => MetadataSource::InMemory(repository.metadata.files.clone().into()),
             };
-            let keyring = &self.places.keyring;
+            let keyring = &self.paths.keyring;
             keyring.read_repository(&repository, files, wall_ms).await
         })
     }
 
     fn read_chunk(&self, sha256: Digest, offset: u64) -> BoxFuture<'_, Option<Piece>> {
-        let places = [&*self.places.artifacts, &*self.places.backups];
+        let directories = [&*self.paths.artifacts, &*self.paths.backups];
         Box::pin(async move {
-            if self.shares() {
-                piece(places, sha256, offset).await
+            if self.shares_releases() {
+                piece(directories, sha256, offset).await
             } else {
                 None
             }
@@ -223,7 +223,7 @@ impl LocalHost for DaemonHost {
     }
 
     fn database_ready(&self) -> bool {
-        self.switch.current().state == State::Ready
+        self.readiness.current().state == State::Ready
     }
 
     fn addresses(&self) -> Option<UpdateAddresses> {
@@ -238,17 +238,17 @@ impl LocalHost for DaemonHost {
 
 impl DaemonHost {
     /// Returns whether this host serves releases to other members, which it does by default.
-    fn shares(&self) -> bool {
-        self.places.fetch_config.shares.unwrap_or(true)
+    fn shares_releases(&self) -> bool {
+        self.paths.fetch_config.shares.unwrap_or(true)
     }
 
     fn client(&self, origins: Vec<String>) -> Result<Client, String> {
         let origins = Origins::parse(origins).map_err(|error| error.to_string())?;
-        let client = Client::new(origins, &self.places.fetch_config, CONNECT_TIMEOUT);
+        let client = Client::new(origins, &self.paths.fetch_config, CONNECT_TIMEOUT);
         client.map_err(|error| error.to_string())
     }
 
-    async fn size(&self, url: &str, origins: Vec<String>) -> Result<Option<u64>, String> {
+    async fn fetch_size(&self, url: &str, origins: Vec<String>) -> Result<Option<u64>, String> {
         let client = self.client(origins)?;
         match timeout(SIZE_TIMEOUT, client.size(url)).await {
             Ok(size) => size.map_err(|error| error.to_string()),
@@ -295,22 +295,22 @@ mod tests {
         let digest = Digest::of(b"program");
         std::fs::write(path.join(digest.to_string()), b"program").unwrap();
         for (shares, is_served) in [(None, true), (Some(true), true), (Some(false), false)] {
-            let reach = FetchConfig {
+            let config = FetchConfig {
                 shares,
                 ..FetchConfig::default()
             };
             let host = DaemonHost {
                 doctor: Arc::new(Vec::new),
-                data: None,
-                switch: ReadinessSwitch::new(State::Ready, ""),
-                places: HostPaths {
+                data_preview: None,
+                readiness: ReadinessSwitch::new(State::Ready, ""),
+                paths: HostPaths {
                     install: path.join("server").into(),
                     artifacts: path.clone(),
                     backups: path.clone(),
                     data: None,
                     port: 1,
-                    keyring: Keyring::new(path.clone(), &reach),
-                    fetch_config: reach,
+                    keyring: Keyring::new(path.clone(), &config),
+                    fetch_config: config,
                 },
                 addresses: UpdateAddresses {
                     node: "n1".parse().unwrap(),

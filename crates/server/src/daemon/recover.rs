@@ -26,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The stopped member from which the cluster is recovered.
 pub struct Survivor {
     /// The identity after recovery, with the next incarnation number.
-    next: Identity,
+    next_identity: Identity,
     dirs: DataDirectory,
     authority: Authority,
     credentials: Credentials,
@@ -59,8 +59,8 @@ impl Survivor {
         let credentials = Credentials::load(&dirs.tls).map_err(failed)?;
         let credentials = credentials.ok_or("this member's certificate is missing")?;
         // During a CA rotation there can be two CAs, and this host may not trust the new one yet.
-        let mut held = Authority::load(&dirs.tls).map_err(failed)?.into_iter();
-        let authority = held.find(|held| credentials.trusts(held)).ok_or(
+        let mut authorities = Authority::load(&dirs.tls).map_err(failed)?.into_iter();
+        let authority = authorities.find(|authorities| credentials.trusts(authorities)).ok_or(
             "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
         )?;
         let next = Identity {
@@ -78,7 +78,7 @@ impl Survivor {
             Err(error) => return Err(error.to_string()),
         };
         Ok(Self {
-            next,
+            next_identity: next,
             authority,
             credentials,
             store,
@@ -89,7 +89,7 @@ impl Survivor {
     }
 
     pub fn cluster(&self) -> &str {
-        &self.next.cluster
+        &self.next_identity.cluster
     }
 
     /// Returns the other reachable voters if they form a majority with this host, and otherwise an
@@ -102,16 +102,18 @@ impl Survivor {
             .and_then(|store| store.newest_membership().ok());
         let membership = membership.unwrap_or_default();
         let voters = membership.voter_ids();
-        let others = voters.iter().filter(|id| **id != self.next.member.0);
+        let others = voters
+            .iter()
+            .filter(|id| **id != self.next_identity.member.0);
         let nodes = others.filter_map(|id| membership.nodes.get(id));
-        let listens = |address: &str| {
+        let is_listening = |address: &str| {
             let found = address
                 .to_socket_addrs()
                 .ok()
                 .and_then(|mut all| all.next());
             found.is_some_and(|found| TcpStream::connect_timeout(&found, CONNECT_TIMEOUT).is_ok())
         };
-        let reachable = nodes.filter(|node| listens(&node.peer_addr));
+        let reachable = nodes.filter(|node| is_listening(&node.peer_addr));
         let reachable: Vec<String> = reachable.map(|node| node.name.clone()).collect();
         if (reachable.len() + 1) * 2 > voters.len() && !reachable.is_empty() {
             reachable
@@ -135,8 +137,8 @@ impl Survivor {
         let failed = |error: pki::Error| error.to_string();
         let request = Request::for_existing_key(&self.credentials).map_err(failed)?;
         let (group, member) = (
-            self.next.store().certificate_cluster_name(),
-            self.next.member.0,
+            self.next_identity.store().certificate_cluster_name(),
+            self.next_identity.member.0,
         );
         let certificate_pem = self
             .authority
@@ -147,7 +149,7 @@ impl Survivor {
             ..self.credentials
         };
         credentials.save(tls).map_err(failed)?;
-        let saved = self.next.save(&self.dirs.data_dir);
+        let saved = self.next_identity.save(&self.dirs.data_dir);
         saved.map_err(|error| error.to_string())
     }
 }

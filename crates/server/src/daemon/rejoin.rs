@@ -9,7 +9,7 @@ use std::{fmt, fs, io};
 
 use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::{files, ledger_file, lock};
@@ -90,7 +90,7 @@ impl FormerMember {
         saved.map_err(Error::Store)?;
         match fs::remove_dir_all(&dirs.raft) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Error::Store(at("remove", &dirs.raft)(error)))
+                Err(Error::Store(io_context("remove", &dirs.raft)(error)))
             }
             _ => Ok(()),
         }

@@ -25,7 +25,7 @@ use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
 use aegis_updates_host::{executor, ledger_file, marker};
-use aegis_updates_raft::application::Node as Seat;
+use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, Timing};
 use aegis_updates_raft::pki::{Authority, Credentials};
@@ -110,9 +110,15 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let path = &options.config_path;
     let control = start_control_plane(&config, path, &dirs, &identity, &switch, fatal).await?;
     let (stop, stopped) = watch::channel(false);
-    let (mut work, mut servers) = (JoinSet::new(), JoinSet::new());
+    let (mut background_tasks, mut servers) = (JoinSet::new(), JoinSet::new());
     let shutdown = CancellationToken::new();
-    spawn_background_tasks(&mut work, &config, &control, adapter.clone(), &stopped);
+    spawn_background_tasks(
+        &mut background_tasks,
+        &config,
+        &control,
+        adapter.clone(),
+        &stopped,
+    );
     listeners::serve(
         &mut servers,
         listeners,
@@ -132,14 +138,14 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         dirs: &dirs,
         adapter,
         link,
-        switch,
+        readiness: switch,
         ledger,
         initial_ledger,
     };
     let outcome = tokio::select! {
         reason = fatal_errors.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
         failed = agent.run(stopped.clone()) => failed,
-        settled = complete_bootstrap(&config, &control.replica, &mut identity) => settled,
+        result = complete_bootstrap(&config, &control.replica, &mut identity) => result,
         () = shutdown_signal() => Ok(()),
     };
     // The order matters: stop accepting requests, stop making decisions, then give up leadership
@@ -152,7 +158,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     // Sending fails only if every task has already exited.
     let _ = stop.send(true);
     control.replica.member().shutdown().await;
-    work.shutdown().await;
+    background_tasks.shutdown().await;
     outcome
 }
 
@@ -171,7 +177,7 @@ async fn identity(config: &Config, options: &Options) -> Result<Identity, Error>
 struct ControlPlane {
     replica: Replica,
     /// The latest health samples from the hosts.
-    evidence: Arc<SampleStore>,
+    samples: Arc<SampleStore>,
     member_service: Arc<MemberService>,
     /// Keeps the Raft thread alive.
     _consensus: RaftRuntime,
@@ -212,8 +218,8 @@ async fn start_control_plane(
         insecure_plaintext: config.tls.is_none() && !config.listen.api.ip().is_loopback(),
     };
     let host = local_host::DaemonHost {
-        switch: switch.clone(),
-        places: executor_paths(config, dirs),
+        readiness: switch.clone(),
+        paths: executor_paths(config, dirs),
         addresses: UpdateAddresses {
             node: config.node.name.clone(),
             address: config.database.told_address().to_owned(),
@@ -223,7 +229,7 @@ async fn start_control_plane(
         tls: dirs.tls.clone(),
         log: config.database.log.clone(),
         log_command: host::log_command(&config.database),
-        data: host::adapter(config).ok().map(|adapter| {
+        data_preview: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
         }),
         doctor: Arc::new(super::doctor::preview_checks(
@@ -237,7 +243,7 @@ async fn start_control_plane(
     let _ = service_cell.set(member_service.clone());
     Ok(ControlPlane {
         replica,
-        evidence,
+        samples: evidence,
         member_service,
         _consensus: consensus,
     })
@@ -288,7 +294,7 @@ async fn start_member(
             listener: listener.map_err(|source| Error::Listen { address, source })?,
             credentials,
             handler,
-            joining,
+            join_filter: joining,
             anonymous_join: true,
             advertised: Some(advertised),
             addresses: std::collections::BTreeMap::new(),
@@ -318,19 +324,19 @@ fn raft_snapshot_policy() -> member::RaftSnapshotPolicy {
 
 /// Spawns the background tasks. Those for the leader are idle on other members.
 fn spawn_background_tasks(
-    work: &mut JoinSet<()>,
+    background_tasks: &mut JoinSet<()>,
     config: &Config,
     control: &ControlPlane,
     adapter: Arc<Adapter>,
     stopped: &watch::Receiver<bool>,
 ) {
-    let (replica, evidence) = (&control.replica, &control.evidence);
-    work.spawn(reconciler::run(
+    let (replica, evidence) = (&control.replica, &control.samples);
+    background_tasks.spawn(reconciler::run(
         replica.clone(),
         evidence.clone(),
         stopped.clone(),
     ));
-    work.spawn(reconciler::probe_unreachable(
+    background_tasks.spawn(reconciler::probe_unreachable(
         replica.clone(),
         evidence.clone(),
         local_host::probe(adapter.clone()),
@@ -340,36 +346,36 @@ fn spawn_background_tasks(
         .origins
         .look_every
         .unwrap_or(DEFAULT_REPOSITORY_POLL_INTERVAL);
-    work.spawn(releases::watch(
+    background_tasks.spawn(releases::watch(
         control.member_service.clone(),
         poll_interval.as_duration(),
         stopped.clone(),
     ));
-    work.spawn(snapshots::run_approvals(
+    background_tasks.spawn(snapshots::run_approvals(
         control.member_service.clone(),
         stopped.clone(),
     ));
-    work.spawn(snapshots::run_backups(
+    background_tasks.spawn(snapshots::run_backups(
         control.member_service.clone(),
         adapter,
         stopped.clone(),
     ));
-    work.spawn(notifier::run(
+    background_tasks.spawn(notifier::run(
         control.member_service.clone(),
         config.notify.clone(),
         stopped.clone(),
     ));
-    work.spawn(term::run_ticks(replica.clone(), stopped.clone()));
-    work.spawn(stored_format::record_when_finalized(
+    background_tasks.spawn(term::run_ticks(replica.clone(), stopped.clone()));
+    background_tasks.spawn(stored_format::record_when_finalized(
         config.clone(),
         replica.clone(),
     ));
-    work.spawn(memory::trim_after_startup());
-    work.spawn(rejoin::log_rejoin_instructions(
+    background_tasks.spawn(memory::trim_after_startup());
+    background_tasks.spawn(rejoin::log_rejoin_instructions(
         replica.member().participation(),
         control.member_service.identity().node,
     ));
-    work.spawn(member_service::maintain_membership(
+    background_tasks.spawn(member_service::maintain_membership(
         control.member_service.clone(),
         stopped.clone(),
     ));
@@ -384,7 +390,7 @@ async fn complete_bootstrap(
 ) -> Result<(), Error> {
     let data_dir = &config.node.data_dir;
     if let Some(founder) = identity.founding.clone() {
-        let raft_node = Seat {
+        let raft_node = RaftNode {
             name: founder.node.to_string(),
             peer_addr: founder.peer.clone(),
             key: founder.key.map(|key| *key.as_bytes()),
@@ -395,7 +401,7 @@ async fn complete_bootstrap(
         }
         // Set here and not by `cluster init`: only the build that applies the entry knows which
         // versions it supports.
-        let version = Some(Supported::OURS.newest);
+        let version = Some(Supported::THIS_BUILD.newest);
         let form = Command::FormCluster(FormCluster { version, ..founder });
         propose_until(replica, form, |state| state.head.cluster.is_some()).await;
         tracing::info!(cluster = identity.cluster, "created the cluster");
@@ -442,11 +448,11 @@ async fn propose_until(
     is_done: impl Fn(&state::State) -> bool,
 ) {
     while !is_done(&replica.state()) {
-        if let Err(lost) = replica
+        if let Err(error) = replica
             .submit(replica.member_request(command.clone()))
             .await
         {
-            tracing::debug!(%lost, "failed to commit the startup command; retrying");
+            tracing::debug!(%error, "failed to commit the startup command; retrying");
         }
         sleep(STARTUP_RETRY_DELAY).await;
     }

@@ -2,7 +2,7 @@
 //! on-disk layout.
 
 use aegis_updates_core::base::version::Cluster;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::{files, json_file, marker};
 use aegis_updates_raft::store;
 
@@ -56,7 +56,7 @@ pub async fn record_when_finalized(config: Config, replica: Replica) {
     }
     let recorded = files::run_blocking(move || {
         let raft = DataDirectory::of(&config).raft;
-        store::raise_format(&raft).map_err(at("record the stored format in", &raft))?;
+        store::raise_format(&raft).map_err(io_context("record the stored format in", &raft))?;
         marker::add_format(config.database.install().swap_path())
     });
     // Both files stay readable without the number, and the next start tries again.

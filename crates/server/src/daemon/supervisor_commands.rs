@@ -8,14 +8,16 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use aegis_updates_host::files;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::process::proc;
 
 /// Returns the commands to try in order: a transient systemd unit if possible, then a detached
 /// process.
 pub fn candidates(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error> {
-    let program =
-        std::env::current_exe().map_err(at("find this program in", Path::new("/proc/self/exe")))?;
+    let program = std::env::current_exe().map_err(io_context(
+        "find this program in",
+        Path::new("/proc/self/exe"),
+    ))?;
     let run: [OsString; 4] = [
         program.into(),
         "run-database".into(),

@@ -39,7 +39,7 @@ pub struct Worker<'a> {
     pub adapter: Arc<Adapter>,
     pub link: Arc<dyn ClusterLink>,
     /// The readiness that this host reports to load balancers.
-    pub switch: ReadinessSwitch,
+    pub readiness: ReadinessSwitch,
     /// The file in which the agent records its progress, so that it can resume after a crash.
     pub ledger: LedgerFile,
     /// The agent's recorded progress, as loaded from `ledger`.
@@ -66,7 +66,7 @@ impl Worker<'_> {
                 tracing::error!(%error, "the database's process manager is unavailable; retrying")
             }
         }
-        let places = executor_paths(self.config, self.dirs);
+        let paths = executor_paths(self.config, self.dirs);
         let link = self.link.clone();
         let (adapter, manager) = (self.adapter.clone(), process.clone());
         let protector = data_helper::protector(
@@ -76,10 +76,10 @@ impl Worker<'_> {
             manager,
             link.clone(),
         );
-        let effects = Executor::new(self.ledger, self.adapter, process, link, places, lock);
+        let effects = Executor::new(self.ledger, self.adapter, process, link, paths, lock);
         let path = self.config_path.to_owned();
         // Reloads the checks and hooks from the configuration file on each call.
-        let read = move || {
+        let load_hooks = move || {
             let config = load(&path, std::env::vars()).map_err(|error| {
                 // Report only the first line. The others quote the file, which can contain secrets.
                 let first = error.to_string().lines().next().map(str::to_owned);
@@ -87,13 +87,13 @@ impl Worker<'_> {
             })?;
             Ok((config.checks, config.hooks))
         };
-        let local = HookRunner::new(self.config.node.name.to_string(), Arc::new(read));
+        let local = HookRunner::new(self.config.node.name.to_string(), Arc::new(load_hooks));
         let effects = effects.with_hooks(local).with_protector(protector);
         let driver = Driver {
             host: Host::new(self.initial_ledger),
             effects: Arc::new(effects),
             link: self.link,
-            switch: self.switch,
+            switch: self.readiness,
             boot: BootClock::read().map_err(Error::Clock)?,
         };
         driver.run(stop).await.map_err(Error::Files)

@@ -47,7 +47,7 @@ pub struct Call {
     /// The `X-Reason` header of a write.
     pub reason: Option<String>,
     /// The idempotency key of a write. Set once the body has been read.
-    pub request: Option<RequestKey>,
+    pub idempotency_key: Option<RequestKey>,
 }
 
 /// The query parameters. Each is accepted by the route and appears only once.
@@ -86,9 +86,9 @@ impl Call {
     /// The deadline is the longest that a request may wait without a quorum, measured from its
     /// arrival. Use this for work after the first read or write, which may already have used all of
     /// that time.
-    pub async fn before_deadline<T>(&self, rest: impl Future<Output = T>) -> Option<T> {
+    pub async fn before_deadline<T>(&self, future: impl Future<Output = T>) -> Option<T> {
         let end = self.arrived + self.api.core.response_timeout();
-        timeout_at(end, rest).await.ok()
+        timeout_at(end, future).await.ok()
     }
 
     /// Reads a state that includes this request's writes, and returns it with `true`. If no quorum
@@ -114,7 +114,7 @@ impl Call {
 
     /// Submits the request's main command under its idempotency key.
     pub async fn submit(&self, command: impl Into<Command>) -> Result<Reply, Problem> {
-        self.submit_keyed(command.into(), self.request.clone())
+        self.submit_keyed(command.into(), self.idempotency_key.clone())
             .await
     }
 
@@ -155,7 +155,7 @@ impl Call {
         let query = self.uri.query().unwrap_or_default();
         let mut request = format!("{} {}?{query}\n", self.method, self.uri.path()).into_bytes();
         request.extend_from_slice(body);
-        self.request = Some(RequestKey {
+        self.idempotency_key = Some(RequestKey {
             key: key.to_owned(),
             body: Digest::of(&request),
         });
@@ -192,8 +192,8 @@ pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
 
 impl Query {
     /// Parses a query string, rejecting unknown and duplicate parameters.
-    pub fn of(text: &str, route: &Route) -> Result<Self, Problem> {
-        let mut found = BTreeMap::new();
+    pub fn parse(text: &str, route: &Route) -> Result<Self, Problem> {
+        let mut parameters = BTreeMap::new();
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
             if !route.query.iter().any(|(known, _)| *known == name) {
                 let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
@@ -205,12 +205,15 @@ impl Query {
                 let what = format!("unknown query parameter `{name}`");
                 return Err(Kind::UnknownParameter.problem(what).help(help));
             }
-            if found.insert(name.to_string(), value.into_owned()).is_some() {
+            if parameters
+                .insert(name.to_string(), value.into_owned())
+                .is_some()
+            {
                 let what = format!("duplicate query parameter `{name}`");
                 return Err(Kind::DuplicateParameter.problem(what));
             }
         }
-        Ok(Self(found))
+        Ok(Self(parameters))
     }
 
     pub fn text(&self, name: &str) -> Option<&str> {

@@ -94,9 +94,9 @@ impl Probes {
         }
         let consensus = core.consensus();
         let is_leader = consensus.leader == Some(identity.member);
-        let until = self.certificate.as_ref();
-        let until = until.and_then(|certificate| certificate.expiry());
-        let seen = metrics::ScrapeInput {
+        let certificate_expiry = self.certificate.as_ref();
+        let certificate_expiry = certificate_expiry.and_then(|certificate| certificate.expiry());
+        let scrape_input = metrics::ScrapeInput {
             // Only the leader reports what plans are waiting for.
             waits: if is_leader {
                 core.explain().await.unwrap_or_default()
@@ -106,13 +106,13 @@ impl Probes {
             node: identity.node,
             host: core.local_host_view(),
             wall_ms: core.wall_ms(),
-            certificate_until_ms: until.and_then(unix_ms),
+            certificate_expiry_ms: certificate_expiry.and_then(unix_ms),
             cache_hit_ratio: self.api.cache.hit_ratio(),
             consensus,
-            leads: is_leader,
+            is_leader,
         };
         // Writing to a string cannot fail.
-        let text = metrics::text(&state, &seen).unwrap_or_default();
+        let text = metrics::text(&state, &scrape_input).unwrap_or_default();
         let mut response = Response::new(Body::from(text));
         let kind = HeaderValue::from_static(metrics::CONTENT_TYPE);
         response.headers_mut().insert(header::CONTENT_TYPE, kind);

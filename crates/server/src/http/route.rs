@@ -66,7 +66,7 @@ pub const EVENTS: &str = "text/event-stream";
 /// A type that a handler can take as its request body. The body is passed in unread, so that JSON
 /// types can buffer it and uploads can stream it.
 pub trait RequestBody: Sized + Send + 'static {
-    const KIND: &'static str = JSON;
+    const MEDIA_TYPE: &'static str = JSON;
 
     fn body_schema() -> SchemaRef;
 
@@ -175,7 +175,7 @@ impl Route {
             summary,
             accepts_if_match: false,
             body: H::Body::body_schema(),
-            body_media_type: H::Body::KIND,
+            body_media_type: H::Body::MEDIA_TYPE,
             response: H::Answer::response_spec(),
             handle: Box::new(move |mut call, body| {
                 Box::pin(async move {

@@ -138,13 +138,13 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
         api,
         arrived,
         principal,
-        query: Query::of(parts.uri.query().unwrap_or_default(), route)?,
+        query: Query::parse(parts.uri.query().unwrap_or_default(), route)?,
         method: parts.method,
         uri: parts.uri,
         params,
         headers: parts.headers,
         reason,
-        request: None,
+        idempotency_key: None,
     };
     response_cache::handle(route, call, body).await
 }

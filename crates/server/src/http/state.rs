@@ -42,22 +42,26 @@ pub struct ApiState {
 }
 
 impl ApiState {
-    pub fn new(core: Arc<dyn Service>, names: AllowedHosts) -> Arc<Self> {
-        Self::of(core, names, Limiter::default())
+    pub fn new(core: Arc<dyn Service>, allowed_hosts: AllowedHosts) -> Arc<Self> {
+        Self::from_parts(core, allowed_hosts, Limiter::default())
     }
 
     #[cfg(any(test, feature = "testing"))]
     pub fn with_limiter(core: Arc<dyn Service>, limiter: Limiter) -> Arc<Self> {
-        Self::of(core, AllowedHosts::Listed(Vec::new()), limiter)
+        Self::from_parts(core, AllowedHosts::Listed(Vec::new()), limiter)
     }
 
-    fn of(core: Arc<dyn Service>, names: AllowedHosts, limiter: Limiter) -> Arc<Self> {
+    fn from_parts(
+        core: Arc<dyn Service>,
+        allowed_hosts: AllowedHosts,
+        limiter: Limiter,
+    ) -> Arc<Self> {
         Arc::new(Self {
             core,
             cache: Cache::default(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
             response_cache: ResponseCache::default(),
-            allowed_hosts: names,
+            allowed_hosts,
             sessions: Sessions::default(),
             limiter: Mutex::new(limiter),
             started: Instant::now(),

@@ -39,13 +39,13 @@ type Labels = Vec<(&'static str, String)>;
 pub struct ScrapeInput {
     pub node: NodeName,
     pub consensus: RaftStatus,
-    pub leads: bool,
+    pub is_leader: bool,
     pub host: HostView,
     /// What the cluster is waiting for. Used only on the leader.
     pub waits: Vec<Wait>,
     pub wall_ms: u64,
     /// When the API certificate expires, in Unix milliseconds.
-    pub certificate_until_ms: Option<u64>,
+    pub certificate_expiry_ms: Option<u64>,
     pub cache_hit_ratio: f64,
 }
 
@@ -94,7 +94,7 @@ pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
     }
     add_step(&mut scrape, state, &input.node);
     add_plans(&mut scrape, state);
-    if input.leads {
+    if input.is_leader {
         add_waits(&mut scrape, state, input);
     }
     let mut text = String::new();
@@ -106,7 +106,7 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
     let consensus = &input.consensus;
     let version = env!("CARGO_PKG_VERSION").to_owned();
     scrape.gauges(&catalog::BUILD_INFO, [([version], 1.0)]);
-    scrape.gauge(&catalog::IS_LEADER, Some(flag(input.leads)));
+    scrape.gauge(&catalog::IS_LEADER, Some(flag(input.is_leader)));
     scrape.gauge(&catalog::HAS_LEADER, Some(flag(consensus.leader.is_some())));
     scrape.gauge(
         &catalog::QUORUM_ACK_AGE,
@@ -116,12 +116,12 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
     let remaining = |until_ms: u64| (until_ms as f64 - input.wall_ms as f64) / 1_000.0;
     scrape.gauge(
         &catalog::CERTIFICATE_EXPIRY,
-        input.certificate_until_ms.map(remaining),
+        input.certificate_expiry_ms.map(remaining),
     );
     // Join tokens are short-lived by design, and would keep the expiry alert firing.
     let tokens = state.tokens.values();
-    let tokens =
-        tokens.filter(|token| token.grants != Permission::Join && token.is_valid_at(input.wall_ms));
+    let tokens = tokens
+        .filter(|token| token.permission != Permission::Join && token.is_valid_at(input.wall_ms));
     let next_expiry = tokens.map(|token| token.expires_wall_ms).min();
     scrape.gauge(&catalog::TOKEN_EXPIRY, next_expiry.map(remaining));
     scrape.gauge(&catalog::CACHE_HIT_RATIO, Some(input.cache_hit_ratio));
@@ -134,7 +134,7 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
     let drifted = state
         .nodes
         .get(node)
-        .is_some_and(|node| node.drifted.is_some());
+        .is_some_and(|node| node.drift.is_some());
     for (metric, value) in [
         (&catalog::NODE_HEALTHY, flag(sample.healthy)),
         (
@@ -157,7 +157,7 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
 
 fn add_step(scrape: &mut Scrape, state: &State, node: &NodeName) {
     let progress = state
-        .live_plan_of(node)
+        .active_plan_of(node)
         .and_then(|plan| plan.nodes.get(node));
     let series = progress.and_then(|progress| {
         let step = match progress.status {
@@ -176,13 +176,13 @@ fn add_plans(scrape: &mut Scrape, state: &State) {
         let kind = format!("{:?}", plan.kind).to_lowercase();
         ([kind, plan.status.name().to_owned()], 1.0)
     };
-    scrape.gauges(&catalog::PLAN_STATUS, state.live_plans().map(status));
+    scrape.gauges(&catalog::PLAN_STATUS, state.active_plans().map(status));
     let mut nodes = BTreeMap::<[String; 1], f64>::new();
-    for node in state.live_plans().flat_map(|plan| plan.nodes.values()) {
+    for node in state.active_plans().flat_map(|plan| plan.nodes.values()) {
         *nodes.entry([node.status.name().to_owned()]).or_default() += 1.0;
     }
     scrape.gauges(&catalog::PLAN_NODES, nodes);
-    let rollbacks = state.head.turned.iter();
+    let rollbacks = state.head.rollback_counts.iter();
     scrape.counters(
         &catalog::ROLLBACKS,
         rollbacks.map(|(class, count)| ([class.clone()], *count)),
@@ -214,15 +214,15 @@ fn add_waits(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
 fn wait_seconds(state: &State, wait: &Wait) -> f64 {
     let since_last_progress = || {
         let is_matching = |plan: &&Plan| wait.plan.is_none_or(|id| id == plan.id);
-        let nodes = state.live_plans().find(is_matching)?.nodes.values();
-        let moved = nodes.map(|node| node.since_run_ms).max()?;
-        Some(state.run_ms().saturating_sub(moved))
+        let nodes = state.active_plans().find(is_matching)?.nodes.values();
+        let last_progress_ms = nodes.map(|node| node.since_run_ms).max()?;
+        Some(state.run_ms().saturating_sub(last_progress_ms))
     };
     seconds(wait.for_ms.or_else(since_last_progress).unwrap_or_default())
 }
 
-fn flag(is: bool) -> f64 {
-    f64::from(u8::from(is))
+fn flag(value: bool) -> f64 {
+    f64::from(u8::from(value))
 }
 
 fn seconds(ms: u64) -> f64 {

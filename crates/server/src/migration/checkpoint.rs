@@ -24,7 +24,7 @@ use aegis_updates_raft::member::{Member, WriteError};
 use serde::{Deserialize, Serialize};
 
 /// The first byte of the payload, which distinguishes a checkpoint from other log entries.
-const LAYOUT: u8 = 2;
+const CHECKPOINT_TAG: u8 = 2;
 
 /// The journal is replaced starting this many log entries before the index at which the leader
 /// migrated.
@@ -44,7 +44,7 @@ struct Checkpoint {
 }
 
 pub fn is_checkpoint(payload: &[u8]) -> bool {
-    payload.first() == Some(&LAYOUT)
+    payload.first() == Some(&CHECKPOINT_TAG)
 }
 
 /// Proposes `state` as the checkpoint, if `member` is still the leader of `term`.
@@ -77,7 +77,7 @@ pub async fn propose(
         journal_from,
         journal: encode(journal),
     };
-    let payload = Payload::opening([vec![LAYOUT], table::encode(&checkpoint)?].concat());
+    let payload = Payload::opening([vec![CHECKPOINT_TAG], table::encode(&checkpoint)?].concat());
     let proposed: Result<_, WriteError> = member.propose_in_term(term, payload, timeout).await;
     proposed.map(drop).map_err(|error| error.to_string())
 }

@@ -23,7 +23,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use aegis_updates_core::host_machine::Ledger;
-use aegis_updates_host::files::at;
+use aegis_updates_host::files::io_context;
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
 use aegis_updates_host::{files, json_file, lock};
@@ -33,7 +33,7 @@ use serde_json::Value;
 pub use self::convert::{parse_fact, parse_submission};
 
 /// The supervisor's directory in format 1.
-const RESIDENT: &str = "resident";
+const OLD_SUPERVISOR_DIR: &str = "resident";
 
 /// The parts of a data directory that the migration changes.
 pub struct HostPaths<'a> {
@@ -57,7 +57,7 @@ pub enum Error {
 
 /// Whether the data directory is in format 1, or its migration was interrupted.
 pub fn is_needed(data_dir: &Path) -> bool {
-    data_dir.join(RESIDENT).is_dir()
+    data_dir.join(OLD_SUPERVISOR_DIR).is_dir()
 }
 
 /// Migrates a data directory. `member` is `None` if the host has not joined a cluster. Blocking.
@@ -70,7 +70,8 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
         store::rewrite_state(paths.raft, member, |rows| {
             convert::state(rows).map_err(io::Error::other)
         })?;
-        store::raise_format(paths.raft).map_err(at("record the stored format in", paths.raft))?;
+        store::raise_format(paths.raft)
+            .map_err(io_context("record the stored format in", paths.raft))?;
     }
     // Format 2 no longer uses this file.
     files::remove_durably(&paths.raft.join("acknowledged"))?;
@@ -78,9 +79,9 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
         LedgerFile::new(paths.ledger, paths.supervisor).save(&ledger)?;
     }
     add_certificate_to_ca_key(paths.tls)?;
-    let resident = paths.data_dir.join(RESIDENT);
+    let resident = paths.data_dir.join(OLD_SUPERVISOR_DIR);
     supervisor::take_over(&resident, paths.supervisor)?;
-    fs::remove_dir_all(&resident).map_err(at("remove", &resident))?;
+    fs::remove_dir_all(&resident).map_err(io_context("remove", &resident))?;
     files::sync_parent(&resident)?;
     tracing::info!("the data directory is migrated");
     Ok(())
@@ -93,7 +94,7 @@ fn read_ledger(directory: &Path) -> Result<Option<Ledger>, files::Error> {
     // Only a format 2 ledger has a checksum.
     let unconverted = stored.filter(|ledger| ledger.get("sha256").is_none());
     let converted = unconverted.map(convert::ledger).transpose();
-    converted.map_err(|error| at("migrate", &path)(io::Error::other(error)))
+    converted.map_err(|error| io_context("migrate", &path)(io::Error::other(error)))
 }
 
 /// In format 1, `ca.key` holds only the key. It now holds the CA's certificate, then the key.
@@ -104,6 +105,6 @@ fn add_certificate_to_ca_key(tls: &Path) -> Result<(), files::Error> {
         return Ok(());
     };
     let certificate_path = tls.join("ca.pem");
-    let certificate = fs::read(&certificate_path).map_err(at("read", &certificate_path))?;
+    let certificate = fs::read(&certificate_path).map_err(io_context("read", &certificate_path))?;
     files::write_durably(&path, &[certificate, key].concat(), 0o600)
 }

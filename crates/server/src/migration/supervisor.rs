@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-use aegis_updates_host::files::{Error, at};
+use aegis_updates_host::files::{Error, io_context};
 use aegis_updates_host::json_file;
 use aegis_updates_host::process::ProcessIdentity;
 use rustix::process::Signal;
@@ -35,7 +35,8 @@ struct Status {
 #[derive(Deserialize)]
 struct ProcessRecord {
     /// The database's process, if one was running.
-    life: Option<ProcessIdentity>,
+    #[serde(rename = "life")]
+    process: Option<ProcessIdentity>,
     sessions: Vec<u32>,
     /// Identifies the boot during which the record was written.
     boot: String,
@@ -43,10 +44,10 @@ struct ProcessRecord {
 
 /// Stops the old supervisor and converts its state. The daemon starts a new supervisor later.
 pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
-    kill_old_supervisor(old).map_err(at("end the old supervisor in", old))?;
+    kill_old_supervisor(old).map_err(io_context("end the old supervisor in", old))?;
     let log = old.join("resident.log");
     if log.exists() {
-        fs::rename(&log, new.join("resident.log")).map_err(at("move", &log))?;
+        fs::rename(&log, new.join("resident.log")).map_err(io_context("move", &log))?;
     }
     let path = new.join("database.json");
     if path.exists() {
@@ -59,8 +60,8 @@ pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
     let is_stopped =
         desired.is_some_and(|file| file["boot"] == record.boot && file["desired"] == "down");
     let state = json!({
-        "database": record.life,
-        "started": record.life,
+        "database": record.process,
+        "started": record.process,
         "desired": if is_stopped { "down" } else { "up" },
         "sessions": record.sessions,
         "launches": [],

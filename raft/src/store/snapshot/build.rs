@@ -33,11 +33,11 @@ impl Builder {
     /// Starts the build. Returns once the thread has taken its view of the database, so that later
     /// entries are not included.
     pub(crate) async fn start(disk: Arc<Disk>) -> Self {
-        let (taken_sender, taken) = oneshot::channel();
+        let (view_taken_sender, view_taken) = oneshot::channel();
         let (sender, result) = oneshot::channel();
         let worker = disk.clone();
         let spawned = spawn_background("raft-image", move || {
-            let built = build(&worker, taken_sender);
+            let built = build(&worker, view_taken_sender);
             // Release the database before sending the result, so that the receiver can close it.
             drop(worker);
             // If openraft dropped the builder, the file is removed when the store is next opened.
@@ -47,7 +47,7 @@ impl Builder {
             Ok(()) => {
                 // An error means that the thread failed before taking the view. `result` reports
                 // why.
-                let _ = taken.await;
+                let _ = view_taken.await;
                 Self {
                     result: Some(result),
                     disk,
@@ -80,7 +80,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             .map_err(io::Error::other)??;
         Ok(Snapshot {
             meta: pointer.meta()?,
-            snapshot: pointer.open(&self.disk.snapshot_dir),
+            snapshot: pointer.to_file(&self.disk.snapshot_dir),
         })
     }
 }
@@ -90,7 +90,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
 fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPointer> {
     let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(newer) = current.as_ref()
-        && newer.covered.last.map(|at| at.index) > pointer.covered.last.map(|at| at.index)
+        && newer.snapshot_meta.last_log_id.map(|at| at.index)
+            > pointer.snapshot_meta.last_log_id.map(|at| at.index)
     {
         return Ok(newer.clone());
     }
@@ -107,8 +108,8 @@ fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPoi
     Ok(pointer)
 }
 
-fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
-    let result = write(disk, taken);
+fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
+    let result = write(disk, view_taken);
     result.inspect_err(|error| {
         disk.database
             .fatal()
@@ -116,12 +117,12 @@ fn build(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer>
     })
 }
 
-fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
+fn write(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
     let database = disk.database.raw();
     let view = database.snapshot();
     disk.log_bytes.store(0, Ordering::Relaxed);
     // If the builder was dropped, the snapshot is not needed, but writing it is harmless.
-    let _ = taken.send(());
+    let _ = view_taken.send(());
 
     let applied = view
         .get_cf(disk.database.column(META)?, key::APPLIED)
@@ -130,14 +131,14 @@ fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer>
         .map(|row| decode("applied", &row))
         .transpose()?
         .unwrap_or_default();
-    let name = file_name(&applied.covered);
+    let name = file_name(&applied.meta);
     let temp_path = disk.snapshot_dir.join(format!("{name}.building"));
     fail_point("image.build.before");
     let mut writer = Writer::new(File::create(&temp_path)?, &applied)?;
     for column in [STATE, JOURNAL] {
         for row in view.iterator_cf(disk.database.column(column)?, IteratorMode::Start) {
             let (row_key, value) = row.map_err(io::Error::other)?;
-            writer.row(column, &row_key, &value)?;
+            writer.write_row(column, &row_key, &value)?;
         }
     }
     fail_point("image.build.written");
@@ -150,6 +151,6 @@ fn write(disk: &Disk, taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer>
         file: name,
         bytes,
         sha256,
-        covered: applied.covered,
+        snapshot_meta: applied.meta,
     })
 }

@@ -52,7 +52,7 @@ impl Writer {
         Ok(writer)
     }
 
-    pub(super) fn row(&mut self, column: &str, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub(super) fn write_row(&mut self, column: &str, key: &[u8], value: &[u8]) -> io::Result<()> {
         let tag = COLUMNS
             .iter()
             .find(|(_, name)| *name == column)
@@ -126,7 +126,7 @@ impl Reader {
     }
 
     /// Returns the next row, or `None` at the trailer. Fails if the trailer's row count is wrong.
-    pub(super) fn row(&mut self) -> io::Result<Option<Row>> {
+    pub(super) fn next_row(&mut self) -> io::Result<Option<Row>> {
         let [tag] = read_array(&mut self.file)?;
         if tag == END {
             let rows = u64::from_le_bytes(read_array(&mut self.file)?);
@@ -153,7 +153,7 @@ impl Reader {
         Ok(Some(Row { column, key, value }))
     }
 
-    fn at_end(&mut self) -> io::Result<()> {
+    fn expect_eof(&mut self) -> io::Result<()> {
         if self.file.fill_buf()?.is_empty() {
             return Ok(());
         }
@@ -166,8 +166,8 @@ impl Reader {
 pub(super) fn is_readable(path: &Path) -> io::Result<bool> {
     let parse_all = || {
         let mut reader = Reader::open(path)?;
-        while reader.row()?.is_some() {}
-        reader.at_end()
+        while reader.next_row()?.is_some() {}
+        reader.expect_eof()
     };
     match parse_all() {
         Ok(()) => Ok(true),

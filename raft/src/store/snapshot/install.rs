@@ -34,7 +34,7 @@ pub(in crate::store) fn state_rows(
         )));
     }
     let mut reader = Reader::open(&snapshot.path)?;
-    let rows = iter::from_fn(move || reader.row().transpose());
+    let rows = iter::from_fn(move || reader.next_row().transpose());
     Ok(rows.filter_map(|row| match row {
         Ok(row) => (row.column == STATE).then_some(Ok((row.key, row.value))),
         Err(error) => Some(Err(RestoreError(error.to_string()))),
@@ -47,12 +47,12 @@ pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Res
     // Hold the lock throughout, so that a concurrent build does not delete this file when it
     // finishes.
     let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
-    let covered = Reader::open(&snapshot.path)?.applied.covered;
+    let covered = Reader::open(&snapshot.path)?.applied.meta;
     let pointer = SnapshotPointer {
         file: file_name(&covered),
         bytes: snapshot.bytes,
         sha256: snapshot.sha256,
-        covered,
+        snapshot_meta: covered,
     };
     fail_point("image.install.before");
     fs::rename(&snapshot.path, disk.snapshot_dir.join(&pointer.file))?;
@@ -82,7 +82,7 @@ pub(in crate::store) fn resume(disk: &Disk) -> io::Result<()> {
         file = pointer.file,
         "resuming an interrupted Raft snapshot installation"
     );
-    if !verify(&pointer.open(&disk.snapshot_dir))? {
+    if !verify(&pointer.to_file(&disk.snapshot_dir))? {
         return Err(disk.corruption_error(format!(
             "Raft snapshot {} does not match its checksum",
             pointer.file
@@ -102,7 +102,7 @@ fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
         batch.delete_range_cf(database.column(column)?, &[] as &[u8], AFTER_ALL);
     }
     let mut reader = Reader::open(&disk.snapshot_dir.join(&pointer.file))?;
-    while let Some(row) = reader.row()? {
+    while let Some(row) = reader.next_row()? {
         batch.put_cf(database.column(row.column)?, row.key, row.value);
         if batch.size_in_bytes() > BATCH_BYTES {
             database.write(std::mem::take(&mut batch))?;
@@ -118,7 +118,7 @@ fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
     // This may overwrite the time of a concurrent append, which is harmless because both are
     // current.
     let mut times = disk.append_times();
-    times.record_snapshot(applied.covered.last, disk.clock().now());
+    times.record_snapshot(applied.meta.last_log_id, disk.clock().now());
     times.put(database, &mut batch)?;
     fail_point("image.install.rows");
     database.write(batch)?;

@@ -20,7 +20,7 @@ fn malformed_snapshot_is_rejected_before_installation() {
     };
     let fatal = Fatal::new(|reason| panic!("{reason}"));
     let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal).unwrap();
-    let inbox = SnapshotReceiver::new(store.disk.clone());
+    let receiver = SnapshotReceiver::new(store.disk.clone());
     let valid = {
         let path = dir.path().join("made");
         super::rows::write(&path, &[]).unwrap();
@@ -37,21 +37,21 @@ fn malformed_snapshot_is_rejected_before_installation() {
     unknown[end] = 9;
     let shorter = valid[..valid.len() - 1].to_vec();
     for bytes in [Vec::new(), newer, longer, unknown, shorter] {
-        let refused = send(&inbox, &bytes);
+        let refused = send(&receiver, &bytes);
         assert!(matches!(refused, Err(ReceiveError::Damaged)), "{bytes:?}");
         let left = std::fs::read_dir(dir.path().join("images")).unwrap();
         assert_eq!(left.count(), 0, "a file was left behind for {bytes:?}");
     }
-    assert!(send(&inbox, &valid).is_ok());
+    assert!(send(&receiver, &valid).is_ok());
 }
 
-fn send(inbox: &SnapshotReceiver, bytes: &[u8]) -> Result<(), ReceiveError> {
+fn send(receiver: &SnapshotReceiver, bytes: &[u8]) -> Result<(), ReceiveError> {
     let sha256 = Sha256::digest(bytes).into();
     let chunk = Chunk {
         sha256,
         offset: 0,
         bytes: bytes.to_vec(),
     };
-    inbox.write_chunk(&chunk).map_err(ReceiveError::Io)?;
-    inbox.finish(sha256, bytes.len() as u64).map(|_| ())
+    receiver.write_chunk(&chunk).map_err(ReceiveError::Io)?;
+    receiver.finish(sha256, bytes.len() as u64).map(|_| ())
 }

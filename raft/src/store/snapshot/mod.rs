@@ -37,7 +37,8 @@ pub(crate) struct SnapshotPointer {
     pub(crate) file: String,
     pub(crate) bytes: u64,
     pub(crate) sha256: [u8; 32],
-    pub(crate) covered: SnapshotMetaRecord,
+    #[serde(rename = "covered")]
+    pub(crate) snapshot_meta: SnapshotMetaRecord,
 }
 
 /// A snapshot file on the local disk. openraft passes it between the state machine and the network.
@@ -50,10 +51,10 @@ pub(crate) struct SnapshotFile {
 
 impl SnapshotPointer {
     pub(super) fn meta(&self) -> io::Result<SnapshotMeta> {
-        self.covered.clone().try_into()
+        self.snapshot_meta.clone().try_into()
     }
 
-    pub(super) fn open(&self, dir: &Path) -> SnapshotFile {
+    pub(super) fn to_file(&self, dir: &Path) -> SnapshotFile {
         SnapshotFile {
             path: dir.join(&self.file),
             bytes: self.bytes,
@@ -73,7 +74,7 @@ pub(crate) fn verify(snapshot: &SnapshotFile) -> io::Result<bool> {
 pub(super) fn clean_up(disk: &Disk) -> io::Result<()> {
     let mut current = disk.snapshot();
     if let Some(pointer) = &current
-        && !verify(&pointer.open(&disk.snapshot_dir)).unwrap_or(false)
+        && !verify(&pointer.to_file(&disk.snapshot_dir)).unwrap_or(false)
     {
         tracing::error!(
             file = pointer.file,
@@ -123,7 +124,7 @@ fn remove_older(disk: &Disk, current: &SnapshotPointer) -> io::Result<()> {
 /// Returns the file name for a snapshot. Snapshots with the same last log ID have the same
 /// contents.
 fn file_name(covered: &SnapshotMetaRecord) -> String {
-    match covered.last {
+    match covered.last_log_id {
         Some(at) => format!("{:020}-{}.image", at.index, at.term),
         None => "empty.image".to_owned(),
     }

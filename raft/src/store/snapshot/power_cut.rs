@@ -10,7 +10,7 @@ use std::path::Path;
 use aegis_updates_fail_point as fail_point;
 use tempfile::TempDir;
 
-use super::tests::{Fixture, columns, filled, open, snapshot};
+use super::tests::{Fixture, columns, open, snapshot, store_with_entries};
 use super::{Chunk, install};
 use crate::durable::power;
 
@@ -33,12 +33,12 @@ fn copy_after_power_loss(store: &Path) -> TempDir {
 
 #[tokio::test]
 async fn install_is_atomic_under_power_loss() {
-    let mut sender = filled(0..500).await;
-    let receiver = filled(1_000..1_010).await;
+    let mut sender = store_with_entries(0..500).await;
+    let receiver = store_with_entries(1_000..1_010).await;
     receiver.store.disk.database.sync().unwrap();
     let (old, new) = (columns(&receiver), columns(&sender));
     let sent = snapshot(&mut sender).await;
-    let inbox = receiver.store.inbox();
+    let inbox = receiver.store.snapshot_receiver();
     let whole = Chunk {
         sha256: sent.sha256,
         offset: 0,
@@ -47,7 +47,7 @@ async fn install_is_atomic_under_power_loss() {
     inbox.write_chunk(&whole).unwrap();
 
     let store = receiver.dir.path().to_owned();
-    let cuts = fail_point::collect_at_each(
+    let disk_copies = fail_point::collect_at_each(
         move |label| (label.to_owned(), copy_after_power_loss(&store)),
         || {
             let arrived = inbox.finish(sent.sha256, sent.bytes).unwrap();
@@ -55,19 +55,19 @@ async fn install_is_atomic_under_power_loss() {
         },
     );
     let mut outcomes = Vec::new();
-    for (label, left) in cuts {
+    for (label, disk_copy) in disk_copies {
         println!("{label}");
-        let found = columns(&open(left));
+        let found = columns(&open(disk_copy));
         assert!(found == old || found == new, "{label}");
         outcomes.push((label, found == new));
     }
-    let marked = ("image.install.marked".to_owned(), true);
-    assert!(outcomes.contains(&marked), "{outcomes:?}");
+    let installed_once_marked = ("image.install.marked".to_owned(), true);
+    assert!(outcomes.contains(&installed_once_marked), "{outcomes:?}");
 }
 
 #[tokio::test]
 async fn built_snapshot_survives_power_loss() {
-    let mut fixture = filled(0..500).await;
+    let mut fixture = store_with_entries(0..500).await;
     let built = snapshot(&mut fixture).await;
     let after: Fixture = open(copy_after_power_loss(fixture.dir.path()));
     let stored_sha256 = after.store.disk.snapshot().map(|pointer| pointer.sha256);

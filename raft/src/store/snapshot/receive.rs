@@ -63,13 +63,13 @@ impl SnapshotReceiver {
     /// Appends `chunk` if it starts at the current offset, and returns the number of bytes received
     /// so far. The sender uses an empty chunk to find out where to resume.
     pub(crate) fn write_chunk(&self, chunk: &Chunk) -> io::Result<u64> {
-        let mut slot = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
-        let existing = slot
+        let mut current = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let existing = current
             .take()
             .filter(|transfer| transfer.sha256 == chunk.sha256);
         let mut transfer = match existing {
             Some(transfer) => transfer,
-            None => self.begin(chunk.sha256)?,
+            None => self.start_transfer(chunk.sha256)?,
         };
         if chunk.offset == transfer.received {
             fail_point("image.receive.chunk");
@@ -78,7 +78,7 @@ impl SnapshotReceiver {
             transfer.received += chunk.bytes.len() as u64;
         }
         let received = transfer.received;
-        *slot = Some(transfer);
+        *current = Some(transfer);
         Ok(received)
     }
 
@@ -89,9 +89,9 @@ impl SnapshotReceiver {
         sha256: [u8; 32],
         bytes: u64,
     ) -> Result<SnapshotFile, ReceiveError> {
-        let mut slot = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
         let complete =
-            slot.take_if(|transfer| transfer.sha256 == sha256 && transfer.received == bytes);
+            current.take_if(|transfer| transfer.sha256 == sha256 && transfer.received == bytes);
         let transfer = complete.ok_or(ReceiveError::Incomplete)?;
         let found: [u8; 32] = transfer.digest.finalize().into();
         if found != sha256 || !is_readable(&transfer.path).map_err(ReceiveError::Io)? {
@@ -108,7 +108,7 @@ impl SnapshotReceiver {
         })
     }
 
-    fn begin(&self, sha256: [u8; 32]) -> io::Result<Transfer> {
+    fn start_transfer(&self, sha256: [u8; 32]) -> io::Result<Transfer> {
         let name: String = sha256
             .iter()
             .take(8)

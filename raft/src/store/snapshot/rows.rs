@@ -20,7 +20,7 @@ pub fn write(path: &Path, rows: &[Row]) -> io::Result<()> {
             Column::Application => STATE,
             Column::Journal => JOURNAL,
         };
-        writer.row(column, key, value)?;
+        writer.write_row(column, key, value)?;
     }
     writer.finish().map(|_| ())
 }
@@ -32,7 +32,7 @@ pub fn read(path: &Path) -> io::Result<Option<Vec<Row>>> {
     }
     let mut reader = Reader::open(path)?;
     let mut rows = Vec::new();
-    while let Some(row) = reader.row()? {
+    while let Some(row) = reader.next_row()? {
         let column = match row.column {
             JOURNAL => Column::Journal,
             _ => Column::Application,

@@ -22,12 +22,12 @@ use crate::store::{Identity, Presence, StateMachine, Store};
 use crate::types::{CommittedLeaderId, Entry, EntryPayload, LogId};
 
 /// `Mirror::restore` fails if a row has this key.
-const REFUSED: &[u8] = b"row 666";
+const REJECTED_KEY: &[u8] = b"row 666";
 
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// This payload prunes the journal to its last three rows.
-const PRUNING: &[u8] = b"prune";
+const PRUNE_PAYLOAD: &[u8] = b"prune";
 
 /// An application that records the rows that it was restored from. Each payload becomes a row in
 /// both columns.
@@ -45,7 +45,7 @@ impl Application for Mirror {
         Applied {
             reply: Vec::new(),
             rows: vec![row(Column::Application, payload.to_vec()), journal],
-            journal_prune_before: (payload == PRUNING)
+            journal_prune_before: (payload == PRUNE_PAYLOAD)
                 .then(|| (entry.index - 2).to_be_bytes().to_vec()),
             journal_truncate: None,
         }
@@ -53,7 +53,7 @@ impl Application for Mirror {
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         let rows = rows.collect::<Result<Rows, _>>()?;
-        if rows.iter().any(|(key, _)| key == REFUSED) {
+        if rows.iter().any(|(key, _)| key == REJECTED_KEY) {
             return Err(RestoreError("it does not know such a row".to_owned()));
         }
         *self.0.lock().unwrap() = rows;
@@ -100,7 +100,7 @@ fn reopen(fixture: Fixture) -> Fixture {
 }
 
 /// Returns a new store that has applied one entry, `row INDEX`, for each index in `entries`.
-pub(super) async fn filled(entries: std::ops::Range<u64>) -> Fixture {
+pub(super) async fn store_with_entries(entries: std::ops::Range<u64>) -> Fixture {
     let mut fixture = open(TempDir::new().unwrap());
     let entries = entries.map(|index| {
         let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, index);
@@ -156,14 +156,14 @@ fn applied(fixture: &Fixture) -> AppliedRow {
 
 #[tokio::test]
 async fn install_replaces_state_and_journal() {
-    let mut sender = filled(0..500).await;
-    let mut receiver = filled(1_000..1_010).await;
+    let mut sender = store_with_entries(0..500).await;
+    let mut receiver = store_with_entries(1_000..1_010).await;
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
     assert_eq!(columns(&receiver), columns(&sender));
-    assert_eq!(applied(&receiver).covered, applied(&sender).covered);
+    assert_eq!(applied(&receiver).meta, applied(&sender).meta);
     assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
 
     let receiver = reopen(receiver);
@@ -179,15 +179,15 @@ async fn install_replaces_state_and_journal() {
 
 #[tokio::test]
 async fn interrupted_install_resumes_on_open() {
-    let mut sender = filled(0..500).await;
-    let receiver = filled(1_000..1_010).await;
+    let mut sender = store_with_entries(0..500).await;
+    let receiver = store_with_entries(1_000..1_010).await;
     let sent = snapshot(&mut sender).await;
-    let covered = sender.store.disk.snapshot().unwrap().covered;
+    let covered = sender.store.disk.snapshot().unwrap().snapshot_meta;
     let pointer = SnapshotPointer {
         file: file_name(&covered),
         bytes: sent.bytes,
         sha256: sent.sha256,
-        covered,
+        snapshot_meta: covered,
     };
     fs::copy(
         &sent.path,
@@ -207,7 +207,7 @@ async fn interrupted_install_resumes_on_open() {
     }
     let receiver = reopen(receiver);
     assert_eq!(columns(&receiver), columns(&sender));
-    assert_eq!(applied(&receiver).covered, applied(&sender).covered);
+    assert_eq!(applied(&receiver).meta, applied(&sender).meta);
     assert_eq!(*receiver.store.disk.applied().borrow(), Some(499));
     assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
     assert_eq!(
@@ -223,8 +223,8 @@ async fn interrupted_install_resumes_on_open() {
 
 #[tokio::test]
 async fn corrupt_snapshot_is_fatal_and_not_installed() {
-    let mut sender = filled(0..50).await;
-    let mut receiver = filled(1_000..1_010).await;
+    let mut sender = store_with_entries(0..50).await;
+    let mut receiver = store_with_entries(1_000..1_010).await;
     let before = columns(&receiver);
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
@@ -240,8 +240,8 @@ async fn corrupt_snapshot_is_fatal_and_not_installed() {
 #[tokio::test]
 // The sender's rows include `REJECTED_KEY`.
 async fn snapshot_rejected_by_the_application_changes_nothing() {
-    let mut sender = filled(600..700).await;
-    let mut receiver = reopen(filled(1_000..1_010).await);
+    let mut sender = store_with_entries(600..700).await;
+    let mut receiver = reopen(store_with_entries(1_000..1_010).await);
     let (before, was_applied) = (columns(&receiver), applied(&receiver));
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
@@ -257,11 +257,11 @@ async fn snapshot_rejected_by_the_application_changes_nothing() {
 
 #[tokio::test]
 async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
-    let mut sender = filled(0..300).await;
+    let mut sender = store_with_entries(0..300).await;
     let receiver = open(TempDir::new().unwrap());
     let sent = snapshot(&mut sender).await;
     let whole = fs::read(&sent.path).unwrap();
-    let inbox = receiver.store.inbox();
+    let inbox = receiver.store.snapshot_receiver();
     let send = |offset: usize, length: usize| {
         let bytes = whole[offset..offset + length].to_vec();
         inbox
@@ -315,8 +315,8 @@ async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
 
 #[tokio::test]
 async fn older_build_does_not_replace_an_installed_snapshot() {
-    let mut sender = filled(0..500).await;
-    let mut receiver = filled(0..10).await;
+    let mut sender = store_with_entries(0..500).await;
+    let mut receiver = store_with_entries(0..10).await;
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let mut building = receiver.state.get_snapshot_builder().await;
@@ -335,9 +335,9 @@ async fn older_build_does_not_replace_an_installed_snapshot() {
 
 #[tokio::test]
 async fn pruning_deletes_only_older_journal_rows() {
-    let mut fixture = filled(1..10).await;
+    let mut fixture = store_with_entries(1..10).await;
     let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, 10);
-    let payload = EntryPayload::Normal(Payload::new(PRUNING.to_vec()));
+    let payload = EntryPayload::Normal(Payload::new(PRUNE_PAYLOAD.to_vec()));
     let entries = stream::iter([Ok((Entry { log_id, payload }, None))]);
     fixture.state.apply(entries).await.unwrap();
     let [state, journal] = &columns(&reopen(fixture))[..] else {

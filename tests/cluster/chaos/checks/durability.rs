@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteOutcome {
     Acknowledged,
-    Never,
+    NotWritten,
     Unknown,
 }
 
@@ -20,7 +20,7 @@ pub fn check(
             (WriteOutcome::Acknowledged, false) => {
                 return Err(format!("{name} was acknowledged and is lost"));
             }
-            (WriteOutcome::Never, true) => {
+            (WriteOutcome::NotWritten, true) => {
                 return Err(format!(
                     "{name} was reported as not written, but is present"
                 ));
@@ -37,12 +37,12 @@ fn detects_lost_and_phantom_writes() {
     let present = BTreeSet::from(["a".to_owned()]);
     let nothing = BTreeSet::new();
     assert!(check(&written(WriteOutcome::Acknowledged), &nothing).is_err());
-    assert!(check(&written(WriteOutcome::Never), &present).is_err());
+    assert!(check(&written(WriteOutcome::NotWritten), &present).is_err());
     assert_eq!(
         check(&written(WriteOutcome::Acknowledged), &present),
         Ok(())
     );
-    assert_eq!(check(&written(WriteOutcome::Never), &nothing), Ok(()));
+    assert_eq!(check(&written(WriteOutcome::NotWritten), &nothing), Ok(()));
     for present in [&present, &nothing] {
         assert_eq!(check(&written(WriteOutcome::Unknown), present), Ok(()));
     }

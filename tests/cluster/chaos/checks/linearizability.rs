@@ -71,13 +71,13 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
     // The search tries the operation that ended first, and writes with unknown outcomes last.
     ops.sort_by_key(|op| std::cmp::Reverse(op.ended_ns));
     let mut seen = BTreeSet::new();
-    let mut left: Vec<(BTreeSet<usize>, ModelState)> = vec![(BTreeSet::new(), None)];
+    let mut stack: Vec<(BTreeSet<usize>, ModelState)> = vec![(BTreeSet::new(), None)];
     let mut furthest = 0;
-    while let Some((done, state)) = left.pop() {
-        let required = |at: &usize| !done.contains(at) && !ops[*at].is_optional();
+    while let Some((done, state)) = stack.pop() {
+        let required = |index: &usize| !done.contains(index) && !ops[*index].is_optional();
         let Some(end) = (0..ops.len())
             .filter(required)
-            .map(|at| ops[at].ended_ns)
+            .map(|index| ops[index].ended_ns)
             .min()
         else {
             return Ok(());
@@ -90,13 +90,14 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
             );
             return Ok(());
         }
-        let next = (0..ops.len()).filter(|at| !done.contains(at) && ops[*at].began_ns <= end);
-        for at in next {
-            for state in next_states(&state, &ops[at].kind) {
+        let next =
+            (0..ops.len()).filter(|index| !done.contains(index) && ops[*index].began_ns <= end);
+        for index in next {
+            for state in next_states(&state, &ops[index].kind) {
                 let mut done = done.clone();
-                done.insert(at);
+                done.insert(index);
                 if seen.insert((done.clone(), state.clone())) {
-                    left.push((done, state));
+                    stack.push((done, state));
                 }
             }
         }

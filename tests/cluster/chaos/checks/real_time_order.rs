@@ -14,22 +14,22 @@ pub struct IndexedRequest {
 
 pub fn check(requests: &[IndexedRequest]) -> Result<(), String> {
     let mut by_begin: Vec<&IndexedRequest> = requests.iter().collect();
-    by_begin.sort_by_key(|one| one.began_ns);
+    by_begin.sort_by_key(|request| request.began_ns);
     let mut by_end = by_begin.clone();
-    by_end.sort_by_key(|one| one.ended_ns);
+    by_end.sort_by_key(|request| request.ended_ns);
     let mut ended = by_end.into_iter().peekable();
     let mut newest: Option<&IndexedRequest> = None;
-    for one in by_begin {
-        while let Some(before) = ended.next_if(|before| before.ended_ns < one.began_ns) {
+    for request in by_begin {
+        while let Some(before) = ended.next_if(|before| before.ended_ns < request.began_ns) {
             if newest.is_none_or(|newest| newest.index < before.index) {
                 newest = Some(before);
             }
         }
         let Some(before) = newest else { continue };
-        if one.index < before.index || (one.is_write && one.index == before.index) {
+        if request.index < before.index || (request.is_write && request.index == before.index) {
             return Err(format!(
                 "{} has index {}, but {} finished before it started, with index {}",
-                one.what, one.index, before.what, before.index
+                request.what, request.index, before.what, before.index
             ));
         }
     }

@@ -135,7 +135,7 @@ impl Cluster {
             "-o",
             "json",
         ];
-        let response = self.cli(host, &arguments).await?;
+        let response = self.run_cli(host, &arguments).await?;
         let token = response.get("token").and_then(Value::as_str);
         token.map(str::to_owned).ok_or_else(|| {
             Error(format!(
@@ -174,11 +174,11 @@ impl Cluster {
             "-o",
             "json",
         ];
-        self.cli(host, &arguments).await.map(drop)
+        self.run_cli(host, &arguments).await.map(drop)
     }
 
     /// Runs the CLI on a host and parses its output as JSON. Fails if the command fails.
-    async fn cli(&self, host: &Host, arguments: &[&str]) -> Result<Value, Error> {
+    async fn run_cli(&self, host: &Host, arguments: &[&str]) -> Result<Value, Error> {
         let output = host.run(self.tools.command(), arguments).await?;
         if !output.status.success() {
             return Err(Error(format!(

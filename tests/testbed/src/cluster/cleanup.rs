@@ -45,10 +45,10 @@ pub fn processes_under(root: &Path) -> Vec<u32> {
 
 fn uses_directory(pid: u32, root: &Path) -> bool {
     let alive = super::super::process::instance(pid).is_some();
-    let linked = |name: &str| {
+    let links_into_root = |name: &str| {
         fs::read_link(format!("/proc/{pid}/{name}")).is_ok_and(|path| path.starts_with(root))
     };
-    let named = || {
+    let in_command_line = || {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         let arguments = String::from_utf8_lossy(&line).into_owned();
         let root = root.to_string_lossy();
@@ -56,7 +56,7 @@ fn uses_directory(pid: u32, root: &Path) -> bool {
             .split('\0')
             .any(|argument| argument.contains(&*root))
     };
-    alive && (linked("exe") || linked("cwd") || named())
+    alive && (links_into_root("exe") || links_into_root("cwd") || in_command_line())
 }
 
 #[cfg(test)]

@@ -123,7 +123,7 @@ impl Host {
         backend::Address {
             name: self.name.clone(),
             database: self.ports.database.address(),
-            probe: self.ports.probes.address(),
+            readiness_endpoint: self.ports.probes.address(),
         }
     }
 
@@ -208,7 +208,7 @@ impl Host {
     }
 
     fn database(&self, timings: &Timings, peers: &[String]) -> config::Database {
-        let beat = timings.database_heartbeat.0.to_string();
+        let heartbeat_ms = timings.database_heartbeat.0.to_string();
         config::Database {
             adapter: config::database::Adapter::Aegis,
             address: format!("http://{}", self.ports.database.address()),
@@ -235,8 +235,8 @@ impl Host {
             .map(str::to_owned)
             .to_vec(),
             environment: BTreeMap::from([
-                ("REFERENCE_JOIN_MS".to_owned(), beat.clone()),
-                ("REFERENCE_HEARTBEAT_MS".to_owned(), beat),
+                ("REFERENCE_JOIN_MS".to_owned(), heartbeat_ms.clone()),
+                ("REFERENCE_HEARTBEAT_MS".to_owned(), heartbeat_ms),
             ]),
             environment_file: None,
             working_dir: None,
@@ -339,8 +339,8 @@ impl Host {
             // The process may have exited already.
             let _ = kill_process(pid, Signal::TERM);
         }
-        let ended = child.wait().await;
-        ended.map_err(Error::io("wait for the daemon on", &self.name))
+        let exit_status = child.wait().await;
+        exit_status.map_err(Error::io("wait for the daemon on", &self.name))
     }
 
     /// Returns an error message if the daemon has exited unexpectedly.

@@ -89,7 +89,7 @@ impl Cluster {
     }
 
     /// Keeps the directory after the cluster is dropped. The processes are still killed.
-    pub fn keep(&mut self) -> &Path {
+    pub fn keep_directory(&mut self) -> &Path {
         if let Some(directory) = self.work_dir.directory.take() {
             let _ = directory.keep();
         }
@@ -133,7 +133,7 @@ impl Cluster {
     }
 
     /// Copies an existing release to the download server, and returns the copy with its URL.
-    pub async fn serve(&self, release: &Release) -> Result<(Release, String), Error> {
+    pub async fn publish_existing(&self, release: &Release) -> Result<(Release, String), Error> {
         let Some(origin) = &self.origin else {
             return Err(Error("the download server is stopped".to_owned()));
         };

@@ -91,7 +91,7 @@ pub fn joiner(number: u64, token: Digest) -> JoinCluster {
         peer: format!("host-{number}:2"),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
     }
 }
 
@@ -123,7 +123,7 @@ impl Rig {
             peer: rig.peer.clone(),
             zone: None,
             key: None,
-            watched: false,
+            observe_only: false,
             settings: Settings {
                 url_allow: vec!["https://ok.example/".to_owned(), "upload://".to_owned()],
                 voters_max,
@@ -211,7 +211,7 @@ impl Rig {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: None,
-            basis: None,
+            preview_digest: None,
         });
         self.must_apply(ME, execute).await;
     }
@@ -258,9 +258,9 @@ impl Rig {
                 Report::Preflight { rollback_target },
             )
             .await;
-            let staged = Report::Answered {
-                answer: IntentResult::Staged,
-                acted: false,
+            let staged = Report::Finished {
+                outcome: IntentResult::Staged,
+                used_restart_permit: false,
             };
             self.commit_report(number, healthy_database(), staged).await;
         }
@@ -277,7 +277,7 @@ impl Rig {
             plan: PLAN,
             revision: self.state().plans[&PLAN].revision,
             node: node_name(number),
-            after: self.node(number).generation,
+            expected_generation: self.node(number).generation,
             purpose: Purpose::Update,
             evidence: evidence.collect(),
             others: None,
@@ -332,13 +332,13 @@ impl Rig {
                 sample,
                 supports: Some(Supported::FIRST),
                 wall_ms: None,
-                replaced: None,
+                ca_rotation_step: None,
                 applied: Some(state.head.applied),
             };
             assert!(
                 self.member_service
                     .handle_sample(node.member, request)
-                    .leads
+                    .is_leader
             );
         }
     }

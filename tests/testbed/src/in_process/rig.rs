@@ -21,7 +21,7 @@ use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
-use aegis_updates_raft::application::{Node as Seat, Payload};
+use aegis_updates_raft::application::{Node as RaftNode, Payload};
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, RaftSnapshotPolicy, Timing};
 use aegis_updates_raft::pki::{Authority, Credentials, Request};
@@ -85,7 +85,7 @@ impl Rig {
         let credentials = issue_credentials(&authority, ME.0, CLUSTER);
         let dir = TempDir::new().unwrap();
         let rig = Self::start(dir, authority, credentials).await;
-        let seat = Seat {
+        let seat = RaftNode {
             name: "node-1".to_owned(),
             peer_addr: rig.peer.clone(),
             key: None,
@@ -151,7 +151,7 @@ impl Rig {
             listener,
             credentials: credentials.clone(),
             handler: handler(slot.clone()),
-            joining: Arc::new(|_| true),
+            join_filter: Arc::new(|_| true),
             anonymous_join: true,
             advertised: None,
             addresses: BTreeMap::new(),

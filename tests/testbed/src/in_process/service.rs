@@ -173,7 +173,7 @@ fn founder() -> FormCluster {
         peer: "127.0.0.1:7461".into(),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
         settings: Settings {
             url_allow: vec!["https://ok.example/".into(), "upload://".into()],
             ..Settings::default()

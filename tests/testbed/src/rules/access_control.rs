@@ -8,12 +8,12 @@ use crate::trace::{Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations = Vec::new();
-    for line in &trace.events {
-        let TraceEvent::Searched {
+    for event in &trace.events {
+        let TraceEvent::SecretSearch {
             place,
             bytes,
             found,
-        } = line
+        } = event
         else {
             continue;
         };
@@ -48,16 +48,16 @@ mod tests {
 
     #[test]
     fn detects_leaked_secret_and_unauthorized_write() {
-        let searched = |bytes, found: &[&str]| TraceEvent::Searched {
+        let searched = |bytes, found: &[&str]| TraceEvent::SecretSearch {
             place: "a log".to_owned(),
             bytes,
             found: found.iter().map(ToString::to_string).collect(),
         };
-        let write = |token: &str, status| TraceEvent::Write {
+        let write = |token: &str, status| TraceEvent::TokenRequested {
             token: token.to_owned(),
             status,
         };
-        for (lines, violations) in [
+        for (extra_events, violations) in [
             (vec![searched(10, &[]), write(UNAUTHORIZED_PREFIX, 403)], 0),
             (vec![searched(10, &["a token"])], 1),
             (vec![searched(0, &[])], 1),
@@ -71,8 +71,8 @@ mod tests {
             ),
         ] {
             let mut trace = valid_trace();
-            trace.events.extend(lines.clone());
-            assert_eq!(check(&trace).len(), violations, "{lines:?}");
+            trace.events.extend(extra_events.clone());
+            assert_eq!(check(&trace).len(), violations, "{extra_events:?}");
         }
     }
 }

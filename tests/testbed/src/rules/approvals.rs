@@ -30,7 +30,7 @@ struct ApprovalState<'a> {
 }
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let (mut state, mut found) = (ApprovalState::default(), Vec::new());
+    let (mut state, mut violations) = (ApprovalState::default(), Vec::new());
     for entry in trace.all_facts() {
         match &entry.fact {
             Fact::SettingsChanged { approvals, .. } => state.needed = *approvals,
@@ -68,24 +68,24 @@ pub fn check(trace: &Trace) -> Vec<String> {
             }
             Fact::PlanApproved { .. } => state.approvals.push(&entry.fact),
             Fact::PlanStatus { plan, from, to, .. } if from == "Pending" && to == "InProgress" => {
-                found.extend(state.missing_approval(trace, *plan));
+                violations.extend(state.missing_approval(trace, *plan));
             }
             _ => {}
         }
     }
-    found
+    violations
 }
 
 impl ApprovalState<'_> {
     /// Returns a violation if the plan lacks a required approval.
     fn missing_approval(&self, trace: &Trace, plan: PlanId) -> Option<String> {
         let (author, revision) = *self.updates.get(&plan)?;
-        let described = trace
+        let plan_info = trace
             .plans()
-            .find(|described| described.id == plan.to_string());
-        let mut signed = vec![format!("plan {plan}"), format!("revision {revision}")];
-        signed.extend(described.map(|described| format!("sha256 {}", described.sha256)));
-        let good = self.approvals.iter().filter_map(|fact| {
+            .find(|plan_info| plan_info.id == plan.to_string());
+        let mut required_lines = vec![format!("plan {plan}"), format!("revision {revision}")];
+        required_lines.extend(plan_info.map(|plan_info| format!("sha256 {}", plan_info.sha256)));
+        let valid_approvals = self.approvals.iter().filter_map(|fact| {
             let Fact::PlanApproved {
                 by,
                 statement,
@@ -96,29 +96,30 @@ impl ApprovalState<'_> {
                 return None;
             };
             let key = self.keys.get(by.as_str())?.as_bytes();
-            let matches_plan = signed
+            let matches_plan = required_lines
                 .iter()
                 .all(|line| statement.lines().any(|text| text == line));
             let is_valid = verify_signature(key, statement.as_bytes(), signature.as_bytes());
             (by != author && matches_plan && is_valid).then_some((key, by.as_str()))
         });
         // Collecting by key first counts each key only once.
-        let given: BTreeSet<&str> = BTreeMap::from_iter(good).into_values().collect();
-        let about = trace.all_facts().map(|entry| entry.fact.about());
-        let nodes: BTreeSet<&NodeName> = about
+        let approved_by: BTreeSet<&str> =
+            BTreeMap::from_iter(valid_approvals).into_values().collect();
+        let subjects = trace.all_facts().map(|entry| entry.fact.about());
+        let nodes: BTreeSet<&NodeName> = subjects
             .filter_map(|(of, node)| node.filter(|_| of == Some(plan)))
             .collect();
-        let touched = self
+        let affected_scopes = self
             .scopes
             .values()
             .filter(|(of, _)| of.iter().any(|node| nodes.contains(node)));
-        let mut participants = touched.flat_map(|(_, approvers)| approvers.iter());
-        match participants.find(|id| *id != author && !given.contains(id.as_str())) {
+        let mut scope_approvers = affected_scopes.flat_map(|(_, approvers)| approvers.iter());
+        match scope_approvers.find(|id| *id != author && !approved_by.contains(id.as_str())) {
             Some(missing) => Some(format!("{plan} began without the approval of {missing}")),
-            None => (given.len() < self.needed).then(|| {
+            None => (approved_by.len() < self.needed).then(|| {
                 format!(
                     "{plan} began with {} of {} approvals",
-                    given.len(),
+                    approved_by.len(),
                     self.needed
                 )
             }),
@@ -171,7 +172,7 @@ mod tests {
             kind: Some(Kind::Update),
             version: None,
         };
-        let begun = Fact::PlanStatus {
+        let started = Fact::PlanStatus {
             plan: PLAN,
             from: "Pending".to_owned(),
             to: "InProgress".to_owned(),
@@ -181,7 +182,7 @@ mod tests {
             vec![needed, created],
             approval_facts("anna", 1, SIGNED),
             more,
-            vec![begun],
+            vec![started],
         ];
         let mut trace = valid_trace();
         trace

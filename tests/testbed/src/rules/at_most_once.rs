@@ -19,13 +19,13 @@ use crate::trace::{FactEntry, Trace};
 const SLACK_MS: u64 = 200;
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found = check_facts(trace, check_fact);
-    found.extend(
+    let mut violations = check_facts(trace, check_fact);
+    violations.extend(
         trace
             .all_facts()
             .filter_map(|entry| check_start_count(trace, entry)),
     );
-    found
+    violations
 }
 
 /// Checks one journal fact (an audit log event) against the state before it.
@@ -33,7 +33,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
     match fact {
         Fact::Granted {
             node, generation, ..
-        } => match before.nodes.get(node).map(|node| node.newest) {
+        } => match before.nodes.get(node).map(|node| node.newest_generation) {
             Some(newest) if newest >= *generation => {
                 Err(format!("{node} was taken as {generation} after {newest}"))
             }
@@ -46,7 +46,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
             attempt,
         } => {
             let known = before.nodes.get(node);
-            let known = known.filter(|node| node.newest == *generation);
+            let known = known.filter(|node| node.newest_generation == *generation);
             match known.and_then(|node| node.attempts.get(kind)) {
                 Some(newest) if newest >= attempt => Err(format!(
                     "{node} got the {kind:?} permit of {generation} as attempt {attempt} after attempt {newest}"
@@ -58,7 +58,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
             node, generation, ..
         } => {
             let known = before.nodes.get(node);
-            if known.is_some_and(|node| node.newest == *generation && node.has_result) {
+            if known.is_some_and(|node| node.newest_generation == *generation && node.has_result) {
                 return Err(format!("{node} reported a result for {generation} twice"));
             }
             Ok(())
@@ -115,11 +115,11 @@ fn check_start_count(trace: &Trace, answered: &FactEntry) -> Option<String> {
         return None;
     };
     let plan = plan.to_string();
-    let sound = trace.plans().any(|of| of.id == plan && of.sound);
+    let release_works = trace.plans().any(|of| of.id == plan && of.release_works);
     let faulted = trace
         .faults()
         .any(|fault| fault.databases.contains(node.as_str()) || fault.may_fail_plan);
-    if answer != "updated" || !sound || faulted {
+    if answer != "updated" || !release_works || faulted {
         return None;
     }
     let granted = trace.facts().find(|entry| {
@@ -153,10 +153,22 @@ mod tests {
         trace
             .events
             .push(permitted(52, "n2", 1, PermitKind::Restart, 1));
-        let found = check(&trace);
-        assert!(found.iter().any(|found| found.contains("was taken as")));
-        assert!(found.iter().any(|found| found.contains("twice")));
-        assert!(found.iter().any(|found| found.contains("attempt")));
+        let violations = check(&trace);
+        assert!(
+            violations
+                .iter()
+                .any(|violations| violations.contains("was taken as"))
+        );
+        assert!(
+            violations
+                .iter()
+                .any(|violations| violations.contains("twice"))
+        );
+        assert!(
+            violations
+                .iter()
+                .any(|violations| violations.contains("attempt"))
+        );
     }
 
     #[test]

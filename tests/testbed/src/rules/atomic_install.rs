@@ -8,17 +8,18 @@ use crate::trace::{InstallPath, Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
     let mut first: BTreeMap<&str, &InstallPath> = BTreeMap::new();
-    let mut found = Vec::new();
-    for line in &trace.events {
-        let TraceEvent::Path(path) = line else {
+    let mut violations = Vec::new();
+    for event in &trace.events {
+        let TraceEvent::Path(path) = event else {
             continue;
         };
         let name = path.database.as_str();
         let known = path.sha256.as_ref().is_some_and(|sha256| {
-            *sha256 == trace.header.installed || trace.plans().any(|plan| plan.sha256 == *sha256)
+            *sha256 == trace.header.initial_sha256
+                || trace.plans().any(|plan| plan.sha256 == *sha256)
         });
         if !known {
-            found.push(format!(
+            violations.push(format!(
                 "the install path of {name} held {:?} at {}",
                 path.sha256, path.at_ms
             ));
@@ -28,7 +29,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
         let unchanged =
             (path.mode, path.owner, path.group) == (initial.mode, initial.owner, initial.group);
         if !unchanged {
-            found.push(format!(
+            violations.push(format!(
                 "the file of {name} at {} has mode {:o} of {}:{}, it had {:o} of {}:{}",
                 path.at_ms,
                 path.mode,
@@ -42,8 +43,8 @@ pub fn check(trace: &Trace) -> Vec<String> {
     }
     let missing = trace.header.nodes.iter();
     let missing = missing.filter(|name| !first.contains_key(name.as_str()));
-    found.extend(missing.map(|name| format!("nobody looked at the install path of {name}")));
-    found
+    violations.extend(missing.map(|name| format!("nobody looked at the install path of {name}")));
+    violations
 }
 
 #[cfg(test)]
@@ -70,7 +71,7 @@ mod tests {
         let mut trace = valid_trace();
         trace
             .events
-            .retain(|line| !matches!(line, TraceEvent::Path(path) if path.database == "n3"));
+            .retain(|event| !matches!(event, TraceEvent::Path(path) if path.database == "n3"));
         assert!(check(&trace)[0].contains("nobody looked"));
     }
 }

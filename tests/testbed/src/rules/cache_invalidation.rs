@@ -7,17 +7,17 @@
 use crate::trace::{Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let stale = trace.events.iter().filter_map(|line| {
-        let TraceEvent::Served {
-            asked_us,
+    let stale = trace.events.iter().filter_map(|event| {
+        let TraceEvent::CacheServed {
+            requested_us,
             member,
             key,
             epoch,
-        } = line
+        } = event
         else {
             return None;
         };
-        let min_epoch = min_epoch(trace, key, *asked_us);
+        let min_epoch = min_epoch(trace, key, *requested_us);
         (*epoch < min_epoch)
             .then(|| format!("{member} served {key} of epoch {epoch}, below {min_epoch}"))
     });
@@ -26,10 +26,10 @@ pub fn check(trace: &Trace) -> Vec<String> {
 
 /// Returns the highest epoch at which the key had been invalidated by the time `requested_us`, or 0
 /// if it had not been.
-fn min_epoch(trace: &Trace, wanted_key: &str, asked_us: u64) -> u64 {
-    let epochs = trace.events.iter().filter_map(|line| match line {
+fn min_epoch(trace: &Trace, wanted_key: &str, requested_us: u64) -> u64 {
+    let epochs = trace.events.iter().filter_map(|event| match event {
         TraceEvent::CacheInvalidated { at_us, key, epoch }
-            if key == wanted_key && *at_us <= asked_us =>
+            if key == wanted_key && *at_us <= requested_us =>
         {
             Some(*epoch)
         }
@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn detects_stale_value_only_after_invalidation() {
-        let served = |asked_us, key: &str, epoch| {
+        let served = |requested_us, key: &str, epoch| {
             let mut trace = valid_trace();
             trace.events.push(TraceEvent::CacheInvalidated {
                 at_us: 100,
@@ -53,8 +53,8 @@ mod tests {
                 epoch: 5,
             });
             let (member, key) = ("n1".to_owned(), key.to_owned());
-            trace.events.push(TraceEvent::Served {
-                asked_us,
+            trace.events.push(TraceEvent::CacheServed {
+                requested_us,
                 member,
                 key,
                 epoch,

@@ -9,32 +9,32 @@ use crate::trace::{Trace, TraceEvent};
 pub fn check(trace: &Trace) -> Vec<String> {
     let failures_allowed = trace.faults().any(|fault| !fault.databases.is_empty())
         || trace.plans().any(|plan| plan.harms_clients);
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     let mut sent = 0;
-    for line in &trace.events {
-        let TraceEvent::Traffic(traffic) = line else {
+    for event in &trace.events {
+        let TraceEvent::Traffic(traffic) = event else {
             continue;
         };
         sent += traffic.sent;
         if traffic.failed > 0 && !failures_allowed {
-            found.push(format!(
+            violations.push(format!(
                 "{} of {} requests failed: {:?}",
-                traffic.failed, traffic.sent, traffic.quoted
+                traffic.failed, traffic.sent, traffic.failure_samples
             ));
         }
         if traffic.read_back != traffic.acknowledged {
-            found.push(format!(
+            violations.push(format!(
                 "{} of {} acknowledged writes were looked for",
                 traffic.read_back, traffic.acknowledged
             ));
         }
         let lost = traffic.lost.iter();
-        found.extend(lost.map(|lost| format!("an acknowledged write is lost: {lost}")));
+        violations.extend(lost.map(|lost| format!("an acknowledged write is lost: {lost}")));
     }
     if sent == 0 {
-        found.push("there was no traffic".to_owned());
+        violations.push("there was no traffic".to_owned());
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -42,10 +42,10 @@ mod tests {
     use super::*;
     use crate::rules::fixtures::{fault, valid_trace};
 
-    fn with(change: impl Fn(&mut crate::trace::Traffic)) -> Trace {
+    fn trace_with_traffic(change: impl Fn(&mut crate::trace::Traffic)) -> Trace {
         let mut trace = valid_trace();
-        for line in &mut trace.events {
-            if let TraceEvent::Traffic(traffic) = line {
+        for event in &mut trace.events {
+            if let TraceEvent::Traffic(traffic) = event {
                 change(traffic);
             }
         }
@@ -55,16 +55,16 @@ mod tests {
     #[test]
     fn detects_failed_requests_and_lost_writes() {
         assert_eq!(check(&valid_trace()), Vec::<String>::new());
-        let mut failed = with(|traffic| traffic.failed = 1);
+        let mut failed = trace_with_traffic(|traffic| traffic.failed = 1);
         assert!(check(&failed)[0].contains("requests failed"));
         failed.events.push(fault("kill", &[], &["n1"]));
         assert_eq!(check(&failed), Vec::<String>::new());
-        let mut lost = with(|traffic| traffic.lost.push("key".to_owned()));
+        let mut lost = trace_with_traffic(|traffic| traffic.lost.push("key".to_owned()));
         lost.events.push(fault("kill", &[], &["n1"]));
         assert!(check(&lost)[0].contains("is lost"));
-        let unread = with(|traffic| traffic.read_back = 0);
+        let unread = trace_with_traffic(|traffic| traffic.read_back = 0);
         assert!(check(&unread)[0].contains("looked for"));
-        let no_traffic = with(|traffic| *traffic = Default::default());
+        let no_traffic = trace_with_traffic(|traffic| *traffic = Default::default());
         assert!(check(&no_traffic)[0].contains("no traffic"));
     }
 }

@@ -10,48 +10,48 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::trace::{FinalState, Plan, Trace};
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found = Vec::new();
-    for rest in trace.final_states() {
-        match trace.plans().find(|plan| plan.id == rest.plan) {
-            Some(plan) => found.extend(ended(trace, rest, plan)),
-            None => found.push(format!("{} is not described in the trace", rest.plan)),
+    let mut violations = Vec::new();
+    for state in trace.final_states() {
+        match trace.plans().find(|plan| plan.id == state.plan) {
+            Some(plan) => violations.extend(ended(trace, state, plan)),
+            None => violations.push(format!("{} is not described in the trace", state.plan)),
         }
     }
-    found
+    violations
 }
 
-fn ended(trace: &Trace, rest: &FinalState, plan: &Plan) -> Vec<String> {
-    let nodes = trace.nodes_of(&rest.plan);
-    let mut running = running_at(trace, rest.at_ms);
+fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
+    let nodes = trace.nodes_of(&state.plan);
+    let mut running = running_at(trace, state.at_ms);
     // Ignore nodes that are not part of the plan.
     running.retain(|name, _| nodes.contains(name));
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for name in nodes {
         let sha256 = running.get(name).copied();
-        let version = trace.version_at(name, rest.at_ms);
+        let version = trace.version_at(name, state.at_ms);
         let runs_release = sha256 == Some(plan.sha256.as_str());
-        let wrong = match rest.status.as_str() {
+        let wrong = match state.status.as_str() {
             "Completed" => !runs_release || version != Some(plan.version.as_str()),
             "RolledBack" => runs_release,
             _ => false,
         };
         if wrong {
-            found.push(format!(
+            violations.push(format!(
                 "{} is {} and {name} runs {sha256:?} as {version:?}",
-                plan.id, rest.status
+                plan.id, state.status
             ));
         }
     }
     let digests: BTreeSet<&str> = running.values().copied().collect();
-    let ended_mixed = ["Failed", "Cancelled"].contains(&rest.status.as_str());
-    let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&rest.status.as_str());
-    if is_final && digests.len() > 1 && !(ended_mixed && rest.mixed && rest.next > 0) {
-        found.push(format!(
+    let ended_mixed = ["Failed", "Cancelled"].contains(&state.status.as_str());
+    let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&state.status.as_str());
+    if is_final && digests.len() > 1 && !(ended_mixed && state.mixed && state.next_steps > 0) {
+        violations.push(format!(
             "{} is {} on a mixed cluster, but reported mixed={} and {} next steps",
-            plan.id, rest.status, rest.mixed, rest.next
+            plan.id, state.status, state.mixed, state.next_steps
         ));
     }
-    found
+    violations
 }
 
 /// Returns the digest of the binary that each database ran at `at_ms`, by name.
@@ -78,16 +78,16 @@ mod tests {
         let trace = valid_trace();
         assert_eq!(check(&trace), Vec::<String>::new());
         let mut other = valid_trace();
-        for line in &mut other.events {
-            if let TraceEvent::Process(process) = line
+        for event in &mut other.events {
+            if let TraceEvent::Process(process) = event
                 && process.database == "n3"
             {
                 process.sha256 = Some("old".to_owned());
             }
         }
-        let found = check(&other);
-        assert!(found[0].contains("n3 runs"), "{found:?}");
-        assert!(found[1].contains("mixed cluster"), "{found:?}");
+        let violations = check(&other);
+        assert!(violations[0].contains("n3 runs"), "{violations:?}");
+        assert!(violations[1].contains("mixed cluster"), "{violations:?}");
     }
 
     #[test]
@@ -100,8 +100,8 @@ mod tests {
     #[test]
     fn detects_completed_plan_with_old_version() {
         let mut trace = valid_trace();
-        for line in &mut trace.events {
-            if let TraceEvent::Health { version, .. } = line {
+        for event in &mut trace.events {
+            if let TraceEvent::Health { version, .. } = event {
                 *version = version.as_ref().map(|_| "1.0.0".to_owned());
             }
         }
@@ -112,8 +112,8 @@ mod tests {
     fn ignores_only_nodes_removed_before_plan_ends() {
         let on_old = |removed: u64, ended: u64| {
             let mut trace = valid_trace();
-            for line in &mut trace.events {
-                if let TraceEvent::Process(process) = line
+            for event in &mut trace.events {
+                if let TraceEvent::Process(process) = event
                     && process.database == "n3"
                 {
                     process.sha256 = Some("old".to_owned());

@@ -26,29 +26,29 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Returns a trace in which three nodes are updated from `old` to `new`: n2 and n3 while n1 is the
 /// leader, then n1 while n2 is.
 pub fn valid_trace() -> Trace {
-    let mut lines = members();
+    let mut events = members();
     for name in NAMES {
-        lines.push(health(200, name, Some("1.0.0")));
-        lines.push(path(1_000, name, Some("old"), 0o755));
+        events.push(health(200, name, Some("1.0.0")));
+        events.push(path(1_000, name, Some("old"), 0o755));
     }
     let plan = PlanId(1);
     for (position, name, term, leader) in [(0, "n2", 1, 1), (1, "n3", 1, 1), (2, "n1", 2, 2)] {
-        lines.extend(node_update(plan, position, name, term, leader));
+        events.extend(node_update(plan, position, name, term, leader));
     }
-    lines.push(TraceEvent::Plan(Plan {
+    events.push(TraceEvent::Plan(Plan {
         id: plan.to_string(),
         sha256: "new".to_owned(),
         version: "1.1.0".to_owned(),
-        sound: true,
+        release_works: true,
         harms_clients: false,
     }));
-    lines.push(TraceEvent::Traffic(Traffic {
+    events.push(TraceEvent::Traffic(Traffic {
         sent: 100,
         acknowledged: 50,
         read_back: 50,
         ..Traffic::default()
     }));
-    lines.push(final_state(7_000, "Completed"));
+    events.push(final_state(7_000, "Completed"));
     Trace {
         header: Header {
             format: FORMAT,
@@ -56,12 +56,12 @@ pub fn valid_trace() -> Trace {
             nodes: NAMES.map(str::to_owned).to_vec(),
             max_unavailable: 1,
             quorum_loss_grace_ms: 6_000,
-            rest_within_ms: 60_000,
-            installed: "old".to_owned(),
+            settle_within_ms: 60_000,
+            initial_sha256: "old".to_owned(),
             from_ms: 1_000,
             to_ms: 9_000,
         },
-        events: lines,
+        events,
     }
 }
 
@@ -72,7 +72,7 @@ fn members() -> Vec<TraceEvent> {
     };
     let joined = NAMES.iter().zip(1..);
     joined
-        .map(|(name, index)| at(index, 500, 1, member(index, name)))
+        .map(|(name, index)| fact_at(index, 500, 1, member(index, name)))
         .collect()
 }
 
@@ -110,17 +110,17 @@ fn node_update(plan: PlanId, position: u64, name: &str, term: u64, leader: u64) 
         how: "answered".to_owned(),
     };
     vec![
-        at(index, 2_000, term, staged),
-        at(index + 1, ms, term, granted),
-        at(index + 2, ms + 10, term, permitted(PermitKind::Drain)),
-        at(index + 3, ms + 100, term, permitted(PermitKind::Restart)),
+        fact_at(index, 2_000, term, staged),
+        fact_at(index + 1, ms, term, granted),
+        fact_at(index + 2, ms + 10, term, permitted(PermitKind::Drain)),
+        fact_at(index + 3, ms + 100, term, permitted(PermitKind::Restart)),
         process(name, 100, Some(ms + 200), "old"),
         health(ms + 210, name, None),
         path(ms + 150, name, Some("new"), 0o755),
         process(name, ms + 300, None, "new"),
         health(ms + 500, name, Some("1.1.0")),
-        at(index + 4, ms + 600, term, answer(name, 1, "updated")),
-        at(index + 5, ms + 600, term, freed),
+        fact_at(index + 4, ms + 600, term, answer(name, 1, "updated")),
+        fact_at(index + 5, ms + 600, term, freed),
     ]
 }
 
@@ -159,15 +159,15 @@ pub fn granted(
 }
 
 /// Changes the leader that is recorded in a grant.
-pub fn with_leader(member: u64, mut line: TraceEvent) -> TraceEvent {
+pub fn with_leader(member: u64, mut event: TraceEvent) -> TraceEvent {
     if let TraceEvent::Fact(FactEntry {
         fact: Fact::Granted { leader, .. },
         ..
-    }) = &mut line
+    }) = &mut event
     {
         *leader = MemberId(member);
     }
-    line
+    event
 }
 
 pub fn permitted(
@@ -187,12 +187,12 @@ pub fn permitted(
 }
 
 pub fn token_created(index: u64, id: &str) -> TraceEvent {
-    let made = Fact::TokenCreated {
+    let created = Fact::TokenCreated {
         id: id.to_owned(),
         grants: "viewer".to_owned(),
         key: None,
     };
-    fact(index, 2, made)
+    fact(index, 2, created)
 }
 
 pub fn answered(index: u64, name: &str, number: u64, result: &str) -> TraceEvent {
@@ -261,7 +261,7 @@ pub fn final_state(at_ms: u64, status: &str) -> TraceEvent {
         plan: PlanId(1).to_string(),
         status: status.to_owned(),
         mixed: false,
-        next: 1,
+        next_steps: 1,
         ready: NAMES
             .map(|name| (name.to_owned(), true))
             .into_iter()
@@ -273,10 +273,10 @@ pub fn final_state(at_ms: u64, status: &str) -> TraceEvent {
 /// `valid_trace`. A larger one is also used as the time in milliseconds.
 pub fn fact(index: u64, term: u64, fact: Fact) -> TraceEvent {
     let at_ms = if index < 1_000 { 8_000 + index } else { index };
-    at(index, at_ms, term, fact)
+    fact_at(index, at_ms, term, fact)
 }
 
-fn at(index: u64, at_ms: u64, term: u64, fact: Fact) -> TraceEvent {
+fn fact_at(index: u64, at_ms: u64, term: u64, fact: Fact) -> TraceEvent {
     TraceEvent::Fact(FactEntry {
         at_ms,
         index,

@@ -48,7 +48,7 @@ pub struct Node {
     pub plan_membership: Option<(PlanId, bool)>,
     /// The newest generation, a per-node counter that increases with each instruction from the
     /// leader.
-    pub newest: Generation,
+    pub newest_generation: Generation,
     /// Whether the host has reported a result for the newest generation.
     pub has_result: bool,
     /// The generation and term of the latest grant.
@@ -82,9 +82,9 @@ impl JournalState {
                 self.node(node).member = Some(*member);
             }
             Fact::NodeRemoved { node } => {
-                let newest = self.node(node).newest;
+                let newest = self.node(node).newest_generation;
                 *self.node(node) = Node {
-                    newest,
+                    newest_generation: newest,
                     ..Node::default()
                 };
             }
@@ -108,14 +108,14 @@ impl JournalState {
                 evidence,
                 ..
             } => {
-                let served = evidence
+                let was_healthy = evidence
                     .iter()
                     .any(|sampled_health| sampled_health.node == *node && sampled_health.healthy);
                 let node = self.advance_generation(node, *generation);
                 node.granted = Some((*generation, term));
                 // `first` is set if this grant gave the node its slot.
                 if *first {
-                    node.slot = Some(served);
+                    node.slot = Some(was_healthy);
                 }
             }
             Fact::Permitted {
@@ -170,8 +170,8 @@ impl JournalState {
     /// no result and no permits.
     fn advance_generation(&mut self, name: &NodeName, generation: Generation) -> &mut Node {
         let node = self.node(name);
-        if generation > node.newest {
-            node.newest = generation;
+        if generation > node.newest_generation {
+            node.newest_generation = generation;
             node.has_result = false;
             node.attempts.clear();
         }
@@ -182,9 +182,10 @@ impl JournalState {
 /// Returns a node's health according to a grant's samples, or `None` if its sample is missing or
 /// too old.
 pub fn sampled_health(evidence: &[Evidence], name: &NodeName) -> Option<bool> {
-    let of = evidence
+    let sample = evidence
         .iter()
         .find(|sampled_health| sampled_health.node == *name);
-    of.filter(|sampled_health| sampled_health.age_ms <= HEALTH_AGE_MAX.0)
+    sample
+        .filter(|sampled_health| sampled_health.age_ms <= HEALTH_AGE_MAX.0)
         .map(|sampled_health| sampled_health.healthy)
 }

@@ -7,31 +7,31 @@ use crate::trace::Trace;
 const SETTLED_STATUSES: [&str; 5] = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for plan in trace.plans() {
-        if !trace.final_states().any(|rest| rest.plan == plan.id) {
-            found.push(format!("{} never came to rest", plan.id));
+        if !trace.final_states().any(|state| state.plan == plan.id) {
+            violations.push(format!("{} never came to rest", plan.id));
         }
     }
-    for rest in trace.final_states() {
-        if !SETTLED_STATUSES.contains(&rest.status.as_str()) {
-            found.push(format!("{} is still {}", rest.plan, rest.status));
+    for state in trace.final_states() {
+        if !SETTLED_STATUSES.contains(&state.status.as_str()) {
+            violations.push(format!("{} is still {}", state.plan, state.status));
         }
-        let before = trace.faults().filter(|fault| fault.from_ms <= rest.at_ms);
+        let before = trace.faults().filter(|fault| fault.from_ms <= state.at_ms);
         let last = before.map(|fault| fault.until_ms).max();
         let since = last.unwrap_or_default().max(trace.header.from_ms);
-        let elapsed_ms = rest.at_ms.saturating_sub(since);
-        if elapsed_ms > trace.header.rest_within_ms {
-            found.push(format!("{} came to rest after {elapsed_ms} ms", rest.plan));
+        let elapsed_ms = state.at_ms.saturating_sub(since);
+        if elapsed_ms > trace.header.settle_within_ms {
+            violations.push(format!("{} came to rest after {elapsed_ms} ms", state.plan));
         }
-        for (name, ready) in &rest.ready {
+        for (name, ready) in &state.ready {
             // A database has a version only while it is healthy.
-            if !ready && trace.version_at(name, rest.at_ms).is_some() {
-                found.push(format!("{name} is healthy and left out of traffic"));
+            if !ready && trace.version_at(name, state.at_ms).is_some() {
+                violations.push(format!("{name} is healthy and left out of traffic"));
             }
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -43,13 +43,14 @@ mod tests {
     #[test]
     fn detects_unfinished_or_late_plan() {
         assert_eq!(check(&valid_trace()), Vec::<String>::new());
-        let mut none = valid_trace();
-        none.events
-            .retain(|line| !matches!(line, TraceEvent::FinalState(_)));
-        assert!(check(&none)[0].contains("never came to rest"));
-        let mut moving = valid_trace();
-        moving.events.push(final_state(8_000, "InProgress"));
-        assert!(check(&moving)[0].contains("still InProgress"));
+        let mut without_final_state = valid_trace();
+        without_final_state
+            .events
+            .retain(|event| !matches!(event, TraceEvent::FinalState(_)));
+        assert!(check(&without_final_state)[0].contains("never came to rest"));
+        let mut unfinished = valid_trace();
+        unfinished.events.push(final_state(8_000, "InProgress"));
+        assert!(check(&unfinished)[0].contains("still InProgress"));
         let mut late = valid_trace();
         late.events.push(final_state(1_000_000, "Completed"));
         assert!(check(&late)[0].contains("after 999000 ms"));
@@ -58,9 +59,9 @@ mod tests {
     #[test]
     fn detects_node_left_drained() {
         let mut trace = valid_trace();
-        for line in &mut trace.events {
-            if let TraceEvent::FinalState(rest) = line {
-                rest.ready.insert("n2".to_owned(), false);
+        for event in &mut trace.events {
+            if let TraceEvent::FinalState(state) = event {
+                state.ready.insert("n2".to_owned(), false);
             }
         }
         assert!(check(&trace)[0].contains("left out of traffic"));

@@ -30,18 +30,18 @@ pub fn check(trace: &Trace) -> Vec<String> {
         })
         .collect();
     down.sort_unstable();
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (from, _, _) in &down {
         let names: std::collections::BTreeSet<&str> = down
             .iter()
-            .filter(|(permit, end, _)| permit <= from && from < end)
+            .filter(|(down_from, end, _)| down_from <= from && from < end)
             .map(|(.., name)| *name)
             .collect();
         let names: Vec<&str> = names.into_iter().collect();
         let result = check_down_count(&names, trace.header.max_unavailable);
-        found.extend(result.err().map(|why| format!("{why} (at {from})")));
+        violations.extend(result.err().map(|why| format!("{why} (at {from})")));
     }
-    found
+    violations
 }
 
 /// Checks the set of nodes that plans have down at one instant against the limit.

@@ -30,15 +30,15 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
     else {
         return Ok(());
     };
-    let own = evidence.iter().find(|seen| seen.node == *node);
-    let own = own.map(|own| own.healthy);
+    let own_health = evidence.iter().find(|sample| sample.node == *node);
+    let own_health = own_health.map(|own_health| own_health.healthy);
     // An existing slot records whether the node was healthy when it got the slot.
-    let held = before.nodes.get(node).and_then(|node| node.slot);
-    let serves = held.unwrap_or(own == Some(true));
+    let existing_slot = before.nodes.get(node).and_then(|node| node.slot);
+    let was_serving = existing_slot.unwrap_or(own_health == Some(true));
     let others = before
         .members()
         .filter(|(name, other)| *name != node && other.slot == Some(true));
-    let slots = others.count() + usize::from(serves);
+    let slots = others.count() + usize::from(was_serving);
     let allowed = before.strategy.max_unavailable as usize;
     if slots > allowed {
         return Err(format!(
@@ -47,7 +47,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
     }
     // A rollback needs healthy others only if it takes a new slot for a node that is not known to
     // be unhealthy.
-    if goal == "update" || (*first && own != Some(false)) {
+    if goal == "update" || (*first && own_health != Some(false)) {
         return check_min_available(before, node, evidence);
     }
     Ok(())
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn minimum_follows_membership_changes() {
-        let with = |change: Fact, evidence| {
+        let check_after_change = |change: Fact, evidence| {
             let mut trace = valid_trace();
             trace.events.push(fact(49, 2, change));
             trace.events.push(granted(50, "n1", 9, "update", evidence));
@@ -120,14 +120,14 @@ mod tests {
             member: MemberId(4),
         };
         // With four members, three must stay healthy.
-        assert_eq!(with(joined, all_healthy()).len(), 1);
+        assert_eq!(check_after_change(joined, all_healthy()).len(), 1);
         let removed = || Fact::NodeRemoved {
             node: "n3".parse().unwrap(),
         };
         let both = vec![health_sample("n1", true), health_sample("n2", true)];
-        assert_eq!(with(removed(), both), Vec::<String>::new());
+        assert_eq!(check_after_change(removed(), both), Vec::<String>::new());
         let one = vec![health_sample("n1", true), health_sample("n2", false)];
-        assert_eq!(with(removed(), one).len(), 1);
+        assert_eq!(check_after_change(removed(), one).len(), 1);
     }
 
     #[test]

@@ -67,18 +67,18 @@ pub fn first_violation(
 
 /// Replays all facts of a trace through one rule and returns the violations.
 fn check_facts(trace: &Trace, rule: FactRule) -> Vec<String> {
-    let mut standing = JournalState::new(trace.strategy());
-    let mut found = Vec::new();
+    let mut state = JournalState::new(trace.strategy());
+    let mut messages = Vec::new();
     for entry in trace.all_facts() {
-        let checked = rule(&standing, entry.term, &entry.fact);
-        found.extend(
+        let checked = rule(&state, entry.term, &entry.fact);
+        messages.extend(
             checked
                 .err()
                 .map(|why| format!("{why} (entry {})", entry.index)),
         );
-        standing.apply(entry.term, &entry.fact);
+        state.apply(entry.term, &entry.fact);
     }
-    found
+    messages
 }
 
 /// A check of a whole trace. Returns one message per violation.
@@ -112,11 +112,14 @@ pub fn check_all(trace: &Trace) -> Vec<(&'static str, Vec<String>)> {
 
 /// Returns all violations, each prefixed with its invariant's number.
 pub fn violations(trace: &Trace) -> Vec<String> {
-    let named = |(name, found): (&str, Vec<String>)| {
-        found
+    let prefix_with_name = |(name, messages): (&str, Vec<String>)| {
+        messages
             .into_iter()
             .map(move |violation| format!("{name}: {violation}"))
             .collect::<Vec<_>>()
     };
-    check_all(trace).into_iter().flat_map(named).collect()
+    check_all(trace)
+        .into_iter()
+        .flat_map(prefix_with_name)
+        .collect()
 }

@@ -33,14 +33,16 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
     }
     let is_unhealthy = sampled_health(evidence, node) == Some(false);
     for (name, other) in before.members() {
-        let part = other.plan_membership.filter(|(of, _)| of == plan);
-        let is_skipped = part.is_some_and(|(_, skipped)| skipped);
+        let membership = other
+            .plan_membership
+            .filter(|(other_plan, _)| other_plan == plan);
+        let is_skipped = membership.is_some_and(|(_, skipped)| skipped);
         if name == node || other.slot.is_some() || is_skipped {
             continue;
         }
         match sampled_health(evidence, name) {
             Some(true) => {}
-            Some(false) if is_unhealthy && part.is_some() => {}
+            Some(false) if is_unhealthy && membership.is_some() => {}
             Some(false) => return Err(format!("{node} was taken while {name} was unhealthy")),
             None => return Err(format!("{node} was taken while {name} was unknown")),
         }

@@ -33,12 +33,15 @@ pub fn check_plan_outcome(state: &State, plan: &Plan) -> Result<(), String> {
                 }
             }
             Status::RolledBack if plan.kind == Kind::Update => {
-                let moved = progress
+                let binary_differs = progress
                     .rollback_target
                     .as_ref()
                     .is_some_and(|previous| previous.digest != target.digest);
                 // `permitted` is set once the plan was allowed to disrupt the node.
-                if moved && progress.permitted && node.database.digest == Some(target.digest) {
+                if binary_differs
+                    && progress.permitted
+                    && node.database.digest == Some(target.digest)
+                {
                     return Err(format!(
                         "{} is RolledBack, but {name} still runs its binary",
                         plan.id

@@ -13,40 +13,42 @@ use aegis_updates_core::journal::fact::Fact;
 use crate::trace::{Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let (mut passed, mut found) = (BTreeSet::new(), Vec::new());
+    let (mut past_no_return, mut violations) = (BTreeSet::new(), Vec::new());
     for entry in trace.all_facts() {
         match &entry.fact {
-            Fact::NoReturn { plan, .. } => drop(passed.insert(*plan)),
-            Fact::PlanStatus { plan, to, .. } if to == "RollingBack" && passed.contains(plan) => {
-                found.push(format!(
+            Fact::NoReturn { plan, .. } => drop(past_no_return.insert(*plan)),
+            Fact::PlanStatus { plan, to, .. }
+                if to == "RollingBack" && past_no_return.contains(plan) =>
+            {
+                violations.push(format!(
                     "{plan} started a rollback after its point of no return"
                 ));
             }
             Fact::Granted {
                 plan, node, goal, ..
-            } if goal == "rollback" && passed.contains(plan) => {
-                found.push(format!(
+            } if goal == "rollback" && past_no_return.contains(plan) => {
+                violations.push(format!(
                     "{node} was granted a rollback after the point of no return of {plan}"
                 ));
             }
             _ => {}
         }
     }
-    for line in &trace.events {
-        let TraceEvent::RollbackRequested { plan, refused } = line else {
+    for event in &trace.events {
+        let TraceEvent::RollbackRequested { plan, error_code } = event else {
             continue;
         };
-        match (passed.contains(plan), refused.as_deref()) {
+        match (past_no_return.contains(plan), error_code.as_deref()) {
             (true, Some("past_no_return")) | (false, None) => {}
-            (true, other) => found.push(format!(
+            (true, other) => violations.push(format!(
                 "{plan} is past its point of no return, but a rollback request returned {other:?}"
             )),
-            (false, Some(why)) => found.push(format!(
+            (false, Some(why)) => violations.push(format!(
                 "the rollback of {plan} was rejected before its point of no return: {why}"
             )),
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]
@@ -59,7 +61,7 @@ mod tests {
     #[test]
     fn detects_rollback_rejected_early_or_allowed_late() {
         let plan = PlanId(1);
-        let passed = || {
+        let past_no_return = || {
             fact(
                 50,
                 2,
@@ -69,9 +71,9 @@ mod tests {
                 },
             )
         };
-        let rollback_request = |refused: Option<&str>| TraceEvent::RollbackRequested {
+        let rollback_request = |error_code: Option<&str>| TraceEvent::RollbackRequested {
             plan,
-            refused: refused.map(str::to_owned),
+            error_code: error_code.map(str::to_owned),
         };
         let rolling_back = Fact::PlanStatus {
             plan,
@@ -80,17 +82,20 @@ mod tests {
             detail: None,
         };
         let rollback_grant = || granted(51, "n2", 2, "rollback", all_healthy());
-        for (lines, violations) in [
+        for (extra_events, violations) in [
             (vec![rollback_grant(), rollback_request(None)], 0),
-            (vec![passed(), rollback_request(Some("past_no_return"))], 0),
+            (
+                vec![past_no_return(), rollback_request(Some("past_no_return"))],
+                0,
+            ),
             (vec![rollback_request(Some("past_no_return"))], 1),
-            (vec![passed(), rollback_request(None)], 1),
-            (vec![passed(), rollback_grant()], 1),
-            (vec![passed(), fact(51, 2, rolling_back)], 1),
+            (vec![past_no_return(), rollback_request(None)], 1),
+            (vec![past_no_return(), rollback_grant()], 1),
+            (vec![past_no_return(), fact(51, 2, rolling_back)], 1),
         ] {
             let mut trace = valid_trace();
-            trace.events.extend(lines.clone());
-            assert_eq!(check(&trace).len(), violations, "{lines:?}");
+            trace.events.extend(extra_events.clone());
+            assert_eq!(check(&trace).len(), violations, "{extra_events:?}");
         }
     }
 }

@@ -16,34 +16,34 @@ use crate::trace::{Trace, TraceEvent};
 
 /// The margins exclude the start and the end of a fault. A log entry there may have been appended
 /// just before the fault, or timestamped by a leader that has just resumed.
-const SETTLE_MS: u64 = 1_500;
-const WAKE_MS: u64 = 300;
+const FAULT_START_MARGIN_MS: u64 = 1_500;
+const FAULT_END_MARGIN_MS: u64 = 300;
 /// The measurement error of an outage, because the sampler polls at intervals and waits for
 /// responses.
 const SAMPLING_ERROR_MS: u64 = 2_000;
 /// Outages that are at most this far apart count as one.
-const BETWEEN_REQUESTS_MS: u64 = 200;
+const OUTAGE_MERGE_GAP_MS: u64 = 200;
 /// How long after an outage the loss may be recorded. Recording it needs a quorum and an election,
 /// which is slow on a busy machine.
 const RECORDED_WITHIN_MS: u64 = 15_000;
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found = Vec::new();
-    let mut lost = BTreeSet::new();
+    let mut violations = Vec::new();
+    let mut plans_with_quorum_loss = BTreeSet::new();
     for entry in trace.facts() {
         match &entry.fact {
             Fact::Permitted { node, .. } => {
                 let unavailable = unavailable(trace, entry.at_ms);
-                let left = trace.header.nodes.len().saturating_sub(unavailable.len());
-                if left < majority(trace.header.nodes.len()) {
-                    found.push(format!(
+                let available_count = trace.header.nodes.len().saturating_sub(unavailable.len());
+                if available_count < majority(trace.header.nodes.len()) {
+                    violations.push(format!(
                         "{node} got a permit at entry {} while {unavailable:?} were away",
                         entry.index
                     ));
                 }
             }
             Fact::QuorumLost { plan, cause } => {
-                lost.insert(plan.to_string());
+                plans_with_quorum_loss.insert(plan.to_string());
                 // Only a cause that mentions the voters reports an outage that the sampler can
                 // measure.
                 if cause.contains("voters") {
@@ -51,7 +51,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
                     let outage_ms = longest_outage_before(trace, entry.at_ms);
                     let result = check_quorum_loss(outage_ms, SAMPLING_ERROR_MS, grace_ms);
                     let index = entry.index;
-                    found.extend(
+                    violations.extend(
                         result
                             .err()
                             .map(|why| format!("{plan}: {why} (entry {index})")),
@@ -66,13 +66,15 @@ pub fn check(trace: &Trace) -> Vec<String> {
                 ..
             } if to == "Failed" => {
                 let plan = plan.to_string();
-                let sound = trace.plans().any(|of| of.id == plan && of.sound);
-                let excused = lost.contains(&plan)
+                let release_works = trace
+                    .plans()
+                    .any(|plan_info| plan_info.id == plan && plan_info.release_works);
+                let excused = plans_with_quorum_loss.contains(&plan)
                     || trace
                         .faults()
                         .any(|fault| fault.may_fail_plan || !fault.databases.is_empty());
-                if sound && !excused {
-                    found.push(format!(
+                if release_works && !excused {
+                    violations.push(format!(
                         "{node} failed in {plan} with a sound release: {detail:?}"
                     ));
                 }
@@ -80,15 +82,17 @@ pub fn check(trace: &Trace) -> Vec<String> {
             _ => {}
         }
     }
-    found
+    violations
 }
 
 /// Returns the daemons that a fault made unavailable at `at_ms`.
 fn unavailable(trace: &Trace, at_ms: u64) -> BTreeSet<&str> {
-    let now = trace
-        .faults()
-        .filter(|fault| fault.from_ms + SETTLE_MS <= at_ms && at_ms + WAKE_MS <= fault.until_ms);
-    now.flat_map(|fault| fault.daemons.iter().map(String::as_str))
+    let active_faults = trace.faults().filter(|fault| {
+        fault.from_ms + FAULT_START_MARGIN_MS <= at_ms
+            && at_ms + FAULT_END_MARGIN_MS <= fault.until_ms
+    });
+    active_faults
+        .flat_map(|fault| fault.daemons.iter().map(String::as_str))
         .collect()
 }
 
@@ -117,12 +121,12 @@ fn longest_outage_before(trace: &Trace, at_ms: u64) -> u64 {
 /// Returns the sampler's outages, merging those that follow each other closely.
 fn outages(trace: &Trace) -> Vec<(u64, u64)> {
     let mut outages: Vec<(u64, u64)> = Vec::new();
-    for line in &trace.events {
-        let TraceEvent::Outage { from_ms, until_ms } = line else {
+    for event in &trace.events {
+        let TraceEvent::Outage { from_ms, until_ms } = event else {
             continue;
         };
         match outages.last_mut() {
-            Some((_, until)) if *from_ms <= *until + BETWEEN_REQUESTS_MS => *until = *until_ms,
+            Some((_, until)) if *from_ms <= *until + OUTAGE_MERGE_GAP_MS => *until = *until_ms,
             _ => outages.push((*from_ms, *until_ms)),
         }
     }

@@ -21,9 +21,9 @@ use crate::trace::{Process, Trace, TraceEvent};
 const SLACK_MS: u64 = 50;
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found = overlapping_processes(trace);
-    found.extend(check_facts(trace, check_fact));
-    found
+    let mut violations = overlapping_processes(trace);
+    violations.extend(check_facts(trace, check_fact));
+    violations
 }
 
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
@@ -43,7 +43,7 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
         } => (node, *generation),
         _ => return Ok(()),
     };
-    let known = before.nodes.get(node).map(|node| node.newest);
+    let known = before.nodes.get(node).map(|node| node.newest_generation);
     // `None`, because the journal does not show which action is in progress.
     check_action_start(generation, known.unwrap_or_default(), None)
         .map_err(|why| format!("{node}: {why}"))
@@ -68,31 +68,31 @@ pub fn check_action_start(
 }
 
 fn overlapping_processes(trace: &Trace) -> Vec<String> {
-    let gap_ms = trace.events.iter().find_map(|line| match line {
-        TraceEvent::Gap { ms } => Some(*ms),
+    let gap_ms = trace.events.iter().find_map(|event| match event {
+        TraceEvent::ScanGap { ms } => Some(*ms),
         _ => None,
     });
     let slack_ms = gap_ms.unwrap_or_default() + SLACK_MS;
     let mut by_database: BTreeMap<&str, Vec<&Process>> = BTreeMap::new();
     for process in trace.processes() {
-        let of = by_database.entry(&process.database).or_default();
-        of.push(process);
+        let database_processes = by_database.entry(&process.database).or_default();
+        database_processes.push(process);
     }
-    let mut found = Vec::new();
+    let mut violations = Vec::new();
     for (name, mut processes) in by_database {
         processes.sort_by_key(|process| process.started_ms);
         for pair in processes.windows(2) {
             let [first, second] = pair else { continue };
             let end = first.ended_ms.unwrap_or(u64::MAX);
             if end > second.started_ms + slack_ms {
-                found.push(format!(
+                violations.push(format!(
                     "two processes of {name} lived together: pid {} until {end}, pid {} from {}",
                     first.pid, second.pid, second.started_ms
                 ));
             }
         }
     }
-    found
+    violations
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
             let staged = trace.plans().filter(|plan| is_staged(trace, process, plan));
             let result = check_started_binary(
                 sha256.as_str(),
-                trace.header.installed.as_str(),
+                trace.header.initial_sha256.as_str(),
                 &staged.map(|plan| plan.sha256.as_str()).collect(),
                 &rollback_targets(trace, name)
                     .iter()
@@ -73,9 +73,12 @@ fn rollback_targets(trace: &Trace, name: &str) -> BTreeSet<String> {
 fn is_staged(trace: &Trace, process: &Process, plan: &Plan) -> bool {
     trace.all_facts().any(|entry| match &entry.fact {
         Fact::NodeStatus {
-            plan: of, node, to, ..
+            plan: fact_plan,
+            node,
+            to,
+            ..
         } => {
-            of.to_string() == plan.id
+            fact_plan.to_string() == plan.id
                 && node.as_str() == process.database
                 && to == "Staged"
                 && entry.at_ms <= process.started_ms + SLACK_MS

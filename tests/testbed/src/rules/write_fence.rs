@@ -18,68 +18,68 @@ use crate::trace::{FactEntry, Trace, TraceEvent};
 
 /// The fence's deadline is checked only when the next entry is applied, and the clock can advance
 /// by `RUN_STEP_MAX` between entries.
-const UP_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
+const FENCE_DURATION_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
 
 struct Fence<'a> {
     snapshot: SnapshotId,
     /// The log index at which the fence was raised.
     index: u64,
     /// The latest journal fact when the fence was raised.
-    first: Option<&'a FactEntry>,
+    start: Option<&'a FactEntry>,
     /// The fact that completed or aborted the snapshot, which lifts the fence.
     end: Option<&'a FactEntry>,
 }
 
 impl Fence<'_> {
-    fn up_ms(&self) -> Option<u64> {
-        Some(self.end?.run_ms.saturating_sub(self.first?.run_ms))
+    fn duration_ms(&self) -> Option<u64> {
+        Some(self.end?.run_ms.saturating_sub(self.start?.run_ms))
     }
 }
 
 fn fences(trace: &Trace) -> impl Iterator<Item = Fence<'_>> {
-    trace.events.iter().filter_map(|line| {
-        let TraceEvent::Fence { snapshot, index } = *line else {
+    trace.events.iter().filter_map(|event| {
+        let TraceEvent::Fence { snapshot, index } = *event else {
             return None;
         };
-        let ends = |entry: &&FactEntry| {
-            matches!(entry.fact, Fact::SnapshotCompleted { snapshot: of, .. } | Fact::SnapshotAborted { snapshot: of, .. } if of == snapshot)
+        let lifts_fence = |entry: &&FactEntry| {
+            matches!(entry.fact, Fact::SnapshotCompleted { snapshot: fact_snapshot, .. } | Fact::SnapshotAborted { snapshot: fact_snapshot, .. } if fact_snapshot == snapshot)
         };
         Some(Fence {
             snapshot,
             index,
-            first: trace.all_facts().filter(|entry| entry.index <= index).last(),
-            end: trace.all_facts().find(ends),
+            start: trace.all_facts().filter(|entry| entry.index <= index).last(),
+            end: trace.all_facts().find(lifts_fence),
         })
     })
 }
 
 /// Returns the longest time that a fence was up, measured in `run_ms`.
 pub fn longest_fence_ms(trace: &Trace) -> u64 {
-    let each = fences(trace).filter_map(|fence| fence.up_ms());
-    each.max().unwrap_or_default()
+    let durations = fences(trace).filter_map(|fence| fence.duration_ms());
+    durations.max().unwrap_or_default()
 }
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut found: Vec<String> = fences(trace)
+    let mut violations: Vec<String> = fences(trace)
         .flat_map(|fence| check_fence(trace, &fence))
         .collect();
     let created = trace.tokens();
     for (token, status) in trace.token_requests() {
         match (status, created.contains(token)) {
-            (423, true) => found.push(format!("{token} was refused as fenced, and made")),
-            (200..300, false) => found.push(format!("{token} was acknowledged, and not made")),
+            (423, true) => violations.push(format!("{token} was refused as fenced, and made")),
+            (200..300, false) => violations.push(format!("{token} was acknowledged, and not made")),
             _ => {}
         }
     }
-    found
+    violations
 }
 
 fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
-    let (snapshot, mut found) = (fence.snapshot, Vec::new());
-    match fence.up_ms() {
-        None => found.push(format!("the fence of {snapshot} did not come down")),
-        Some(ms) if ms > UP_MAX_MS => {
-            found.push(format!("the fence of {snapshot} was up for {ms} ms"))
+    let (snapshot, mut violations) = (fence.snapshot, Vec::new());
+    match fence.duration_ms() {
+        None => violations.push(format!("the fence of {snapshot} did not come down")),
+        Some(ms) if ms > FENCE_DURATION_MAX_MS => {
+            violations.push(format!("the fence of {snapshot} was up for {ms} ms"))
         }
         Some(_) => {}
     }
@@ -89,14 +89,14 @@ fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
         if entry.index <= fence.index {
             state.apply(entry.term, &entry.fact);
         } else if entry.index <= end && is_fenced(&entry.fact) {
-            found.push(format!("inside the fence of {snapshot}: {:?}", entry.fact));
+            violations.push(format!("inside the fence of {snapshot}: {:?}", entry.fact));
         }
     }
     let in_progress = state.members().filter(|(_, node)| node.slot.is_some());
-    found.extend(
+    violations.extend(
         in_progress.map(|(name, _)| format!("the fence of {snapshot} went up with {name} in hand")),
     );
-    found
+    violations
 }
 
 /// Returns whether `fact` can come only from a command that the fence rejects.
@@ -139,7 +139,7 @@ mod tests {
         trace.events.extend(end.map(|end| fact(end, 2, aborted)));
         trace.events.extend([
             TraceEvent::Fence { snapshot, index },
-            TraceEvent::Write { token, status },
+            TraceEvent::TokenRequested { token, status },
         ]);
         check(&trace)
     }
@@ -154,7 +154,7 @@ mod tests {
             check_with_fence(50, Some(55), "other", 423),
             Vec::<String>::new()
         );
-        for (found, wanted) in [
+        for (violations, wanted) in [
             (
                 check_with_fence(50, Some(65), "made", 201),
                 "inside the fence",
@@ -177,7 +177,10 @@ mod tests {
                 "with n2 in hand",
             ),
         ] {
-            assert!(found.concat().contains(wanted), "{wanted}: {found:?}");
+            assert!(
+                violations.concat().contains(wanted),
+                "{wanted}: {violations:?}"
+            );
         }
     }
 }

@@ -72,22 +72,22 @@ impl WorldConfig {
         };
         let mut catalog = Catalog::new();
         let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
-        let mut asked = vec![
+        let mut planned = vec![
             release(random, &mut catalog, "1.1.0", hosts),
             release(random, &mut catalog, "1.2.0", hosts),
         ];
         // A release sometimes changes the data format. From then on, releases need a data-directory
         // copy.
         let mut data_format = 0;
-        for asked in &mut asked {
+        for planned in &mut planned {
             data_format += u8::from(random.percent(12));
-            asked.back_up_data = data_format > 0;
+            planned.back_up_data = data_format > 0;
             catalog
-                .entry(asked.sha256)
+                .entry(planned.sha256)
                 .and_modify(|new| new.data_format = data_format);
         }
         let hard_fork = random.percent(8);
-        let mut setting = Self {
+        let mut config = Self {
             hosts,
             voters,
             strategy: Strategy {
@@ -97,7 +97,7 @@ impl WorldConfig {
             grace_ms: random.between(6, 10) * 1000,
             election_ms: random.between(300, 1000),
             initial_binary: old,
-            releases: asked,
+            releases: planned,
             catalog,
             zones: random.percent(20),
             fault_rate: *random.pick(&[0, 30, 100, 100, 200]).unwrap_or(&100),
@@ -108,16 +108,16 @@ impl WorldConfig {
             colleagues: Vec::new(),
             failing_check: None,
         };
-        setting.strategy.snapshot = random.percent(8);
+        config.strategy.snapshot = random.percent(8);
         // Sometimes a format change is declared irreversible instead of being covered by a copy.
         if !hard_fork && random.percent(25) {
-            for asked in &mut setting.releases {
-                asked.irreversible = std::mem::take(&mut asked.back_up_data);
+            for planned in &mut config.releases {
+                planned.irreversible = std::mem::take(&mut planned.back_up_data);
             }
-            setting.strategy.snapshot |= data_format > 0 && setting.operator_intervenes;
+            config.strategy.snapshot |= data_format > 0 && config.operator_intervenes;
         }
-        setting.generate_optional_features(random);
-        setting
+        config.generate_optional_features(random);
+        config
     }
 
     /// Draws the optional features. Each appears in few seeds, because most of them block plans.
@@ -138,8 +138,11 @@ impl WorldConfig {
         let strategy = &mut self.strategy;
         if random.percent(8) {
             // The virtual wall clock starts at 20:26:40.
-            let begins = random.between(26, 27);
-            let window = format!("daily 20:{begins}-20:{}", random.between(begins + 1, 28));
+            let start_minute = random.between(26, 27);
+            let window = format!(
+                "daily 20:{start_minute}-20:{}",
+                random.between(start_minute + 1, 28)
+            );
             strategy.window = window.parse().ok();
         }
         if random.percent(25) {
@@ -159,10 +162,10 @@ impl WorldConfig {
 pub fn fixed_config(hosts: usize) -> WorldConfig {
     let mut catalog = Catalog::new();
     let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
-    let mut asked = Vec::new();
+    let mut planned = Vec::new();
     for version in ["1.1.0", "1.2.0"] {
         let digest = add_release(&mut catalog, version, Behaviour::Good, BTreeMap::new());
-        asked.extend(release_spec(version, digest));
+        planned.extend(release_spec(version, digest));
     }
     WorldConfig {
         hosts,
@@ -182,7 +185,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         grace_ms: 6_000,
         election_ms: 500,
         initial_binary: old,
-        releases: asked,
+        releases: planned,
         catalog,
         zones: false,
         fault_rate: 0,
@@ -259,9 +262,9 @@ fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usi
 }
 
 fn strategy(random: &mut Random, hosts: usize) -> Strategy {
-    let wide = hosts >= 5 && random.percent(40);
+    let allows_two_down = hosts >= 5 && random.percent(40);
     Strategy {
-        max_unavailable: if wide { 2 } else { 1 },
+        max_unavailable: if allows_two_down { 2 } else { 1 },
         order: if random.percent(20) {
             Order::Zone
         } else {

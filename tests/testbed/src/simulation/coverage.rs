@@ -57,9 +57,9 @@ pub struct Coverage {
     pub commands: BTreeMap<String, u64>,
     pub refusals: BTreeMap<String, u64>,
     /// The results that hosts reported, by kind.
-    pub answers: BTreeMap<String, u64>,
+    pub host_results: BTreeMap<String, u64>,
     /// Submitted user commands, by their label in the trace.
-    pub operator: BTreeMap<&'static str, u64>,
+    pub user_commands: BTreeMap<&'static str, u64>,
     /// Number of plans in each status at the end of the run.
     pub final_statuses: BTreeMap<String, u64>,
     /// How often the operator tried to create a plan for the next release.
@@ -94,8 +94,8 @@ impl Coverage {
         merge(&mut self.scope_edges, &other.scope_edges);
         merge(&mut self.commands, &other.commands);
         merge(&mut self.refusals, &other.refusals);
-        merge(&mut self.answers, &other.answers);
-        merge(&mut self.operator, &other.operator);
+        merge(&mut self.host_results, &other.host_results);
+        merge(&mut self.user_commands, &other.user_commands);
         merge(&mut self.situation_seeds, &other.situation_seeds);
         merge(&mut self.final_statuses, &other.final_statuses);
     }
@@ -123,18 +123,24 @@ impl Coverage {
     /// Formats the summary line for the results table of `cargo xtask suites`.
     pub fn summary_line(&self, violations: usize, seconds: u64) -> String {
         let joined = |counts: Vec<(String, u64)>| {
-            let one = |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
-            counts.into_iter().map(one).collect::<Vec<_>>().join(" ")
+            let format_count =
+                |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
+            counts
+                .into_iter()
+                .map(format_count)
+                .collect::<Vec<_>>()
+                .join(" ")
         };
         let faults = self.fault_counts().into_iter();
         let faults = faults.map(|(name, count)| (name.to_owned(), count));
-        let covered = |edges: &[(&str, &str, &str)], met: &BTreeMap<(String, String), u64>| {
+        let covered = |edges: &[(&str, &str, &str)],
+                       counts_by_edge: &BTreeMap<(String, String), u64>| {
             let all = edges
                 .iter()
                 .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)));
             format!(
                 "{}/{}",
-                all.count() - uncovered_edges("", edges, met).len(),
+                all.count() - uncovered_edges("", edges, counts_by_edge).len(),
                 edges.len()
             )
         };
@@ -173,55 +179,55 @@ impl Coverage {
 
     /// Lists the coverage minimums that the run missed.
     pub fn missed_minimums(&self) -> Vec<String> {
-        let mut lacking = Vec::new();
-        let least = self.faults_min();
+        let mut missed = Vec::new();
+        let minimum = self.faults_min();
         for (name, count) in self.fault_counts() {
-            if count < least {
-                lacking.push(format!("fault {name}: {count} times, {least} are wanted"));
+            if count < minimum {
+                missed.push(format!("fault {name}: {count} times, {minimum} are wanted"));
             }
         }
         let missing = Fault::ALL
             .iter()
             .filter(|fault| !self.faults.contains_key(fault.name()));
-        lacking.extend(missing.map(|fault| format!("fault {}: never", fault.name())));
-        lacking.extend(uncovered_edges("plan", plan::EDGES, &self.plan_edges));
-        lacking.extend(uncovered_edges("node", progress::EDGES, &self.node_edges));
-        lacking.extend(uncovered_edges(
+        missed.extend(missing.map(|fault| format!("fault {}: never", fault.name())));
+        missed.extend(uncovered_edges("plan", plan::EDGES, &self.plan_edges));
+        missed.extend(uncovered_edges("node", progress::EDGES, &self.node_edges));
+        missed.extend(uncovered_edges(
             "scope",
             scope_status::EDGES,
             &self.scope_edges,
         ));
-        let standings = uncovered_edges("scope", scope_status::PRODUCT, &self.scope_edges);
-        if standings.len() > SCOPE_EDGES_MISSED_MAX {
-            lacking.extend(standings);
+        let product_edges = uncovered_edges("scope", scope_status::PRODUCT, &self.scope_edges);
+        if product_edges.len() > SCOPE_EDGES_MISSED_MAX {
+            missed.extend(product_edges);
         }
         let rare = self
             .situations()
             .filter(|(_, seeds)| *seeds < SITUATION_SEEDS_MIN);
-        lacking.extend(rare.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
+        missed.extend(rare.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
         for (names, wanted) in [
             (["Completed"], COMPLETED_PERCENT_MIN),
             (["RolledBack"], ROLLED_BACK_PERCENT_MIN),
         ] {
             let share = self.share(&names);
             if share < wanted {
-                lacking.push(format!(
+                missed.push(format!(
                     "{names:?}: {share} % of executed plans, {wanted} % are wanted"
                 ));
             }
         }
-        lacking
+        missed
     }
 
     /// Returns the percentage of executed plans whose last status is one of `names`.
     pub fn share(&self, names: &[&str]) -> u64 {
         let never_ran = self.final_statuses.get("Pending").copied().unwrap_or(0);
         let all: u64 = self.final_statuses.values().sum::<u64>() - never_ran;
-        let these: u64 = names
+        let matching: u64 = names
             .iter()
             .filter_map(|name| self.final_statuses.get(*name))
             .sum();
-        (these * 100).checked_div(all).unwrap_or(0)
+        (matching * 100).checked_div(all).unwrap_or(0)
     }
 }
 
@@ -235,9 +241,10 @@ const EXEMPT_EDGES: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "Cutti
 fn uncovered_edges(
     machine: &str,
     edges: &[(&str, &str, &str)],
-    met: &BTreeMap<(String, String), u64>,
+    counts_by_edge: &BTreeMap<(String, String), u64>,
 ) -> Vec<String> {
-    let covered = |from: &str, to: &str| met.contains_key(&(from.to_owned(), to.to_owned()));
+    let covered =
+        |from: &str, to: &str| counts_by_edge.contains_key(&(from.to_owned(), to.to_owned()));
     let missing = edges
         .iter()
         .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)) && !covered(from, to));
@@ -285,7 +292,7 @@ impl fmt::Display for Coverage {
         for (title, counts) in [
             ("commands", &self.commands),
             ("refusals", &self.refusals),
-            ("answers", &self.answers),
+            ("answers", &self.host_results),
             ("ends", &self.final_statuses),
         ] {
             let line: Vec<String> = counts
@@ -295,7 +302,7 @@ impl fmt::Display for Coverage {
             writeln!(f, "{title}: {}", line.join(", "))?;
         }
         let line: Vec<String> = self
-            .operator
+            .user_commands
             .iter()
             .map(|(name, count)| format!("{name} {count}"))
             .collect();

@@ -141,13 +141,13 @@ impl World {
         *self.coverage.faults.entry(fault.name()).or_default() += 1;
         let short = self.random.between(300, 4_000);
         let long = self.random.between(1_000, 20_000);
-        let either = if self.random.percent(50) { short } else { long };
+        let duration_ms = if self.random.percent(50) { short } else { long };
         match fault {
-            Fault::DaemonCrash => self.crash_daemon(victim, now + either),
-            Fault::DaemonFreeze => self.freeze_daemon(victim, now + either),
+            Fault::DaemonCrash => self.crash_daemon(victim, now + duration_ms),
+            Fault::DaemonFreeze => self.freeze_daemon(victim, now + duration_ms),
             Fault::LeaderFreeze => {
                 let leader = self.log.leader.unwrap_or(victim);
-                self.freeze_daemon(leader, now + either);
+                self.freeze_daemon(leader, now + duration_ms);
             }
             Fault::DatabaseCrash => {
                 if let Some(run) = self
@@ -174,7 +174,7 @@ impl World {
                 };
                 self.member_mut(victim).lags_until_ms = now + lag;
             }
-            Fault::SlowCommits => self.slow_until_ms = now + short,
+            Fault::SlowCommits => self.slow_commits_until_ms = now + short,
             Fault::SlowDisk => self.slow_disk_until_ms = now + long,
             Fault::OriginDown => self.origin_down_until_ms = now + long,
             Fault::LeaderReplaced => {
@@ -215,7 +215,7 @@ impl World {
         let child_survives = self.random.percent(30);
         let member = self.member_mut(id);
         member.daemon = Daemon::Down { until_ms };
-        member.lead = None;
+        member.leader_state = None;
         member.agent.machine = None;
         match &mut member.agent.running {
             Some(running) if child_survives || running.effect_done => running.orphan = true,
@@ -241,9 +241,10 @@ impl World {
     /// Sometimes schedules a power cut between the binary swap and the data copy. That window is
     /// too short for random faults to hit it often.
     pub fn maybe_cut_power_before_start(&mut self, id: MemberId, installed: Digest) {
-        let mut asked = self.config.releases.iter();
-        let copies = asked.any(|asked| asked.sha256 == installed && asked.back_up_data);
-        if copies && self.in_fault_phase() && self.actor_random.percent(10) {
+        let mut release = self.config.releases.iter();
+        let needs_data_copy =
+            release.any(|release| release.sha256 == installed && release.back_up_data);
+        if needs_data_copy && self.in_fault_phase() && self.actor_random.percent(10) {
             self.coverage
                 .record_situation("a reboot before the data are copied");
             let gap = self.actor_random.between(1, 150);
@@ -272,7 +273,7 @@ impl World {
         let member = self.member_mut(id);
         member.off_until_ms = Some(until_ms);
         member.daemon = Daemon::Down { until_ms };
-        member.lead = None;
+        member.leader_state = None;
         member.agent.machine = None;
         member.agent.running = None;
         member.host.power_off();
@@ -284,11 +285,11 @@ impl World {
     /// Powers a host off for a long time or permanently. To preserve a quorum, at most one host is
     /// lost permanently, and only with three or more voters.
     fn lose_host(&mut self, victim: MemberId) {
-        let gone = self
+        let has_lost_host = self
             .members
             .iter()
             .any(|member| member.off_until_ms == Some(u64::MAX));
-        if !gone && self.log.voters.len() >= 3 && self.random.percent(40) {
+        if !has_lost_host && self.log.voters.len() >= 3 && self.random.percent(40) {
             self.power_off(victim, u64::MAX);
         } else {
             let until = self.now + self.random.between(15_000, 40_000);
@@ -308,10 +309,10 @@ impl World {
     }
 
     fn cut_one_way(&mut self, victim: MemberId, until_ms: u64) {
-        let out = self.random.percent(50);
+        let is_outbound = self.random.percent(50);
         for other in self.member_ids() {
             if other != victim && self.random.percent(70) {
-                let (from, to) = if out {
+                let (from, to) = if is_outbound {
                     (victim, other)
                 } else {
                     (other, victim)
@@ -351,7 +352,7 @@ impl World {
         self.trace.record(now, format_args!("faults end"));
         self.links.heal();
         (
-            self.slow_until_ms,
+            self.slow_commits_until_ms,
             self.slow_disk_until_ms,
             self.origin_down_until_ms,
         ) = (0, 0, 0);

@@ -79,9 +79,9 @@ impl Step<'_> {
 #[derive(Debug, Default)]
 pub struct Times {
     /// When each plan's `progressed_run_ms` last changed, and its new value.
-    pub progressed: BTreeMap<PlanId, (u64, u64)>,
+    pub plan_progressed: BTreeMap<PlanId, (u64, u64)>,
     /// When each node's `since_run_ms` last changed, and its new value.
-    pub since: BTreeMap<(PlanId, NodeName), (u64, u64)>,
+    pub node_status_since: BTreeMap<(PlanId, NodeName), (u64, u64)>,
     /// The rollback target that a node had reported when a plan accepted its drain permit.
     pub rollback_targets: BTreeMap<(PlanId, NodeName), Digest>,
     /// When the newest proposed entry was appended.
@@ -116,11 +116,11 @@ impl Times {
     }
 
     fn record_commit(&mut self, now_ms: u64, plan_was_live: bool) {
-        let silent_ms = now_ms - self.committed_ms;
+        let gap_ms = now_ms - self.committed_ms;
         let (longest_ms, end_ms) = self.commit_gap;
         let over = now_ms - end_ms > RECENT_MS;
-        if plan_was_live && (over || silent_ms > longest_ms) {
-            self.commit_gap = (silent_ms, now_ms);
+        if plan_was_live && (over || gap_ms > longest_ms) {
+            self.commit_gap = (gap_ms, now_ms);
         }
         self.committed_ms = now_ms;
     }
@@ -135,13 +135,13 @@ pub struct Oracle {
     violation: Option<Violation>,
     removed: Vec<MemberId>,
     /// A member whose slot an operator released since the world last asked.
-    written_off: Option<MemberId>,
+    slot_released: Option<MemberId>,
     plan_ended: Option<PlanId>,
     pub journal: Vec<Record>,
     /// Nodes that an earlier plan had left out of service when the newest plan started.
     pub left_out: BTreeSet<NodeName>,
     /// What operators requested, tracked from accepted commands independently of the state.
-    pub orders: CommandHistory,
+    pub history: CommandHistory,
     /// The last sample of each of the two tracked scopes (groups of nodes).
     scope_statuses: [Option<(BTreeSet<NodeName>, ScopeSample)>; 2],
 }
@@ -155,11 +155,11 @@ impl Oracle {
             generations: BTreeMap::new(),
             violation: None,
             removed: Vec::new(),
-            written_off: None,
+            slot_released: None,
             plan_ended: None,
             journal: Vec::new(),
             left_out: BTreeSet::new(),
-            orders: CommandHistory::default(),
+            history: CommandHistory::default(),
             scope_statuses: [None, None],
         }
     }
@@ -208,7 +208,7 @@ impl Oracle {
             needs_previous_state(command) || submission_actor(&submission.actor).is_none();
         let before = needs_before.then(|| self.state.clone());
         self.times
-            .record_commit(now_ms, self.state.live_plan().is_some());
+            .record_commit(now_ms, self.state.active_plan().is_some());
         let Outcome { result, facts } = apply(&mut self.state, position, submission);
         self.record_plan_start(&facts);
         update_times(&mut self.times, &self.state, now_ms);
@@ -225,7 +225,7 @@ impl Oracle {
             facts: &facts,
             times: &self.times,
         };
-        let broken = invariants::check(&step, &mut self.orders)
+        let broken = invariants::check(&step, &mut self.history)
             .or_else(|| check_state_machine(&self.state, &result, self.left_out.len()));
         self.times.appended_ms = entry.appended_ms;
         if matches!(command, Command::Tick(_)) {
@@ -256,10 +256,12 @@ impl Oracle {
         let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
         let scopes: [BTreeSet<NodeName>; 2] = [all.cloned().collect(), half.cloned().collect()];
         for (at, nodes) in scopes.into_iter().enumerate() {
-            let now = ScopeSample::at(&self.state, &nodes);
+            let now = ScopeSample::capture(&self.state, &nodes);
             let before = self.scope_statuses[at].replace((nodes.clone(), now));
             // If the set of nodes changed, this is a different scope and not a transition.
-            let Some((_, before)) = before.filter(|(of, was)| *of == nodes && *was != now) else {
+            let Some((_, before)) =
+                before.filter(|(previous_nodes, was)| *previous_nodes == nodes && *was != now)
+            else {
                 continue;
             };
             match (
@@ -277,8 +279,8 @@ impl Oracle {
     }
 
     fn record_plan_start(&mut self, facts: &[Record]) {
-        let begins = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
-        if facts.iter().any(begins) {
+        let is_plan_start = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
+        if facts.iter().any(is_plan_start) {
             let out = self.state.nodes.values().filter(|node| node.slot.is_some());
             self.left_out = out.map(|node| node.name.clone()).collect();
         }
@@ -290,13 +292,13 @@ impl Oracle {
         for record in facts {
             match &record.fact {
                 Fact::NodeRemoved { node } => {
-                    let gone = before
+                    let removed_member = before
                         .and_then(|state| state.nodes.get(node))
                         .map(|node| node.member);
-                    self.removed.extend(gone);
+                    self.removed.extend(removed_member);
                 }
                 Fact::SlotFreed { node, how } if how.contains("operator") => {
-                    self.written_off = self.state.nodes.get(node).map(|node| node.member);
+                    self.slot_released = self.state.nodes.get(node).map(|node| node.member);
                 }
                 Fact::PlanStatus { plan, to, .. }
                     if ["Completed", "Failed", "RolledBack", "Cancelled"]
@@ -313,8 +315,8 @@ impl Oracle {
         std::mem::take(&mut self.removed)
     }
 
-    pub fn take_written_off(&mut self) -> Option<MemberId> {
-        self.written_off.take()
+    pub fn take_slot_released(&mut self) -> Option<MemberId> {
+        self.slot_released.take()
     }
 
     pub fn plan_ended(&mut self) -> Option<PlanId> {
@@ -384,7 +386,7 @@ fn check_state_machine(
 fn update_times(times: &mut Times, state: &State, now_ms: u64) {
     for plan in state.plans.values().filter(|plan| !plan.status.is_final()) {
         let progressed = times
-            .progressed
+            .plan_progressed
             .entry(plan.id)
             .or_insert((now_ms, plan.progressed_run_ms));
         if progressed.1 != plan.progressed_run_ms {
@@ -392,16 +394,16 @@ fn update_times(times: &mut Times, state: &State, now_ms: u64) {
         }
         for (name, node) in &plan.nodes {
             let since = times
-                .since
+                .node_status_since
                 .entry((plan.id, name.clone()))
                 .or_insert((now_ms, node.since_run_ms));
             if since.1 != node.since_run_ms {
                 *since = (now_ms, node.since_run_ms);
             }
             if let Some(target) = node.rollback_target.as_ref().filter(|_| node.permitted) {
-                let went_from = &mut times.rollback_targets;
+                let targets = &mut times.rollback_targets;
                 let key = (plan.id, name.clone());
-                went_from.entry(key).or_insert(target.digest);
+                targets.entry(key).or_insert(target.digest);
             }
         }
     }

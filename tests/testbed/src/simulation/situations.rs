@@ -117,7 +117,7 @@ impl Coverage {
                     }
                 }
                 Fact::PlanEdited { changes, .. }
-                    if changes.iter().any(|one| one.starts_with("url")) =>
+                    if changes.iter().any(|change| change.starts_with("url")) =>
                 {
                     self.record_situation("a release is fetched elsewhere");
                 }
@@ -125,7 +125,7 @@ impl Coverage {
                     if answer == "undrained" {
                         self.record_situation("a drain's time is over");
                     }
-                    *self.answers.entry(answer.clone()).or_default() += 1
+                    *self.host_results.entry(answer.clone()).or_default() += 1
                 }
                 _ => {}
             }

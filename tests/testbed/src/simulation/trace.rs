@@ -12,7 +12,7 @@ pub struct Trace {
     hash: Sha256,
     lines: Vec<String>,
     /// Whether to store the lines as well as hash them.
-    keep: bool,
+    stores_lines: bool,
     /// A buffer that is reused for each line.
     line: String,
 }
@@ -22,7 +22,7 @@ impl Trace {
         Self {
             hash: Sha256::new(),
             lines: Vec::new(),
-            keep,
+            stores_lines: keep,
             line: String::new(),
         }
     }
@@ -33,7 +33,7 @@ impl Trace {
         let _ = write!(self.line, "{now_ms:>8} {what}");
         self.hash.update(self.line.as_bytes());
         self.hash.update(b"\n");
-        if self.keep {
+        if self.stores_lines {
             self.lines.push(self.line.clone());
         }
     }

@@ -189,7 +189,7 @@ impl NodeSetup {
                 // The fields are number, local address, remote address and state. State 01 is
                 // established.
                 let fields: Vec<&str> = line.split_whitespace().take(4).collect();
-                matches!(fields[..], [_, here, _, "01"] if here == local)
+                matches!(fields[..], [_, local_address, _, "01"] if local_address == local)
             })
             .count()
     }
@@ -230,7 +230,7 @@ impl Node<'_> {
 
     /// Waits for the process to exit and returns `Ok(code)` or `Err(signal)`, or `None` on a
     /// timeout.
-    pub async fn exit(&mut self, timeout: Duration) -> Option<Result<i32, i32>> {
+    pub async fn wait_for_exit(&mut self, timeout: Duration) -> Option<Result<i32, i32>> {
         use std::os::unix::process::ExitStatusExt;
         let status = tokio::time::timeout(timeout, self.child.wait())
             .await
@@ -247,7 +247,7 @@ impl Node<'_> {
     pub async fn stop(mut self) {
         self.signal(Signal::TERM);
         assert_eq!(
-            self.exit(NODE_TIMEOUT).await,
+            self.wait_for_exit(NODE_TIMEOUT).await,
             Some(Ok(0)),
             "{} must save and exit with 0",
             self.setup.id
@@ -258,7 +258,7 @@ impl Node<'_> {
     pub async fn kill(mut self) {
         self.signal(Signal::KILL);
         // 9 is the number of SIGKILL.
-        assert_eq!(self.exit(NODE_TIMEOUT).await, Some(Err(9)));
+        assert_eq!(self.wait_for_exit(NODE_TIMEOUT).await, Some(Err(9)));
     }
 
     /// Returns this node's `last_seen` value for `peer`, if it lists the peer as `Online`.

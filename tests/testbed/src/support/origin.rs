@@ -40,7 +40,7 @@ pub enum Mode {
 struct ServerState {
     files: BTreeMap<String, (Mode, Vec<u8>)>,
     /// The path of each request, in order of arrival.
-    reads: Vec<String>,
+    requested_paths: Vec<String>,
     /// The raw request lines and headers of all requests.
     request_heads: String,
 }
@@ -100,7 +100,11 @@ impl Origin {
     pub fn request_count(&self, name: &str) -> usize {
         let path = format!("/{name}");
         let state = self.state.lock().expect("the server state is not poisoned");
-        state.reads.iter().filter(|read| **read == path).count()
+        state
+            .requested_paths
+            .iter()
+            .filter(|read| **read == path)
+            .count()
     }
 
     /// Returns the request lines and headers of all requests so far.
@@ -135,12 +139,16 @@ async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Resu
         None => target,
     };
     let path = path.to_owned();
-    let (found, earlier) = {
+    let (found, earlier_requests) = {
         let mut state = state.lock().expect("the server state is not poisoned");
-        let earlier = state.reads.iter().filter(|read| **read == path).count();
-        state.reads.push(path.clone());
+        let earlier_requests = state
+            .requested_paths
+            .iter()
+            .filter(|read| **read == path)
+            .count();
+        state.requested_paths.push(path.clone());
         state.request_heads.push_str(&head);
-        (state.files.get(&path).cloned(), earlier)
+        (state.files.get(&path).cloned(), earlier_requests)
     };
     let mut stream = stream.into_inner();
     let Some((mode, bytes)) = found else {
@@ -184,7 +192,7 @@ async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Resu
             );
             stream.write_all(head.as_bytes()).await
         }
-        Mode::ChangesContent if earlier > 0 => {
+        Mode::ChangesContent if earlier_requests > 0 => {
             let other: Vec<u8> = bytes.iter().map(|byte| byte ^ 0xff).collect();
             send_whole(&mut stream, "200 OK", &other).await
         }

@@ -75,9 +75,9 @@ impl<'a> Recipe<'a> {
 
 /// Returns the path of the unmodified reference node in this test's target directory.
 pub fn reference_node() -> PathBuf {
-    let own = std::env::current_exe().expect("a test knows its own executable");
+    let test_binary = std::env::current_exe().expect("a test knows its own executable");
     // target/<profile>/deps/<test>-<hash> → target/<profile>/examples/reference-node
-    let profile = own
+    let profile = test_binary
         .parent()
         .and_then(Path::parent)
         .expect("test binaries are two levels below the profile directory");

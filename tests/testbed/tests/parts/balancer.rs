@@ -10,14 +10,14 @@ use crate::fixture::{Fixture, failures, load_for, three_fake_daemons};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn daemon_death_does_not_change_rotation() {
-    let world = Fixture::new();
-    let mut probes = three_fake_daemons().await;
-    let mut nodes = world.start_all().await;
-    let balancer = world.balancer(&probes).await;
+    let fixture = Fixture::new();
+    let mut daemons = three_fake_daemons().await;
+    let mut nodes = fixture.start_all().await;
+    let balancer = fixture.balancer(&daemons).await;
     assert_eq!(balancer.in_rotation(), ["n1", "n2", "n3"]);
 
-    probes[0].set_status(503);
-    let rotation = |expected: &'static [&'static str]| {
+    daemons[0].set_status(503);
+    let wait_for_rotation = |expected: &'static [&'static str]| {
         let balancer = &balancer;
         async move {
             let what = format!("the rotation is {expected:?}");
@@ -27,9 +27,9 @@ async fn daemon_death_does_not_change_rotation() {
             .await;
         }
     };
-    rotation(&["n2", "n3"]).await;
+    wait_for_rotation(&["n2", "n3"]).await;
     // All daemons die. n1 last reported not ready, and the others ready.
-    let addresses: Vec<String> = probes
+    let addresses: Vec<String> = daemons
         .drain(..)
         .map(|probe| probe.address.clone())
         .collect();
@@ -39,7 +39,7 @@ async fn daemon_death_does_not_change_rotation() {
         })
         .await;
     }
-    let log = load_for(&balancer, world.clock, 200).await;
+    let log = load_for(&balancer, fixture.clock, 200).await;
     assert_eq!(failures(&log), Vec::<String>::new());
     assert_eq!(
         balancer.in_rotation(),
@@ -52,7 +52,7 @@ async fn daemon_death_does_not_change_rotation() {
     );
 
     nodes.pop().unwrap().stop().await;
-    rotation(&["n2"]).await;
+    wait_for_rotation(&["n2"]).await;
     for node in nodes {
         node.stop().await;
     }
@@ -60,13 +60,13 @@ async fn daemon_death_does_not_change_rotation() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failed_request_is_not_retried() {
-    let world = Fixture::new();
-    let probes = three_fake_daemons().await;
-    let nodes = world.start_all().await;
-    let balancer = world.balancer(&probes).await;
+    let fixture = Fixture::new();
+    let daemons = three_fake_daemons().await;
+    let nodes = fixture.start_all().await;
+    let balancer = fixture.balancer(&daemons).await;
     // With this fault, n2 passes its health check but fails every write.
-    world.setups[1].set_fault("lying-health").await;
-    let log = load_for(&balancer, world.clock, 200).await;
+    fixture.setups[1].set_fault("lying-health").await;
+    let log = load_for(&balancer, fixture.clock, 200).await;
     let failed = failures(&log);
     assert!(!failed.is_empty(), "writes on the lying node fail");
     assert!(
@@ -77,7 +77,7 @@ async fn failed_request_is_not_retried() {
     );
     assert!(log.acknowledged.iter().all(|write| write.backend != "n2"));
 
-    let result = read_back(&log.acknowledged, &world.addresses()).await;
+    let result = read_back(&log.acknowledged, &fixture.addresses()).await;
     assert_eq!(
         (result.checked, result.lost.len()),
         (log.acknowledged.len(), 0),
@@ -91,19 +91,19 @@ async fn failed_request_is_not_retried() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_rotation_closes_pooled_connections() {
-    let mut world = Fixture::new();
+    let mut fixture = Fixture::new();
     // Heartbeats between peers would be connections too.
-    for place in &mut world.setups {
-        place.peers.clear();
+    for setup in &mut fixture.setups {
+        setup.peers.clear();
     }
-    let probes = three_fake_daemons().await;
-    let nodes = world.start_all().await;
-    let balancer = world.balancer(&probes).await;
-    let log = load_for(&balancer, world.clock, 50).await;
+    let daemons = three_fake_daemons().await;
+    let nodes = fixture.start_all().await;
+    let balancer = fixture.balancer(&daemons).await;
+    let log = load_for(&balancer, fixture.clock, 50).await;
     assert_eq!(failures(&log), Vec::<String>::new());
-    let first = &world.setups[0];
+    let first = &fixture.setups[0];
     assert!(first.connections() > 0, "the balancer keeps connections");
-    probes[0].set_status(503);
+    daemons[0].set_status(503);
     wait_until(NODE_TIMEOUT, "no connection to n1 is left", || async {
         first.connections() == 0
     })
@@ -115,11 +115,11 @@ async fn leaving_rotation_closes_pooled_connections() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn read_back_detects_lost_writes() {
-    let world = Fixture::new();
-    let probes = three_fake_daemons().await;
-    let mut nodes = world.start_all().await;
-    let balancer = world.balancer(&probes).await;
-    let log = load_for(&balancer, world.clock, 100).await;
+    let fixture = Fixture::new();
+    let daemons = three_fake_daemons().await;
+    let mut nodes = fixture.start_all().await;
+    let balancer = fixture.balancer(&daemons).await;
+    let log = load_for(&balancer, fixture.clock, 100).await;
     let on_third = log
         .acknowledged
         .iter()
@@ -127,8 +127,8 @@ async fn read_back_detects_lost_writes() {
         .count();
     assert!(on_third > 0);
     nodes.pop().unwrap().stop().await;
-    std::fs::remove_file(world.setups[2].data_dir.join("data.log")).unwrap();
-    nodes.push(world.setups[2].start_healthy(&world.old.path).await);
-    let found = read_back(&log.acknowledged, &world.addresses()).await;
+    std::fs::remove_file(fixture.setups[2].data_dir.join("data.log")).unwrap();
+    nodes.push(fixture.setups[2].start_healthy(&fixture.old.path).await);
+    let found = read_back(&log.acknowledged, &fixture.addresses()).await;
     assert_eq!(found.lost.len(), on_third, "{:?}", found.lost);
 }

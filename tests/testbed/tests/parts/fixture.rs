@@ -86,15 +86,15 @@ impl Fixture {
         nodes
     }
 
-    pub async fn balancer(&self, probes: &[FakeDaemon]) -> Balancer {
+    pub async fn balancer(&self, daemons: &[FakeDaemon]) -> Balancer {
         let addresses = self
             .setups
             .iter()
-            .zip(probes)
+            .zip(daemons)
             .map(|(setup, probe)| Address {
                 name: setup.id.clone(),
                 database: setup.port.address(),
-                probe: probe.address.clone(),
+                readiness_endpoint: probe.address.clone(),
             });
         let any = "127.0.0.1:0".parse().unwrap();
         Balancer::start(any, addresses.collect(), self.clock)

@@ -11,11 +11,11 @@ use crate::fixture::Fixture;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn records_starts_exits_digests_and_health() {
-    let world = Fixture::new();
-    let setup = &world.setups[0];
-    let observer = world.observer();
-    let began_ms = world.clock.now_ms();
-    let node = setup.start_healthy(&world.old.path).await;
+    let fixture = Fixture::new();
+    let setup = &fixture.setups[0];
+    let observer = fixture.observer();
+    let began_ms = fixture.clock.now_ms();
+    let node = setup.start_healthy(&fixture.old.path).await;
     let pid = node.pid().unwrap();
     let wait_observed = |what: &'static str, ready: fn(&Observations) -> bool| {
         let observer = &observer;
@@ -26,36 +26,36 @@ async fn records_starts_exits_digests_and_health() {
             .await
         }
     };
-    wait_observed("the process has a digest", |record| {
-        record
+    wait_observed("the process has a digest", |observed| {
+        observed
             .processes
             .iter()
             .any(|process| process.digest.is_some())
     })
     .await;
     setup.set_fault("never-healthy").await;
-    wait_observed("the database is unhealthy", |record| {
+    wait_observed("the database is unhealthy", |observed| {
         matches!(
-            record.health_at("n1", u64::MAX),
+            observed.health_at("n1", u64::MAX),
             Some(Health::Unhealthy { .. })
         )
     })
     .await;
     node.kill().await;
-    wait_observed("the process has exited", |record| {
-        record
+    wait_observed("the process has exited", |observed| {
+        observed
             .processes
             .iter()
             .all(|process| process.ended_at_ms.is_some())
     })
     .await;
 
-    let record = observer.finish().await;
-    assert_eq!(record.processes.len(), 1, "{:?}", record.processes);
-    let first = &record.processes[0];
+    let observed = observer.finish().await;
+    assert_eq!(observed.processes.len(), 1, "{:?}", observed.processes);
+    let first = &observed.processes[0];
     assert_eq!(
         (first.instance.pid, first.digest.as_ref()),
-        (pid, Some(&world.old.sha256))
+        (pid, Some(&fixture.old.sha256))
     );
     // The kernel truncates the start time to a clock tick of 10 ms, so allow two ticks.
     assert!(
@@ -63,33 +63,33 @@ async fn records_starts_exits_digests_and_health() {
         "{first:?} began at {began_ms}"
     );
     assert!(first.ended_at_ms.unwrap() > first.started_at_ms);
-    assert_eq!(record.starts("n1", began_ms - 20), 1);
-    assert_eq!(record.starts("n1", world.clock.now_ms()), 0);
-    assert_eq!(record.starts("n2", 0), 0);
-    assert!(record.running("n1").is_none());
+    assert_eq!(observed.starts("n1", began_ms - 20), 1);
+    assert_eq!(observed.starts("n1", fixture.clock.now_ms()), 0);
+    assert_eq!(observed.starts("n2", 0), 0);
+    assert!(observed.running("n1").is_none());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn hashes_running_binary_after_path_is_replaced() {
-    let world = Fixture::new();
-    let setup = &world.setups[0];
-    let path = world.root.path().join("installed");
-    copy(&world.old.path, &path);
+    let fixture = Fixture::new();
+    let setup = &fixture.setups[0];
+    let path = fixture.root.path().join("installed");
+    copy(&fixture.old.path, &path);
     let node = setup.start_healthy(&path).await;
-    let replacement = world.root.path().join("aside");
-    copy(&world.new.path, &replacement);
+    let replacement = fixture.root.path().join("aside");
+    copy(&fixture.new.path, &replacement);
     std::fs::rename(&replacement, &path).unwrap();
-    let observer = world.observer();
+    let observer = fixture.observer();
     wait_until(
         NODE_TIMEOUT,
         "the observer has found the process",
         || async { observer.observations().running("n1").is_some() },
     )
     .await;
-    let record = observer.finish().await;
+    let observed = observer.finish().await;
     assert_eq!(
-        record.running("n1").unwrap().digest.as_ref(),
-        Some(&world.old.sha256)
+        observed.running("n1").unwrap().digest.as_ref(),
+        Some(&fixture.old.sha256)
     );
     node.stop().await;
 }

@@ -18,21 +18,21 @@ use aegis_updates_testbed::{report, scenario_result, verdict};
 use crate::fixture::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
 /// Updates every node to the new release. Each node is drained first only if `drained` is set.
-async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
-    let probes = three_fake_daemons().await;
-    let mut nodes = world.start_all().await;
-    let observer = world.observer();
-    for place in &world.setups {
-        wait_for_version(&observer, &place.id, "1.0.0").await;
+async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
+    let daemons = three_fake_daemons().await;
+    let mut nodes = fixture.start_all().await;
+    let observer = fixture.observer();
+    for setup in &fixture.setups {
+        wait_for_version(&observer, &setup.id, "1.0.0").await;
     }
-    let balancer = world.balancer(&probes).await;
-    let from_ms = world.clock.now_ms();
-    let plan = load_config(&balancer);
-    let load = Load::start(&plan, world.clock);
+    let balancer = fixture.balancer(&daemons).await;
+    let from_ms = fixture.clock.now_ms();
+    let config = load_config(&balancer);
+    let load = Load::start(&config, fixture.clock);
     wait_until(NODE_TIMEOUT, "the load runs", || async { load.sent() > 20 }).await;
     let mut roll = Roll {
-        world,
-        probes,
+        fixture,
+        daemons,
         balancer,
         observer,
         facts: Vec::new(),
@@ -47,9 +47,9 @@ async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
     })
     .await;
     let log = load.finish().await;
-    let read_back = read_back(&log.acknowledged, &world.addresses()).await;
+    let read_back = read_back(&log.acknowledged, &fixture.addresses()).await;
     let seen = roll.observer.finish().await;
-    let to_ms = world.clock.now_ms();
+    let to_ms = fixture.clock.now_ms();
     for node in nodes {
         node.stop().await;
     }
@@ -61,18 +61,18 @@ async fn roll(world: &Fixture, drained: bool) -> ScenarioResult {
         status: "Completed".to_owned(),
         facts: roll.facts,
         initial_leader: Some("n1".to_owned()),
-        connections: plan.connections,
+        connections: config.connections,
         load: log,
         read_back,
         balancer: roll.balancer.events(),
         observations: seen,
-        expected: expected(world),
+        expected: expected(fixture),
     }
 }
 
 struct Roll<'a> {
-    world: &'a Fixture,
-    probes: Vec<FakeDaemon>,
+    fixture: &'a Fixture,
+    daemons: Vec<FakeDaemon>,
     balancer: Balancer,
     observer: Observer,
     facts: Vec<StepFact>,
@@ -87,23 +87,23 @@ impl<'a> Roll<'a> {
         load: &Load,
         drained: bool,
     ) {
-        let (world, place) = (self.world, &self.world.setups[index]);
-        self.facts.push(world.fact(&place.id, "Draining"));
+        let (fixture, setup) = (self.fixture, &self.fixture.setups[index]);
+        self.facts.push(fixture.fact(&setup.id, "Draining"));
         if drained {
-            self.probes[index].set_status(503);
+            self.daemons[index].set_status(503);
             wait_until(
                 NODE_TIMEOUT,
                 "the balancer has drained the node",
                 || async {
-                    !self.in_rotation(&place.id) && self.balancer.in_flight(&place.id) == Some(0)
+                    !self.in_rotation(&setup.id) && self.balancer.in_flight(&setup.id) == Some(0)
                 },
             )
             .await;
         }
-        self.facts.push(world.fact(&place.id, "Restarting"));
-        let at = nodes.iter().position(|node| node.setup.id == place.id);
+        self.facts.push(fixture.fact(&setup.id, "Restarting"));
+        let position = nodes.iter().position(|node| node.setup.id == setup.id);
         let failed = load.failed();
-        nodes.remove(at.unwrap()).stop().await;
+        nodes.remove(position.unwrap()).stop().await;
         if !drained {
             // The balancer still routes to the stopped node. Wait for a failed request, however
             // slow the clients are.
@@ -114,19 +114,19 @@ impl<'a> Roll<'a> {
             )
             .await;
         }
-        let node = place.start(&world.new.path);
-        self.facts.push(world.fact(&place.id, "Verifying"));
-        place.wait_healthy().await;
+        let node = setup.start(&fixture.new.path);
+        self.facts.push(fixture.fact(&setup.id, "Verifying"));
+        setup.wait_healthy().await;
         nodes.push(node);
         // The observer probes every 50 ms. If the next node stopped sooner, both would appear to be
         // down at once.
-        wait_for_version(&self.observer, &place.id, "1.1.0").await;
-        self.probes[index].set_status(200);
+        wait_for_version(&self.observer, &setup.id, "1.1.0").await;
+        self.daemons[index].set_status(200);
         wait_until(NODE_TIMEOUT, "it is back in rotation", || async {
-            self.in_rotation(&place.id)
+            self.in_rotation(&setup.id)
         })
         .await;
-        self.facts.push(world.fact(&place.id, "Updated"));
+        self.facts.push(fixture.fact(&setup.id, "Updated"));
     }
 
     fn in_rotation(&self, name: &str) -> bool {
@@ -148,11 +148,15 @@ async fn wait_for_version(observer: &Observer, name: &str, version: &str) {
     .await;
 }
 
-fn expected(world: &Fixture) -> Expected {
-    let names: Vec<String> = world.setups.iter().map(|place| place.id.clone()).collect();
+fn expected(fixture: &Fixture) -> Expected {
+    let names: Vec<String> = fixture
+        .setups
+        .iter()
+        .map(|setup| setup.id.clone())
+        .collect();
     let database = scenario_result::ExpectedDatabase {
-        digest: world.new.sha256.clone(),
-        version: world.new.version.clone(),
+        digest: fixture.new.sha256.clone(),
+        version: fixture.new.version.clone(),
         starts: 1,
     };
     Expected {
@@ -161,7 +165,7 @@ fn expected(world: &Fixture) -> Expected {
             .iter()
             .map(|name| (name.clone(), database.clone()))
             .collect(),
-        digests_allowed: BTreeSet::from([world.old.sha256.clone(), world.new.sha256.clone()]),
+        digests_allowed: BTreeSet::from([fixture.old.sha256.clone(), fixture.new.sha256.clone()]),
         updated_nodes: names.into_iter().collect(),
         order: UpdateOrder::LeaderLast,
         max_unavailable: 1,
@@ -185,9 +189,9 @@ fn failed_checks(result: &ScenarioResult) -> Vec<verdict::Verdict> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn update_with_drain_fails_no_requests() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     // `true` drains each node first.
-    let result = roll(&world, true).await;
+    let result = roll(&fixture, true).await;
     assert_eq!(failures(&result.load), Vec::<String>::new());
     let text = report::render(std::slice::from_ref(&result));
     assert!(failed_checks(&result).is_empty(), "{text}");
@@ -196,9 +200,9 @@ async fn update_with_drain_fails_no_requests() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn update_without_drain_reports_failed_requests() {
-    let world = Fixture::new();
+    let fixture = Fixture::new();
     // `false` stops each node without a drain.
-    let result = roll(&world, false).await;
+    let result = roll(&fixture, false).await;
     let failed_checks = failed_checks(&result);
     assert_eq!(
         failed_checks

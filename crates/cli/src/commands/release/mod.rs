@@ -219,8 +219,12 @@ async fn list(session: &Session) -> Result<(), Failure> {
         note!("failed to read {url}; showing the last known releases");
     }
     // The first ten characters of an RFC 3339 time are the date.
-    if let Some(ends) = response.expires_at.as_ref().and_then(|ends| ends.get(..10)) {
-        note!("the repository's signatures expire on {ends}");
+    if let Some(expiry) = response
+        .expires_at
+        .as_ref()
+        .and_then(|expiry| expiry.get(..10))
+    {
+        note!("the repository's signatures expire on {expiry}");
     }
     if response.window.is_some() {
         note!(
@@ -310,7 +314,7 @@ fn format_size(size: &u64) -> String {
 
 fn names(names: &impl Serialize) -> String {
     match output::cell(names) {
-        none if none.is_empty() => "-".to_owned(),
+        text if text.is_empty() => "-".to_owned(),
         names => names,
     }
 }

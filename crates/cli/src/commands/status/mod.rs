@@ -145,10 +145,14 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
 /// Reports a roll that failed before it changed any node. Without this, the "Last update" line
 /// about the previous update would be mistaken for that roll.
 fn failed_attempt_lines(summary: &Summary, is_idle: bool) -> Vec<String> {
-    let Some(tried) = summary.not_begun.as_ref().filter(|_| is_idle) else {
+    let Some(attempt) = summary.not_begun.as_ref().filter(|_| is_idle) else {
         return Vec::new();
     };
-    let (to, ago, why) = (&tried.to, format_duration(tried.ended_ms_ago), &tried.why);
+    let (to, ago, why) = (
+        &attempt.to,
+        format_duration(attempt.ended_ms_ago),
+        &attempt.why,
+    );
     let text = format!("The roll of {to} failed {ago} ago, before any node was changed: {why}");
     let mut lines = vec![String::new()];
     lines.extend(wrapped(&text, WIDTH, "    "));
@@ -180,10 +184,10 @@ fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
         .filter(|listed| listed.len() > MAX_SIMILAR_WAITS)
     {
         let (printed, others) = listed.split_at(MAX_SIMILAR_WAITS);
-        let like = printed.first().unwrap_or(&"");
+        let example = printed.first().unwrap_or(&"");
         lines.push(String::new());
         lines.extend(wrapped(
-            &format!("Same as {like}: {}.", format_names(others)),
+            &format!("Same as {example}: {}.", format_names(others)),
             WIDTH,
             "    ",
         ));
@@ -209,9 +213,9 @@ fn headline(summary: &Summary) -> String {
         );
         line.push_str(&format!("  [{bar}]  {done} of {total}"));
         // Omit the estimate while a node may be rolled back, because it does not include that time.
-        let may_end = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
+        let may_roll_back = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
         let left_ms = progress.left_ms.filter(|left_ms| *left_ms >= 1_000);
-        if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_end)) {
+        if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_roll_back)) {
             line.push_str(&format!(", about {} left", format_duration(left_ms)));
         }
     }
@@ -399,8 +403,8 @@ pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;
     for (number, word) in text.split(' ').enumerate() {
-        let long = word.chars().count();
-        if number > 0 && length + 1 + long > width {
+        let word_width = word.chars().count();
+        if number > 0 && length + 1 + word_width > width {
             lines.push(indent.to_owned());
             length = indent.len();
         } else if number > 0 {
@@ -409,7 +413,7 @@ pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
                 line.push(' ');
             }
         }
-        length += long;
+        length += word_width;
         if let Some(line) = lines.last_mut() {
             line.push_str(word);
         }

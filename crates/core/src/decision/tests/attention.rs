@@ -119,7 +119,7 @@ fn set_health_error(fixture: &mut Fixture, number: u64, error: &str) {
         panic!("the host should have a recent sample");
     };
     let sample = std::sync::Arc::make_mut(sample);
-    sample.remarks.unwell = Some(error.to_owned());
+    sample.remarks.unhealthy_reason = Some(error.to_owned());
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn mixed_versions_suggest_rollback_and_roll() {
 fn resume_is_suggested_only_if_it_helps() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().status = Status::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost: false,
     };
     let resume = "aegis-updates plan resume p-1";
@@ -186,7 +186,7 @@ fn rollback_plan_resumes_without_forward_flag() {
     let plan = fixture.plan();
     (plan.kind, plan.release) = (Kind::Rollback, None);
     plan.status = Status::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost: false,
     };
     for number in 1..=3 {

@@ -70,7 +70,7 @@ fn automatic_roll_starts_once_inside_window() {
     let mut fixture = idle_cluster(Some("wed 11:00-12:00"));
     let proposed = fixture.decide().proposal.unwrap();
     fixture.commit(proposed);
-    let plan = fixture.state.live_plan().unwrap();
+    let plan = fixture.state.active_plan().unwrap();
     assert_eq!(plan.release.as_ref().unwrap().version.to_string(), "1.2.0");
     let (id, nodes) = (plan.id, plan.nodes.len());
     assert_eq!(nodes, 3);
@@ -131,7 +131,7 @@ fn older_cluster_rolls_intermediate_release_first() {
     });
     let proposed = fixture.decide().proposal.unwrap();
     fixture.commit(proposed);
-    let plan = fixture.state.live_plan().unwrap();
+    let plan = fixture.state.active_plan().unwrap();
     assert_eq!(plan.release.as_ref().unwrap().version.to_string(), "1.1.5");
 }
 
@@ -140,7 +140,7 @@ fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
     let faults: [fn(&mut Fixture); 6] = [
         |fixture| fixture.set_unhealthy(2, 1_000),
         |fixture| fixture.set_unreachable(3, 5_000),
-        |fixture| fixture.node(2).drifted = Some("somebody was here".to_owned()),
+        |fixture| fixture.node(2).drift = Some("somebody was here".to_owned()),
         |fixture| fixture.node(1).observe_only = true,
         |fixture| fixture.give_slot(2),
         |fixture| {
@@ -243,7 +243,7 @@ fn revoked_release_rolls_back_once_inside_window() {
         "{proposed:?}"
     );
     fixture.commit(proposed);
-    let rollback_plan = fixture.state.live_plan().unwrap();
+    let rollback_plan = fixture.state.active_plan().unwrap();
     assert_eq!(
         (rollback_plan.rolls_back, rollback_plan.nodes.len()),
         (Some(PLAN), 3)

@@ -10,12 +10,15 @@ use crate::state_machine::commands::{AdvanceCaRotation, Command};
 #[test]
 fn rotation_waits_for_unreachable_or_lagging_members() {
     let authority = Digest::of(b"new");
-    let (before, step) = (Phase::Trust, Phase::Show);
-    let [before, step] = [before, step].map(|phase| Step { authority, phase });
+    let (before, step) = (Phase::Trust, Phase::Present);
+    let [before, step] = [before, step].map(|phase| Step {
+        ca_digest: authority,
+        phase,
+    });
     let mut fixture = Fixture::with_nodes(3);
     // A plan that is being cancelled proposes nothing, which leaves only the rotation.
     fixture.plan().cancelling = true;
-    fixture.state.head.authority = Some(CaRotation {
+    fixture.state.head.ca_rotation = Some(CaRotation {
         certificate_pem: String::new(),
         step,
     });

@@ -22,7 +22,7 @@ use crate::plans::spec::Binary;
 use crate::state_machine::commands::{Command, FailNode, RecordUnreachable};
 
 /// Returns the node that the leader proposes to fail, and the failure class.
-fn failed(fixture: &Fixture) -> Option<(String, Class)> {
+fn failed_node(fixture: &Fixture) -> Option<(String, Class)> {
     match fixture.decide().proposal {
         Some(Command::FailNode(FailNode { node, class, .. })) => Some((node.to_string(), class)),
         _ => None,
@@ -57,8 +57,8 @@ fn with_status(status: Status) -> Fixture {
         Status::RollingBack { .. } => {
             intent.goal = Goal::Rollback {
                 target,
-                marked: false,
-                keeps_writes: false,
+                is_unhealthy: false,
+                must_keep_writes: false,
             }
         }
         _ => {}
@@ -95,34 +95,50 @@ fn set_elapsed(fixture: &mut Fixture, spent: u64) {
 
 #[test]
 fn step_fails_after_deadline_plus_reconnect_grace() {
-    let of = |step| Status::Updating { step };
+    let updating = |step| Status::Updating { step };
     let back = |step| Status::RollingBack { step };
     // Each case is a status, the sum of the `deadlines()` that apply to it, and the failure class.
     let cases = [
         (Status::Pending, 1_000_001, Class::StagingFailed),
         (Status::Staging, 1_000_001, Class::StagingFailed),
-        (of(None), 2 * PERMIT_WAIT.0, Class::DrainFailed),
-        (of(Some(Step::Draining)), 2_000_110, Class::DrainFailed),
-        (of(Some(Step::Flushing)), 1_001_000, Class::FlushFailed),
-        (of(Some(Step::BackingUp)), 2 * 1_010_000, Class::ApplyFailed),
+        (updating(None), 2 * PERMIT_WAIT.0, Class::DrainFailed),
         (
-            of(Some(Step::Swapping)),
+            updating(Some(Step::Draining)),
+            2_000_110,
+            Class::DrainFailed,
+        ),
+        (
+            updating(Some(Step::Flushing)),
+            1_001_000,
+            Class::FlushFailed,
+        ),
+        (
+            updating(Some(Step::BackingUp)),
+            2 * 1_010_000,
+            Class::ApplyFailed,
+        ),
+        (
+            updating(Some(Step::Swapping)),
             1_010_000 + 1_000_010 + PERMIT_WAIT.0,
             Class::ApplyFailed,
         ),
         (
-            of(Some(Step::Restarting)),
+            updating(Some(Step::Restarting)),
             7_100_000,
             Class::LauncherActivationFailed,
         ),
         (
-            of(Some(Step::Verifying)),
+            updating(Some(Step::Verifying)),
             3_000_000,
             Class::HealthGateFailed,
         ),
-        (of(Some(Step::Rejoining)), 8_000_001, Class::RejoinFailed),
         (
-            of(Some(Step::Soaking)),
+            updating(Some(Step::Rejoining)),
+            8_000_001,
+            Class::RejoinFailed,
+        ),
+        (
+            updating(Some(Step::Soaking)),
             100_000_010,
             Class::HealthGateFailed,
         ),
@@ -131,10 +147,10 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
     for (status, deadline, class) in cases {
         let mut fixture = with_status(status.clone());
         set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0);
-        assert_eq!(failed(&fixture), None, "{status:?}");
+        assert_eq!(failed_node(&fixture), None, "{status:?}");
         set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0 + 1);
         let wanted = Some(("n2".to_owned(), class));
-        assert_eq!(failed(&fixture), wanted, "{status:?}");
+        assert_eq!(failed_node(&fixture), wanted, "{status:?}");
     }
 }
 
@@ -147,23 +163,23 @@ fn deadline_ignores_finished_unreachable_and_paused_nodes() {
         set_elapsed(&mut fixture, 3_000_000 + RECONNECT_GRACE.0 + 1);
         fixture
     };
-    assert!(failed(&late()).is_some());
+    assert!(failed_node(&late()).is_some());
     let mut answered = late();
     answered.node(2).result = Some(ReportedResult {
-        answer: IntentResult::Reverted,
-        acted: false,
+        outcome: IntentResult::Reverted,
+        used_restart_permit: false,
     });
-    assert_eq!(failed(&answered), None);
+    assert_eq!(failed_node(&answered), None);
     let mut unreachable = late();
     unreachable.set_unreachable(2, 1);
-    assert_eq!(failed(&unreachable), None);
+    assert_eq!(failed_node(&unreachable), None);
     let mut paused = late();
     paused.plan().status = Plan::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost: false,
     };
     paused.node(2).open_permits = vec![restart_permit(&paused)];
-    assert_eq!(failed(&paused), None);
+    assert_eq!(failed_node(&paused), None);
 }
 
 /// Returns a restart permit for `n2`, which keeps a pause from reverting the node.
@@ -183,43 +199,43 @@ fn only_updated_nodes_fail_for_staying_unhealthy() {
         fixture.set_unhealthy(2, grace.0 + 1);
         fixture
     };
-    assert_eq!(failed(&unhealthy()), None);
+    assert_eq!(failed_node(&unhealthy()), None);
     let mut updated = unhealthy();
     updated.mark_updated([2]);
     let wanted = Some(("n2".to_owned(), Class::HealthGateFailed));
-    assert_eq!(failed(&updated), wanted);
+    assert_eq!(failed_node(&updated), wanted);
     updated.begin_rollback();
-    assert_eq!(failed(&updated), None);
+    assert_eq!(failed_node(&updated), None);
 }
 
 #[test]
 fn reachability_changes_are_recorded_once() {
     let mut fixture = Fixture::with_nodes(3);
     let reachable_host = fixture.host(2).clone();
-    let note = |fixture: &Fixture, is_reachable| {
+    let record = |fixture: &Fixture, is_reachable| {
         let (plan, node) = (PlanId(1), name(2));
-        let note = RecordUnreachable {
+        let record = RecordUnreachable {
             plan,
             node,
-            is_heard: is_reachable,
+            is_reachable,
         };
         assert_eq!(
             fixture.decide().proposal,
-            Some(Command::RecordUnreachable(note.clone()))
+            Some(Command::RecordUnreachable(record.clone()))
         );
-        Command::RecordUnreachable(note)
+        Command::RecordUnreachable(record)
     };
     fixture.set_unreachable(2, ISOLATED_AFTER.0);
     assert_eq!(fixture.decide().proposal, None);
     fixture.set_unreachable(2, ISOLATED_AFTER.0 + 1);
-    let lost = note(&fixture, false);
+    let lost = record(&fixture, false);
     fixture.commit(lost);
     assert_eq!(fixture.decide().proposal, None);
     // Mark the nodes as updated, or a grant would take priority.
     fixture.progress(2).status = Status::Updated;
     fixture.mark_updated([1, 3]);
     *fixture.host(2) = reachable_host;
-    let back = note(&fixture, true);
+    let back = record(&fixture, true);
     fixture.commit(back);
     assert_eq!(fixture.progress(2).unreachable_since_run_ms, None);
 }
@@ -232,7 +248,7 @@ fn data_copy_extends_restart_deadline() {
     let mut fixture = with_status(Status::Updating { step });
     fixture.plan().strategy.deadlines.backup = Millis::seconds(100_000);
     fixture.state.head.clock.run_ms += 90_000_000;
-    assert!(failed(&fixture).is_some());
+    assert!(failed_node(&fixture).is_some());
     fixture.plan().release.as_mut().unwrap().back_up_data = true;
-    assert_eq!(failed(&fixture), None);
+    assert_eq!(failed_node(&fixture), None);
 }

@@ -39,7 +39,7 @@ impl Fixture {
     pub fn with_nodes(nodes: u64) -> Self {
         let mut state = State::default();
         let mut view = ClusterView {
-            me: Some(MemberId(1)),
+            local_member: Some(MemberId(1)),
             is_leader: true,
             term: TERM,
             quorum_ack_age: Some(Millis(50)),
@@ -104,7 +104,7 @@ impl Fixture {
     }
 
     /// Returns the node that gets the next grant, or `None` if the decision is not a grant.
-    pub fn granted(&self) -> Option<String> {
+    pub fn next_granted_node(&self) -> Option<String> {
         match self.decide().proposal? {
             Command::Grant(grant) => Some(grant.node.to_string()),
             _ => None,
@@ -167,7 +167,7 @@ impl Fixture {
         self.node(number).slot = Some(Slot {
             plan: PLAN,
             was_healthy: true,
-            ran: Some(Digest::of(b"old")),
+            initial_digest: Some(Digest::of(b"old")),
             since_run_ms: 0,
         });
     }
@@ -218,13 +218,13 @@ fn reachable_host(healthy: bool) -> Host {
 }
 
 fn node(number: u64) -> Node {
-    let at = |port: u64| format!("127.0.0.1:{}", 1_000 * number + port);
+    let address = |port: u64| format!("127.0.0.1:{}", 1_000 * number + port);
     Node {
         name: name(number),
         member: MemberId(number),
-        address: format!("http://{}", at(1)),
-        api: at(2),
-        peer: at(3),
+        address: format!("http://{}", address(1)),
+        api: address(2),
+        peer: address(3),
         labels: Default::default(),
         zone: None,
         key: None,
@@ -236,8 +236,8 @@ fn node(number: u64) -> Node {
         sequence: 0,
         database: Database::default(),
         slot: None,
-        drifted: None,
-        accepted: None,
+        drift: None,
+        accepted_digest: None,
         cutover: None,
     }
 }
@@ -278,18 +278,18 @@ fn plan() -> Plan {
         status: Status::InProgress,
         cancelling: false,
         rollback: None,
-        notice_until_run_ms: None,
+        rollback_notice_until_run_ms: None,
         progressed_run_ms: 0,
         nodes: crate::base::shared::Map::default(),
         detail: None,
         canary: Canary::default(),
-        until: None,
+        drain_expiry: None,
         overridden: BTreeSet::new(),
         cost: Cost::default(),
         approvals: Vec::new(),
         edits: Vec::new(),
         epoch_fence: None,
-        past_no_return: false,
+        past_point_of_no_return: false,
         is_manual_rollback: false,
         snapshot: None,
         data: Default::default(),

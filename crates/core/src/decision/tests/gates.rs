@@ -34,7 +34,7 @@ fn healthy_cluster_grants_first_follower_with_evidence() {
 fn stale_quorum_ack_blocks_grant() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.view.quorum_ack_age = Some(QUORUM_ACK_AGE_MAX);
-    assert!(fixture.granted().is_some());
+    assert!(fixture.next_granted_node().is_some());
     for age in [None, Some(Millis(QUORUM_ACK_AGE_MAX.0 + 1))] {
         fixture.view.quorum_ack_age = age;
         assert_eq!(fixture.waits(), ["gate_quorum"]);
@@ -71,8 +71,8 @@ fn members_check_excludes_candidate_and_slot_holders() {
         }
         fixture
     };
-    assert_eq!(five(&[4], &[]).granted().as_deref(), Some("n2"));
-    assert_eq!(five(&[], &[3]).granted().as_deref(), Some("n2"));
+    assert_eq!(five(&[4], &[]).next_granted_node().as_deref(), Some("n2"));
+    assert_eq!(five(&[], &[3]).next_granted_node().as_deref(), Some("n2"));
     assert_eq!(five(&[4, 5], &[]).waits(), ["gate_members"]);
     assert_eq!(five(&[4], &[3]).waits(), ["host_working", "gate_members"]);
 }
@@ -86,7 +86,10 @@ fn stale_or_missing_sample_blocks_grant() {
         }
         fixture
     };
-    assert_eq!(at_age(HEALTH_AGE_MAX.0).granted().as_deref(), Some("n2"));
+    assert_eq!(
+        at_age(HEALTH_AGE_MAX.0).next_granted_node().as_deref(),
+        Some("n2")
+    );
     assert_eq!(
         at_age(HEALTH_AGE_MAX.0 + 1).waits(),
         ["gate_databases", "gate_outsiders"]
@@ -107,7 +110,7 @@ fn unhealthy_outsider_blocks_but_skipped_node_does_not() {
         reason: "by an operator".to_owned(),
     };
     fixture.set_unhealthy(5, 0);
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
 }
 
 #[test]
@@ -115,7 +118,7 @@ fn unhealthy_plan_nodes_do_not_block_each_other() {
     let mut fixture = Fixture::with_nodes(5);
     fixture.set_unhealthy(2, 0);
     fixture.set_unhealthy(5, 0);
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     fixture.plan().nodes.remove(&name(5));
     assert_eq!(fixture.waits(), ["gate_outsiders"]);
     // A healthy node does wait for an unhealthy one.
@@ -132,7 +135,7 @@ fn slot_membership_and_safe_to_stop_checks_block_grant() {
     fixture.progress(4).status = Status::Updating { step: None };
     assert_eq!(fixture.waits(), ["host_working", "gate_slot"]);
     let mut fixture = Fixture::with_nodes(3);
-    fixture.state.head.membership.opened = Some(Change::Remove {
+    fixture.state.head.membership.open_change = Some(Change::Remove {
         node: name(3),
         reachable: true,
     });
@@ -168,7 +171,7 @@ fn unhealthy_node_rollback_needs_only_quorum() {
     };
     assert_eq!(
         (grant.node, grant.purpose),
-        (name(2), Purpose::Rollback { marked: true })
+        (name(2), Purpose::Rollback { is_unhealthy: true })
     );
     fixture.view.quorum_ack_age = None;
     let waits = fixture.waits();
@@ -188,9 +191,9 @@ fn slot_holder_rollback_waits_until_permit_would_pass() {
     fixture.mark_updated([2, 3]);
     fixture.begin_rollback();
     fixture.give_slot(2);
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     fixture.give_slot(3);
-    assert_eq!(fixture.granted(), None);
+    assert_eq!(fixture.next_granted_node(), None);
     assert_eq!(fixture.waits(), ["gate_databases", "gate_databases"]);
 }
 
@@ -199,7 +202,7 @@ fn healthy_node_rollback_needs_slot_and_enough_databases() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([2]);
     fixture.begin_rollback();
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     fixture.set_unhealthy(3, 0);
     assert_eq!(fixture.waits(), ["gate_databases"]);
     let mut fixture = Fixture::with_nodes(5);

@@ -20,9 +20,9 @@ use crate::state_machine::commands::{Command, RecordHandoffFailure};
 #[test]
 fn followers_update_by_name_then_leadership_transfers() {
     let mut fixture = Fixture::with_nodes(3);
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     fixture.mark_updated([2]);
-    assert_eq!(fixture.granted().as_deref(), Some("n3"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n3"));
     fixture.mark_updated([3]);
     let decision = fixture.decide();
     assert_eq!(
@@ -38,9 +38,9 @@ fn an_unhealthy_follower_goes_first_and_outranks_its_zone() {
     for (number, zone) in [(1, "b"), (2, "b"), (3, "a"), (4, "b"), (5, "c")] {
         fixture.node(number).zone = Some(zone.to_owned());
     }
-    assert_eq!(fixture.granted().as_deref(), Some("n3"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n3"));
     fixture.set_unhealthy(5, 0);
-    assert_eq!(fixture.granted().as_deref(), Some("n5"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n5"));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn failed_handoff_is_recorded_then_leader_is_granted() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([2, 3]);
     fixture.state.head.term.handoff_failed = true;
-    assert_eq!(fixture.granted().as_deref(), Some("n1"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n1"));
     let mut alone = Fixture::with_nodes(3);
     alone.mark_updated([2, 3]);
     alone
@@ -110,7 +110,7 @@ fn failed_handoff_is_recorded_then_leader_is_granted() {
         .membership
         .voters
         .retain(|member| *member == MemberId(1));
-    assert_eq!(alone.granted().as_deref(), Some("n1"));
+    assert_eq!(alone.next_granted_node().as_deref(), Some("n1"));
 }
 
 #[test]
@@ -121,9 +121,9 @@ fn rollback_order_is_unhealthy_then_newest_then_leader() {
     for (number, changed) in [(1, 400), (2, 100), (3, 300), (4, 200)] {
         fixture.progress(number).since_run_ms = changed;
     }
-    assert_eq!(fixture.granted().as_deref(), Some("n3"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n3"));
     fixture.set_unhealthy(2, 0);
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([1]);
     fixture.begin_rollback();
@@ -136,7 +136,7 @@ fn node_without_permit_is_not_rolled_back() {
     fixture.mark_updated([2, 3]);
     fixture.progress(3).permitted = false;
     fixture.begin_rollback();
-    assert_eq!(fixture.granted().as_deref(), Some("n2"));
+    assert_eq!(fixture.next_granted_node().as_deref(), Some("n2"));
     fixture.progress(2).status = Status::RolledBack;
     assert_eq!(fixture.decide().proposal, None::<Command>);
     assert!(fixture.state.nodes.contains_key(&name(3)));
@@ -152,18 +152,18 @@ fn stale_grant_is_renewed_if_host_is_reachable() {
         fixture
     };
     let (fresh, old) = (GRANT_AGE_MAX.0, GRANT_AGE_MAX.0 + 1);
-    assert_eq!(granted(fresh).granted(), None);
-    assert_eq!(granted(old).granted().as_deref(), Some("n2"));
+    assert_eq!(granted(fresh).next_granted_node(), None);
+    assert_eq!(granted(old).next_granted_node().as_deref(), Some("n2"));
     let mut next_term = granted(0);
     next_term.view.term += 1;
     next_term.state.head.term.number += 1;
-    assert_eq!(next_term.granted().as_deref(), Some("n2"));
+    assert_eq!(next_term.next_granted_node().as_deref(), Some("n2"));
     let mut unreachable = granted(old);
     unreachable.set_unreachable(2, 1);
-    assert_eq!(unreachable.granted(), None);
+    assert_eq!(unreachable.next_granted_node(), None);
     let mut blocked = granted(old);
     blocked.set_unhealthy(3, 0);
-    assert_eq!(blocked.granted(), None);
+    assert_eq!(blocked.next_granted_node(), None);
     let mut permitted = granted(old);
     let generation = permitted.node(2).generation;
     permitted.node(2).open_permits = vec![Permit {
@@ -171,13 +171,13 @@ fn stale_grant_is_renewed_if_host_is_reachable() {
         kind: PermitKind::Drain,
         attempt: 1,
     }];
-    assert_eq!(permitted.granted(), None);
+    assert_eq!(permitted.next_granted_node(), None);
     let mut answered = granted(old);
     answered.node(2).result = Some(ReportedResult {
-        answer: IntentResult::Reverted,
-        acted: false,
+        outcome: IntentResult::Reverted,
+        used_restart_permit: false,
     });
-    assert_eq!(answered.granted(), None);
+    assert_eq!(answered.next_granted_node(), None);
 }
 
 #[test]
@@ -197,7 +197,9 @@ fn commit_point_decides_between_revert_and_rollback() {
         fixture
     };
     assert_eq!(
-        with_permit(PermitKind::Restart).granted().as_deref(),
+        with_permit(PermitKind::Restart)
+            .next_granted_node()
+            .as_deref(),
         Some("n2")
     );
     let reverted = with_permit(PermitKind::Drain).decide().proposal;
@@ -212,6 +214,6 @@ fn released_node_is_granted_again_once_reachable() {
         if !is_reachable {
             fixture.set_unreachable(2, 1_000);
         }
-        assert_eq!(fixture.granted().as_deref(), granted);
+        assert_eq!(fixture.next_granted_node().as_deref(), granted);
     }
 }

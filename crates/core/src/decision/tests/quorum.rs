@@ -19,9 +19,9 @@ const PAST_GRACE_MS: u64 = GRACE_MS + 1;
 /// Returns the databases that are down, if the leader proposes to record a loss of quorum.
 fn lost(fixture: &Fixture) -> Option<Vec<String>> {
     match fixture.decide().proposal {
-        Some(Command::RecordQuorumLoss(RecordQuorumLoss { lost, .. })) => {
-            Some(lost.iter().map(ToString::to_string).collect())
-        }
+        Some(Command::RecordQuorumLoss(RecordQuorumLoss {
+            down_nodes: lost, ..
+        })) => Some(lost.iter().map(ToString::to_string).collect()),
         _ => None,
     }
 }
@@ -44,7 +44,7 @@ fn unreachable_host_counts_only_after_failed_probe() {
     fixture.set_unhealthy(3, PAST_GRACE_MS);
     for (probed, is_lost) in [(None, false), (Some(true), false), (Some(false), true)] {
         fixture.set_unreachable(2, PAST_GRACE_MS);
-        fixture.host(2).probed = probed;
+        fixture.host(2).probe_result = probed;
         assert_eq!(lost(&fixture).is_some(), is_lost, "{probed:?}");
     }
 }
@@ -56,13 +56,13 @@ fn successful_probe_restarts_grace_period() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
     fixture.set_unreachable(2, 2 * PAST_GRACE_MS);
-    fixture.host(2).probed = Some(false);
+    fixture.host(2).probe_result = Some(false);
     for (served_ago, is_lost) in [
         (None, true),
         (Some(GRACE_MS), false),
         (Some(PAST_GRACE_MS), true),
     ] {
-        fixture.host(2).served_ago = served_ago.map(Millis);
+        fixture.host(2).since_last_serving = served_ago.map(Millis);
         assert_eq!(lost(&fixture).is_some(), is_lost, "{served_ago:?}");
     }
 }
@@ -87,17 +87,17 @@ fn quorum_loss_is_recorded_once_even_while_paused() {
     fixture.set_unhealthy(2, PAST_GRACE_MS);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
     fixture.plan().status = Status::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost: false,
     };
     assert!(lost(&fixture).is_some());
     fixture.plan().status = Status::Paused {
-        of: Direction::Forward,
+        direction: Direction::Forward,
         quorum_lost: true,
     };
     assert_eq!(lost(&fixture), None);
     fixture.plan().status = Status::InProgress;
-    fixture.plan().notice_until_run_ms = Some(1);
+    fixture.plan().rollback_notice_until_run_ms = Some(1);
     assert_eq!(lost(&fixture), None);
 }
 
@@ -128,7 +128,7 @@ fn failure_during_notice_keeps_full_rollback() {
         let mut fixture = Fixture::with_nodes(3);
         fixture.mark_updated([2, 3]);
         fixture.plan().strategy.on_node_failure = strategy;
-        fixture.plan().notice_until_run_ms = Some(2_000);
+        fixture.plan().rollback_notice_until_run_ms = Some(2_000);
         let grace = fixture.plan().strategy.deadlines.health_grace;
         fixture.set_unhealthy(2, grace.0 + 1);
         let failed = fixture.decide().proposal;
@@ -136,11 +136,11 @@ fn failure_during_notice_keeps_full_rollback() {
         fixture.commit(failed.unwrap());
         let noticed = (
             fixture.plan().status.clone(),
-            fixture.plan().notice_until_run_ms,
+            fixture.plan().rollback_notice_until_run_ms,
         );
         assert_eq!(noticed, (Status::InProgress, Some(2_000)), "{strategy:?}");
         fixture.commit(Command::Tick(Tick { previous_ms: 1 }));
-        let rollback_scope = fixture.plan().rollback.clone().map(|turn| turn.scope);
+        let rollback_scope = fixture.plan().rollback.clone().map(|cause| cause.scope);
         assert_eq!(rollback_scope, Some(Scope::All), "{strategy:?}");
         assert_eq!(fixture.plan().status, Status::RollingBack);
     }

@@ -28,7 +28,7 @@ fn cancellation_or_rollback_notice_stops_grants() {
     fixture.plan().cancelling = true;
     assert_eq!(single_wait(&fixture).code, "cancelling");
     let mut fixture = Fixture::with_nodes(3);
-    fixture.plan().notice_until_run_ms = Some(5);
+    fixture.plan().rollback_notice_until_run_ms = Some(5);
     let wait = single_wait(&fixture);
     assert_eq!(
         (wait.code.as_str(), wait.left_ms),
@@ -41,7 +41,10 @@ fn cancellation_or_rollback_notice_stops_grants() {
 fn paused_plan_suggestions_depend_on_direction() {
     let suggestions = |of, quorum_lost| {
         let mut fixture = Fixture::with_nodes(3);
-        fixture.plan().status = Status::Paused { of, quorum_lost };
+        fixture.plan().status = Status::Paused {
+            direction: of,
+            quorum_lost,
+        };
         let wait = single_wait(&fixture);
         assert_eq!(wait.code, "paused");
         commands(wait)

@@ -70,7 +70,7 @@ fn manager_restart_count_fails_verification() {
     rig.running = None;
     // The count includes earlier crashes of the old binary.
     for restarts in 7..12 {
-        rig.managed.restarts = restarts;
+        rig.manager.restarts = restarts;
         rig.run_for(500);
     }
     let answer = rig.finish();

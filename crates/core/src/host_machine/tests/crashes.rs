@@ -27,28 +27,28 @@ const EFFECTS: [&str; 9] = [
 
 #[test]
 fn update_resumes_after_crash_at_any_effect() {
-    for act in EFFECTS {
+    for effect in EFFECTS {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
             let mut rig = Harness::new();
-            rig.crash_at = Some((act, crash_point));
+            rig.crash_at = Some((effect, crash_point));
             rig.apply_intent(update());
             let answer = rig.finish();
             assert!(
                 matches!(answer, IntentResult::Updated { .. }),
-                "{act} {crash_point:?}: {answer:?}"
+                "{effect} {crash_point:?}: {answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{act} was reached");
-            assert_eq!(rig.starts, 1, "{act} {crash_point:?}");
+            assert_eq!(rig.crash_at, None, "{effect} was reached");
+            assert_eq!(rig.starts, 1, "{effect} {crash_point:?}");
             assert_eq!(rig.running, Some(new().digest));
             assert_eq!(
                 rig.notices(),
                 Vec::<&Notice>::new(),
-                "{act} {crash_point:?}"
+                "{effect} {crash_point:?}"
             );
             assert_eq!(
                 rig.entered_steps(),
                 Step::GRANTED_STEPS,
-                "{act} {crash_point:?}"
+                "{effect} {crash_point:?}"
             );
             rig.assert_clean();
         }
@@ -57,18 +57,18 @@ fn update_resumes_after_crash_at_any_effect() {
 
 #[test]
 fn revert_resumes_after_crash() {
-    for act in ["remove_prepared", "undrain"] {
+    for effect in ["remove_prepared", "undrain"] {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
             let mut rig = Harness::new();
             rig.allowed_permits.remove(&PermitKind::Restart);
-            rig.crash_at = Some((act, crash_point));
+            rig.crash_at = Some((effect, crash_point));
             rig.apply_intent(update());
             let answer = rig.finish();
             assert!(
-                matches!(answer, IntentResult::Returned { .. }),
+                matches!(answer, IntentResult::GrantReturned { .. }),
                 "{answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{act} was reached");
+            assert_eq!(rig.crash_at, None, "{effect} was reached");
             rig.assert_clean();
         }
     }
@@ -76,21 +76,25 @@ fn revert_resumes_after_crash() {
 
 #[test]
 fn rollback_resumes_after_crash() {
-    for act in ["prepare", "swap", "stop", "start", "undrain"] {
+    for effect in ["prepare", "swap", "stop", "start", "undrain"] {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
             let mut rig = Harness::new();
             rig.apply_intent(update());
             rig.finish();
             rig.starts = 0;
-            rig.crash_at = Some((act, crash_point));
+            rig.crash_at = Some((effect, crash_point));
             rig.apply_intent(rollback(false));
             let answer = rig.finish();
             assert!(
                 matches!(answer, IntentResult::RolledBack { .. }),
                 "{answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{act} was reached");
-            assert_eq!((rig.starts, rig.running), (1, Some(old().digest)), "{act}");
+            assert_eq!(rig.crash_at, None, "{effect} was reached");
+            assert_eq!(
+                (rig.starts, rig.running),
+                (1, Some(old().digest)),
+                "{effect}"
+            );
             rig.assert_clean();
         }
     }
@@ -101,7 +105,7 @@ fn update_finishes_despite_repeated_crashes() {
     let mut rig = Harness::new();
     rig.apply_intent(update());
     for _ in 0..200 {
-        if rig.applied.answered.is_some() {
+        if rig.applied.result.is_some() {
             break;
         }
         rig.crash();
@@ -139,7 +143,7 @@ fn reboot_invalidates_permit_lease() {
     let granted = rig.permit_requests.last().cloned().expect("it asked");
     // After a reboot, the clock can have the same value as when the permit was requested.
     rig.now.boot = crate::base::digest::Digest::of(b"another boot");
-    rig.applied.open.push(granted.clone());
+    rig.applied.open_permits.push(granted.clone());
     rig.crash();
     // The drain grace period starts over.
     while rig.permit_requests.last() == Some(&granted) {
@@ -150,7 +154,7 @@ fn reboot_invalidates_permit_lease() {
     assert!(
         rig.permit_requests
             .last()
-            .is_some_and(|ask| ask.attempt > granted.attempt)
+            .is_some_and(|request| request.attempt > granted.attempt)
     );
 }
 
@@ -173,11 +177,11 @@ fn report_is_resent_until_applied() {
 #[test]
 fn new_generation_waits_for_running_effect() {
     let mut rig = Harness::new();
-    let act = Effect::Flush {
-        delegates: false,
+    let effect = Effect::Flush {
+        hands_over_work: false,
         timeout: Harness::deadlines().flush,
     };
-    rig.hold(act.name());
+    rig.hold(effect.name());
     rig.apply_intent(update());
     rig.run_for(10_000);
     assert_eq!(rig.effects.last(), Some(&"flush"));

@@ -12,13 +12,13 @@ use crate::plans::data_policy::DataPolicy;
 /// Runs `goal` with the default data checks enabled, and returns its result.
 fn run(rig: &mut Harness, goal: Goal) -> IntentResult {
     rig.commit_intent(goal);
-    rig.applied.intent.as_mut().unwrap().data = Some(DataPolicy::default());
+    rig.applied.intent.as_mut().unwrap().data_policy = Some(DataPolicy::default());
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.finish()
 }
 
 fn position(rig: &Harness, effect: &str) -> Option<usize> {
-    rig.effects.iter().position(|act| *act == effect)
+    rig.effects.iter().position(|name| *name == effect)
 }
 
 #[test]

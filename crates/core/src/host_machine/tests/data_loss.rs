@@ -16,7 +16,7 @@ fn update() -> Goal {
         target: new(),
         rollback_target: old(),
         back_up_data: true,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: false,
     }
 }
@@ -40,13 +40,13 @@ fn rollback_plan_starts_with_previous_settings() {
             target: new(),
             rollback_target: old(),
             back_up_data: false,
-            returns,
+            is_rollback_plan: returns,
             irreversible: false,
         });
         assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
         let plan = PlanId(1);
         let expected = if returns {
-            LaunchConfig::Before { plan: Some(plan) }
+            LaunchConfig::Previous { plan: Some(plan) }
         } else {
             LaunchConfig::Configured { plan }
         };
@@ -87,8 +87,8 @@ fn only_operator_rollback_discards_writes() {
         rig.finish();
         rig.apply_intent(Goal::Rollback {
             target: old(),
-            marked: false,
-            keeps_writes,
+            is_unhealthy: false,
+            must_keep_writes: keeps_writes,
         });
         let stays = has_served && keeps_writes;
         assert_eq!(matches!(rig.finish(), IntentResult::Failed { .. }), stays);
@@ -107,7 +107,7 @@ fn isolated_host_never_undoes_irreversible_update() {
             target: new(),
             rollback_target: old(),
             back_up_data: false,
-            returns: false,
+            is_rollback_plan: false,
             irreversible,
         });
         assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
@@ -121,7 +121,7 @@ fn isolated_host_never_undoes_irreversible_update() {
         // As a last resort, an operator installs the old binary manually.
         (rig.installed, rig.running) = (old().digest, Some(old().digest));
         rig.run_for(300_000);
-        assert_eq!(rig.host.ledger.good, Some(old()));
+        assert_eq!(rig.host.ledger.last_good, Some(old()));
     }
 }
 
@@ -130,7 +130,7 @@ fn fail_at_stop(rig: &mut Harness) {
     let failure = Failure::new(FailureKind::TimedOut, "it ignores SIGTERM");
     rig.failures.push(("stop", failure));
     assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.applied.live = false;
+    rig.applied.is_plan_active = false;
     rig.run_for(60_000);
 }
 
@@ -142,8 +142,8 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
         rig.finish();
         rig.apply_intent(Goal::Rollback {
             target: old(),
-            marked: false,
-            keeps_writes: false,
+            is_unhealthy: false,
+            must_keep_writes: false,
         });
         fail_at_stop(&mut rig);
         assert!(rig.ready && rig.installed == old().digest);
@@ -162,7 +162,7 @@ fn data_copy_is_never_attributed_to_target() {
             target: new(),
             rollback_target: new(),
             back_up_data: true,
-            returns: false,
+            is_rollback_plan: false,
             irreversible: false,
         });
         rig.finish();
@@ -177,7 +177,7 @@ fn ignored_stop_does_not_undo_irreversible_update() {
         target: new(),
         rollback_target: old(),
         back_up_data: false,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: true,
     });
     fail_at_stop(&mut rig);

@@ -21,10 +21,10 @@ fn drained() -> Harness {
 fn drain_expires_without_restart() {
     let mut rig = drained();
     rig.run_for(3_600_000);
-    assert!(rig.drained && !rig.ready && rig.applied.answered.is_none());
+    assert!(rig.drained && !rig.ready && rig.applied.result.is_none());
     rig.applied.drain_over = true;
     assert_eq!(rig.finish(), IntentResult::Undrained);
-    assert_eq!((rig.starts, rig.acted()), (0, false));
+    assert_eq!((rig.starts, rig.passed_commit_point()), (0, false));
     rig.assert_clean();
 }
 

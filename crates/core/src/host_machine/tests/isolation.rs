@@ -26,7 +26,7 @@ fn isolation_before_commit_point_reverts_node() {
     rig.run_for(12_000);
     rig.assert_clean();
     rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
+    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn only_external_changes_are_reported_once() {
     assert_eq!(rig.notices().len(), 1);
     let process = |pid| Process {
         pid,
-        started: 1,
+        start_time: 1,
         supervised: true,
     };
     assert!(process(1).is_same_process(&process(1)) && !process(1).is_same_process(&process(2)));
@@ -158,7 +158,7 @@ fn only_external_changes_are_reported_once() {
 #[test]
 fn inactive_plan_leaves_healthy_database_alone() {
     let mut rig = Harness::new();
-    rig.applied.live = false;
+    rig.applied.is_plan_active = false;
     rig.apply_intent(stage(None));
     rig.run_for(60_000);
     assert!(rig.effects.is_empty());
@@ -183,7 +183,7 @@ fn isolation_returns_unready_node_to_rotation() {
     rig.run_for(11_000);
     rig.assert_clean();
     rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
+    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn isolated_host_starts_previously_run_binaries() {
         (rig.running, rig.installed) = (Some(ran.digest), installed.digest);
         rig.contact = false;
         rig.run_for(15_000);
-        assert_eq!(rig.host.ledger.good, Some(old()));
+        assert_eq!(rig.host.ledger.last_good, Some(old()));
         rig.running = None;
         rig.run_for(1_000);
         assert_eq!((rig.starts, rig.running), (1, Some(installed.digest)));
@@ -313,7 +313,7 @@ fn flapping_database_is_swapped_only_once() {
         rig.unhealthy.clear();
         rig.run_for(1_000);
     }
-    let swaps = rig.effects.iter().filter(|act| **act == "swap");
+    let swaps = rig.effects.iter().filter(|effect| **effect == "swap");
     assert_eq!(
         swaps.count(),
         2,

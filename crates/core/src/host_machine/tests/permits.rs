@@ -24,12 +24,12 @@ fn rejected_permit_reverts_node() {
         let since = rig.now.ms;
         let answer = rig.finish();
         assert!(
-            matches!(&answer, IntentResult::Returned { reason } if reason == "gates are shut"),
+            matches!(&answer, IntentResult::GrantReturned { reason } if reason == "gates are shut"),
             "{answer:?}"
         );
         let waited = rig.now.ms - since;
         assert!((PERMIT_WAIT.0..PERMIT_WAIT.0 + 5_000).contains(&waited));
-        assert!(!rig.acted() && rig.starts == 0 && !rig.effects.contains(&"swap"));
+        assert!(!rig.passed_commit_point() && rig.starts == 0 && !rig.effects.contains(&"swap"));
         assert_eq!(rig.effects.contains(&"drain"), kind == PermitKind::Restart);
         rig.assert_clean();
         let attempts: Vec<_> = rig
@@ -40,9 +40,9 @@ fn rejected_permit_reverts_node() {
         assert!(attempts.windows(2).all(|pair| pair[0] < pair[1]));
         // Granting permits now has no effect, because the generation has ended on this host.
         rig.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
-        let acts = rig.effects.len();
+        let effect_count = rig.effects.len();
         rig.run_for(10_000);
-        assert_eq!((rig.effects.len(), rig.starts), (acts, 0));
+        assert_eq!((rig.effects.len(), rig.starts), (effect_count, 0));
     }
 }
 
@@ -58,7 +58,7 @@ fn freeze_longer_than_lease_invalidates_permit() {
     let late = rig.permit_requests.last().cloned().expect("it asked");
     assert_eq!(late.kind, PermitKind::Restart);
     rig.now.ms += PERMIT_LEASE.0 + 1;
-    rig.applied.open.push(late.clone());
+    rig.applied.open_permits.push(late.clone());
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.run_for(500);
     assert!(!rig.effects.contains(&"swap"));
@@ -74,7 +74,11 @@ fn swap_detects_expired_lease() {
     rig.freeze_ms_before = Some(("swap", PERMIT_LEASE.0 + 1));
     rig.apply_intent(update());
     assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    let swaps = rig.effects.iter().filter(|act| **act == "swap").count();
+    let swaps = rig
+        .effects
+        .iter()
+        .filter(|effect| **effect == "swap")
+        .count();
     let restart_permits = rig
         .permit_requests
         .iter()
@@ -94,7 +98,7 @@ fn permit_for_older_attempt_is_ignored() {
     rig.apply_intent(update());
     rig.run_for(3_000);
     let older = rig.permit_requests.first().cloned().expect("it asked");
-    rig.applied.open.push(older);
+    rig.applied.open_permits.push(older);
     rig.run_for(500);
     assert!(!rig.effects.contains(&"drain"), "{:?}", rig.effects);
 }
@@ -110,7 +114,7 @@ fn revert_before_commit_point_returns_node_to_rotation() {
     assert!(rig.prepared.is_some() && rig.drained && !rig.ready);
     rig.apply_intent(Goal::Revert);
     assert_eq!(rig.finish(), IntentResult::Reverted);
-    assert!(!rig.acted());
+    assert!(!rig.passed_commit_point());
     rig.assert_clean();
 }
 
@@ -125,9 +129,12 @@ fn only_rollback_supersedes_committed_work() {
     let first = rig.applied.generation;
     rig.apply_intent(Goal::Revert);
     rig.run_for(1_000);
-    assert_eq!(rig.host.ledger.newest, first, "the work is finished first");
+    assert_eq!(
+        rig.host.ledger.newest_generation, first,
+        "the work is finished first"
+    );
     rig.apply_intent(rollback(true));
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     assert_eq!(rig.finish(), IntentResult::RolledBack { rejoin });
     assert_eq!(rig.running, Some(old().digest));
     rig.assert_clean();
@@ -141,23 +148,26 @@ fn lower_generation_is_ignored() {
     let applied = rig.applied.clone();
     rig.apply_intent(Goal::Revert);
     rig.finish();
-    let newest = rig.host.ledger.newest;
+    let newest = rig.host.ledger.newest_generation;
     rig.applied.generation = applied.generation;
     rig.applied.intent = applied.intent;
-    rig.applied.answered = None;
-    let acts = rig.effects.len();
+    rig.applied.result = None;
+    let effect_count = rig.effects.len();
     rig.run_for(5_000);
-    assert_eq!((rig.host.ledger.newest, rig.effects.len()), (newest, acts));
+    assert_eq!(
+        (rig.host.ledger.newest_generation, rig.effects.len()),
+        (newest, effect_count)
+    );
 }
 
 #[test]
 fn grant_of_inactive_plan_is_ignored() {
     let mut rig = Harness::new();
-    rig.applied.live = false;
+    rig.applied.is_plan_active = false;
     rig.apply_intent(update());
     rig.run_for(60_000);
     assert!(rig.permit_requests.is_empty() && rig.effects.is_empty());
-    rig.applied.live = true;
+    rig.applied.is_plan_active = true;
     assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
 }
 
@@ -168,7 +178,7 @@ fn cleanup_removes_file_left_by_revert() {
     let failure = Failure::new(FailureKind::Transient, "no");
     rig.failures = vec![("remove_prepared", failure); 4];
     rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
+    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
     assert!(rig.prepared.is_some(), "the answer does not wait for it");
     rig.run_for(5_000);
     rig.assert_clean();
@@ -185,7 +195,7 @@ fn released_slot_ends_work_without_answer() {
     rig.applied.generation = rig.applied.generation.next();
     rig.applied.intent = None;
     rig.run_for(2_000);
-    assert_eq!(rig.applied.answered, None);
+    assert_eq!(rig.applied.result, None);
     rig.assert_clean();
 }
 
@@ -204,7 +214,7 @@ fn marked_rollback_skips_recovered_node() {
     early.run_for(1_000);
     early.apply_intent(rollback(true));
     assert_eq!(early.finish(), IntentResult::Recovered);
-    assert!(!early.acted() && early.effects.is_empty());
+    assert!(!early.passed_commit_point() && early.effects.is_empty());
     // The node recovers while it waits for its restart permit.
     rig.allowed_permits.remove(&PermitKind::Restart);
     rig.apply_intent(rollback(true));
@@ -214,7 +224,7 @@ fn marked_rollback_skips_recovered_node() {
     rig.unhealthy.clear();
     rig.allowed_permits.insert(PermitKind::Restart);
     assert_eq!(rig.finish(), IntentResult::Recovered);
-    assert!(!rig.acted() && rig.starts == 0);
+    assert!(!rig.passed_commit_point() && rig.starts == 0);
     rig.assert_clean();
 }
 
@@ -257,8 +267,8 @@ fn relapse_during_revert_reports_returned() {
     }
     rig.unhealthy.insert(new().digest);
     rig.release();
-    assert!(matches!(rig.finish(), IntentResult::Returned { .. }));
-    assert!(!rig.acted() && rig.starts == 0);
+    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
+    assert!(!rig.passed_commit_point() && rig.starts == 0);
     rig.assert_clean();
 }
 

@@ -75,23 +75,23 @@ fn inject_fault(rig: &mut Harness, rng: &mut SeededRng) {
         }
         6 => rig.unhealthy.clear(),
         7 => {
-            let act = rng.choose(&EFFECTS);
-            rig.crash_at = Some((act, rng.choose(&[CrashPoint::Before, CrashPoint::After])));
+            let effect = rng.choose(&EFFECTS);
+            rig.crash_at = Some((effect, rng.choose(&[CrashPoint::Before, CrashPoint::After])));
         }
         8 | 9 => {
-            let (act, kind) = (rng.choose(&EFFECTS), rng.choose(&KINDS));
+            let (effect, kind) = (rng.choose(&EFFECTS), rng.choose(&KINDS));
             let times = rng.below(3) + 1;
             let failure = Failure::new(kind, "planned");
             rig.failures
-                .extend(std::iter::repeat_n((act, failure), times));
+                .extend(std::iter::repeat_n((effect, failure), times));
         }
         10 => rig.freeze_ms_before = Some((rng.choose(&EFFECTS), 20_000)),
         11 => rig.unseen_by_peers = !rig.unseen_by_peers,
-        12 => rig.applied.live = !rig.applied.live,
+        12 => rig.applied.is_plan_active = !rig.applied.is_plan_active,
         13 => rig.running = None,
         _ => {
-            let marked = rng.below(2) == 0;
-            let goals = [update(), rollback(marked), stage(None), Goal::Revert];
+            let is_unhealthy = rng.below(2) == 0;
+            let goals = [update(), rollback(is_unhealthy), stage(None), Goal::Revert];
             rig.apply_intent(goals[rng.below(goals.len())].clone());
         }
     }
@@ -101,7 +101,7 @@ fn inject_fault(rig: &mut Harness, rng: &mut SeededRng) {
 fn recover(rig: &mut Harness, seed: u64) {
     rig.contact = true;
     rig.unseen_by_peers = false;
-    rig.applied.live = true;
+    rig.applied.is_plan_active = true;
     rig.unhealthy.clear();
     rig.failures.clear();
     rig.crash_at = None;
@@ -134,12 +134,16 @@ fn node_recovers_after_random_faults() {
             let ms = rng.choose(&[250, 1_000, 3_000, 12_000]);
             rig.run_for(ms);
             inject_fault(&mut rig, &mut rng);
-            let answered = rig.applied.answered.as_ref();
+            let answered = rig.applied.result.as_ref();
             updated += usize::from(
-                answered.is_some_and(|it| matches!(it.answer, IntentResult::Updated { .. })),
+                answered.is_some_and(|it| matches!(it.outcome, IntentResult::Updated { .. })),
             );
         }
-        swaps += rig.effects.iter().filter(|act| **act == "swap").count();
+        swaps += rig
+            .effects
+            .iter()
+            .filter(|effect| **effect == "swap")
+            .count();
         recover(&mut rig, seed);
     }
     assert!(

@@ -61,23 +61,23 @@ fn rejected_report_is_dropped_unless_awaited() {
     rig.contact = false;
     rig.apply_intent(stage(None));
     rig.run_for(5_000);
-    let of = |rig: &Harness, wanted: fn(&Report) -> bool| {
+    let find_report = |rig: &Harness, wanted: fn(&Report) -> bool| {
         let found = outbox(rig).iter().find(|pending| wanted(&pending.report));
         found.map(|pending| pending.sequence)
     };
     let entered = |report: &Report| matches!(report, Report::Entered(_));
-    let answered = |report: &Report| matches!(report, Report::Answered { .. });
+    let answered = |report: &Report| matches!(report, Report::Finished { .. });
     let pending = outbox(&rig).len();
-    let sequence = of(&rig, entered).expect("a step");
+    let sequence = find_report(&rig, entered).expect("a step");
     rig.send(Input::ReportRefused { sequence });
     assert_eq!(outbox(&rig).len(), pending - 1);
-    let sequence = of(&rig, answered).expect("an answer");
+    let sequence = find_report(&rig, answered).expect("an answer");
     rig.send(Input::ReportRefused { sequence });
-    assert_eq!(of(&rig, answered), Some(sequence));
+    assert_eq!(find_report(&rig, answered), Some(sequence));
     rig.applied.intent = None;
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.send(Input::ReportRefused { sequence });
-    assert_eq!(of(&rig, answered), None);
+    assert_eq!(find_report(&rig, answered), None);
 }
 
 #[test]
@@ -163,15 +163,19 @@ fn repeated_answer_replaces_pending_one() {
     rig.apply_intent(stage(None));
     rig.run_for(2_000);
     let answers = |rig: &Harness| {
-        let of = |pending: &&Observation| matches!(pending.report, Report::Answered { .. });
-        let answers = outbox(rig).iter().filter(of);
+        let find_report =
+            |pending: &&Observation| matches!(pending.report, Report::Finished { .. });
+        let answers = outbox(rig).iter().filter(find_report);
         answers.map(|pending| pending.sequence).collect::<Vec<_>>()
     };
     let first = answers(&rig);
     assert_eq!(first.len(), 1);
     flap(&mut rig, 2_000);
-    let again = answers(&rig);
-    assert!(again.len() == 1 && again > first, "{first:?} {again:?}");
+    let repeated = answers(&rig);
+    assert!(
+        repeated.len() == 1 && repeated > first,
+        "{first:?} {repeated:?}"
+    );
 }
 
 #[test]
@@ -180,7 +184,7 @@ fn change_after_slot_release_uses_newest_generation() {
     rig.apply_intent(update());
     rig.finish();
     rig.applied.generation = rig.applied.generation.next();
-    (rig.applied.intent, rig.applied.answered) = (None, None);
+    (rig.applied.intent, rig.applied.result) = (None, None);
     rig.run_for(1_000);
     let reported = rig.reports.len();
     rig.unhealthy.insert(new().digest);

@@ -29,7 +29,7 @@ fn old_process_health_does_not_verify_new_process() {
     let answer = rig.finish();
     let class = Class::HealthGateFailed;
     assert!(
-        matches!(&answer, IntentResult::Failed { step: Step::Verifying, class: of, .. } if *of == class),
+        matches!(&answer, IntentResult::Failed { step: Step::Verifying, class: actual_class, .. } if *actual_class == class),
         "{answer:?}"
     );
 }
@@ -70,7 +70,7 @@ fn external_change_before_swap_fails_without_restart() {
 
 #[test]
 fn crash_during_stop_does_not_stop_new_process() {
-    let count = |rig: &Harness, name| rig.effects.iter().filter(|act| **act == name).count();
+    let count = |rig: &Harness, name| rig.effects.iter().filter(|effect| **effect == name).count();
     for (runs, stops) in [(new(), 1), (old(), 2)] {
         let mut rig = Harness::new();
         rig.hold("stop");
@@ -94,7 +94,7 @@ fn restart_goal() -> Goal {
         target: old(),
         rollback_target: old(),
         back_up_data: false,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: false,
     }
 }
@@ -135,6 +135,6 @@ fn rollback_restores_previous_settings() {
     let plan = Some(PlanId(1));
     assert_eq!(
         (rig.starts, rig.launch_config),
-        (2, Some(LaunchConfig::Before { plan }))
+        (2, Some(LaunchConfig::Previous { plan }))
     );
 }

@@ -15,7 +15,7 @@ fn failing(name: &'static str, times: usize) -> Vec<(&'static str, Failure)> {
 }
 
 fn count(rig: &Harness, name: &str) -> usize {
-    rig.effects.iter().filter(|act| **act == name).count()
+    rig.effects.iter().filter(|effect| **effect == name).count()
 }
 
 /// Runs a rollback of an unhealthy node that recovers just after the swap, and injects `failures`
@@ -47,11 +47,11 @@ fn failing_undrain_does_not_block_answer() {
     rig.failures = failing("undrain", 4);
     rig.failures.extend(failing("flush", 1));
     rig.apply_intent(update());
-    while rig.applied.answered.is_none() {
+    while rig.applied.result.is_none() {
         assert!(count(&rig, "undrain") <= 3);
         rig.run_for(250);
     }
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }) && !rig.acted());
+    assert!(matches!(rig.finish(), IntentResult::Failed { .. }) && !rig.passed_commit_point());
     assert!(rig.drained && rig.ready);
     rig.run_for(2_000);
     assert_eq!(count(&rig, "undrain"), 5);
@@ -87,10 +87,10 @@ fn unhealthy_node_stays_drained_after_plan_ends() {
     rig.unhealthy.insert(new().digest);
     rig.apply_intent(update());
     assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.applied.live = false;
-    let acts = rig.effects.len();
+    rig.applied.is_plan_active = false;
+    let effect_count = rig.effects.len();
     rig.run_for(60_000);
-    assert_eq!((rig.effects.len(), rig.ready), (acts, false));
+    assert_eq!((rig.effects.len(), rig.ready), (effect_count, false));
     rig.unhealthy.clear();
     rig.run_for(1_000);
     rig.assert_clean();

@@ -26,7 +26,7 @@ fn stale_ledger_stops_nothing_before_log_catch_up() {
     let (copy, mut rig) = copied_in_mid_swap();
     // The member's Raft store is as old as the ledger, and the host has no quorum.
     let current = rig.applied.clone();
-    rig.applied.answered = None;
+    rig.applied.result = None;
     rig.applied.sequence = copy.sequence;
     rig.contact = false;
     rig.host = Host::new(copy);

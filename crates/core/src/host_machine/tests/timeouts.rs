@@ -59,7 +59,7 @@ fn permit_timeout_reports_its_own_rejection_reason() {
         rig.run_for(3_000);
         rig.allowed_permits.insert(refused);
         rig.unanswered = Some(unanswered);
-        let IntentResult::Returned { reason } = rig.finish() else {
+        let IntentResult::GrantReturned { reason } = rig.finish() else {
             panic!("expected a `Returned` answer");
         };
         reason
@@ -80,13 +80,13 @@ fn rollback_of_ended_plan_runs_only_if_down() {
         rig.crash();
         rig.run_for(1_000);
         rig.running = rig.running.filter(|_| !down);
-        rig.applied.live = false;
+        rig.applied.is_plan_active = false;
         rig.apply_intent(rollback(down));
         rig.run_for(PERMIT_WAIT.0 + 5_000);
         assert_eq!(rig.permit_requests.is_empty(), !down);
-        let answered = rig.applied.answered.map(|answered| answered.answer);
-        let back = matches!(answered, Some(IntentResult::RolledBack { .. }));
-        assert_eq!((back, rig.effects.is_empty()), (down, !down));
+        let answered = rig.applied.result.map(|answered| answered.outcome);
+        let is_rolled_back = matches!(answered, Some(IntentResult::RolledBack { .. }));
+        assert_eq!((is_rolled_back, rig.effects.is_empty()), (down, !down));
     }
 }
 
@@ -96,22 +96,22 @@ fn released_slot_leaves_failed_node_unchanged() {
     rig.unhealthy.insert(new().digest);
     rig.apply_intent(update());
     assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    let acts = rig.effects.len();
+    let effect_count = rig.effects.len();
     rig.applied.generation = rig.applied.generation.next();
-    (rig.applied.intent, rig.applied.answered) = (None, None);
+    (rig.applied.intent, rig.applied.result) = (None, None);
     rig.run_for(5_000);
-    assert_eq!(rig.host.ledger.newest, rig.applied.generation);
-    assert_eq!((rig.effects.len(), rig.ready), (acts, false));
+    assert_eq!(rig.host.ledger.newest_generation, rig.applied.generation);
+    assert_eq!((rig.effects.len(), rig.ready), (effect_count, false));
 }
 
 #[test]
 fn staging_backoff_doubles_with_jitter() {
     let mut rig = Harness::new();
-    let passing = || Failure::new(FailureKind::Transient, "no");
-    rig.failures = (0..4).map(|_| ("stage", passing())).collect();
+    let transient = || Failure::new(FailureKind::Transient, "no");
+    rig.failures = (0..4).map(|_| ("stage", transient())).collect();
     rig.apply_intent(stage(Some("http://origin/db")));
     let mut waits = Vec::new();
-    while rig.applied.answered.is_none() {
+    while rig.applied.result.is_none() {
         let before = rig.host.memory.retry_at_ms;
         rig.run_for(250);
         let at = rig.host.memory.retry_at_ms;

@@ -10,7 +10,7 @@ use crate::host_machine::{Failure, FailureKind, Input, ManagerStatus};
 use crate::plans::progress::Step;
 
 fn failed(step: Step, class: Class) -> impl Fn(&IntentResult) -> bool {
-    move |answer| matches!(answer, IntentResult::Failed { step: at, class: of, .. } if *at == step && *of == class)
+    move |answer| matches!(answer, IntentResult::Failed { step: at, class: actual_class, .. } if *at == step && *actual_class == class)
 }
 
 #[test]
@@ -29,9 +29,9 @@ fn update_runs_every_step_once() {
     assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
     assert_eq!(rig.entered_steps(), Step::GRANTED_STEPS);
     assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
-    assert!(rig.acted());
+    assert!(rig.passed_commit_point());
     assert_eq!(rig.notices(), Vec::<&Notice>::new());
-    let acts = [
+    let effects = [
         "back_up",
         "prepare",
         "drain",
@@ -45,10 +45,10 @@ fn update_runs_every_step_once() {
         "undrain",
         "check",
     ];
-    let until_it_soaks = acts.len() - 1;
+    let until_it_soaks = effects.len() - 1;
     assert_eq!(
         (rig.effects.as_slice(), soaks),
-        (acts.as_slice(), until_it_soaks)
+        (effects.as_slice(), until_it_soaks)
     );
     rig.assert_clean();
 }
@@ -91,7 +91,7 @@ fn timed_waits_report_their_wakeup_time() {
     );
     rig.apply_intent(update());
     let mut waits = Vec::new();
-    while rig.applied.answered.is_none() {
+    while rig.applied.result.is_none() {
         let (step, now_ms) = (rig.host.ledger.step(), rig.now.ms);
         if let Some(due_ms) = rig.host.next_wakeup_ms(now_ms) {
             assert!(due_ms > now_ms, "a timer must be in the future");
@@ -130,16 +130,16 @@ fn verification_uses_plan_probe_interval() {
     let mut rig = Harness::new();
     rig.apply_intent(update());
     let deadlines = Harness::deadlines();
-    let trial = (deadlines.health_interval, deadlines.health_timeout);
-    let mut paces = Vec::new();
-    while rig.applied.answered.is_none() {
+    let plan_timing = (deadlines.health_interval, deadlines.health_timeout);
+    let mut timings = Vec::new();
+    while rig.applied.result.is_none() {
         let verifying = rig.host.ledger.step() >= Some(Step::Verifying);
-        paces.push((verifying, rig.host.probe_timing()));
+        timings.push((verifying, rig.host.probe_timing()));
         rig.run_for(250);
     }
-    let (on_trial, before): (Vec<_>, Vec<_>) = paces.iter().partition(|(verifying, _)| *verifying);
-    assert!(!before.is_empty() && before.iter().all(|(_, (every, _))| *every != trial.0));
-    assert!(!on_trial.is_empty() && on_trial.iter().all(|(_, pace)| *pace == trial));
+    let (during, before): (Vec<_>, Vec<_>) = timings.iter().partition(|(verifying, _)| *verifying);
+    assert!(!before.is_empty() && before.iter().all(|(_, (every, _))| *every != plan_timing.0));
+    assert!(!during.is_empty() && during.iter().all(|(_, timing)| *timing == plan_timing));
 }
 
 #[test]
@@ -159,7 +159,7 @@ fn staging_skips_node_already_on_target() {
     (rig.running, rig.installed) = (Some(new().digest), new().digest);
     rig.crash();
     rig.apply_intent(stage(None));
-    assert_eq!(rig.finish(), IntentResult::AlreadyThere);
+    assert_eq!(rig.finish(), IntentResult::AlreadyOnTarget);
     assert_eq!(rig.effects, Vec::<&str>::new());
 }
 
@@ -177,7 +177,7 @@ fn staging_retries_only_transient_errors() {
         let answer = rig.finish();
         assert!(failed(Step::Staging, class)(&answer), "{answer:?}");
         assert_eq!(rig.effects.len(), tries, "{kind:?}");
-        assert!(!rig.acted());
+        assert!(!rig.passed_commit_point());
     }
     let mut rig = Harness::new();
     rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no")); 5];
@@ -213,13 +213,13 @@ fn failure_before_commit_point_reverts_node() {
         ("back_up", Step::BackingUp, Class::ApplyFailed),
         ("prepare", Step::BackingUp, Class::ApplyFailed),
     ];
-    for (act, step, class) in cases {
+    for (effect, step, class) in cases {
         let mut rig = Harness::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Transient, "no"))];
+        rig.failures = vec![(effect, Failure::new(FailureKind::Transient, "no"))];
         rig.apply_intent(update());
         let answer = rig.finish();
-        assert!(failed(step, class)(&answer), "{act}: {answer:?}");
-        assert!(!rig.acted(), "{act}");
+        assert!(failed(step, class)(&answer), "{effect}: {answer:?}");
+        assert!(!rig.passed_commit_point(), "{effect}");
         assert_eq!((rig.starts, rig.running), (0, Some(old().digest)));
         rig.assert_clean();
     }
@@ -237,22 +237,22 @@ fn failure_after_commit_point_waits_for_rollback() {
             Class::LauncherActivationFailed,
         ),
     ];
-    for (act, times, step, class) in cases {
+    for (effect, times, step, class) in cases {
         let mut rig = Harness::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Transient, "no")); times];
+        rig.failures = vec![(effect, Failure::new(FailureKind::Transient, "no")); times];
         rig.apply_intent(update());
         let answer = rig.finish();
-        assert!(failed(step, class)(&answer), "{act}: {answer:?}");
-        assert!(rig.acted(), "{act}");
+        assert!(failed(step, class)(&answer), "{effect}: {answer:?}");
+        assert!(rig.passed_commit_point(), "{effect}");
         rig.apply_intent(rollback(rig.running.is_none()));
         assert_eq!(
             rig.finish(),
             IntentResult::RolledBack {
-                rejoin: Rejoin::Own
+                rejoin: Rejoin::SelfCheck
             },
-            "{act}"
+            "{effect}"
         );
-        assert_eq!(rig.running, Some(old().digest), "{act}");
+        assert_eq!(rig.running, Some(old().digest), "{effect}");
         rig.assert_clean();
     }
 }
@@ -299,7 +299,7 @@ fn unexpected_version_fails_verification() {
         target,
         rollback_target: old(),
         back_up_data: false,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: false,
     });
     let answer = rig.finish();
@@ -311,22 +311,22 @@ fn unexpected_version_fails_verification() {
 
 #[test]
 fn version_match_ignores_prefix_and_build_metadata() {
-    for written in ["v1.1.0", "1.1.0+build5"] {
+    for version in ["v1.1.0", "1.1.0+build5"] {
         let mut rig = Harness::new();
         let mut target = new();
         assert_eq!(target.version, "1.1.0");
-        target.version = written.to_owned();
+        target.version = version.to_owned();
         rig.apply_intent(Goal::Update {
             target,
             rollback_target: old(),
             back_up_data: false,
-            returns: false,
+            is_rollback_plan: false,
             irreversible: false,
         });
         let answer = rig.finish();
         assert!(
             matches!(answer, IntentResult::Updated { .. }),
-            "{written}: {answer:?}"
+            "{version}: {answer:?}"
         );
     }
 }
@@ -341,7 +341,7 @@ fn rejoin_fails_if_no_peer_sees_node() {
         failed(Step::Rejoining, Class::RejoinFailed)(&answer),
         "{answer:?}"
     );
-    assert!(rig.acted() && !rig.ready);
+    assert!(rig.passed_commit_point() && !rig.ready);
 }
 
 #[test]
@@ -349,7 +349,7 @@ fn rejoin_uses_own_health_without_healthy_peers() {
     let mut rig = Harness::new();
     rig.peers.clear();
     rig.apply_intent(update());
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
 }
 
@@ -366,7 +366,7 @@ fn brief_outage_restarts_soak_and_long_outage_fails() {
         rig.run_for(unhealthy_ms);
         rig.unhealthy.clear();
         rig.run_for(1_500);
-        assert_eq!(rig.applied.answered.is_some(), fails, "the timer restarted");
+        assert_eq!(rig.applied.result.is_some(), fails, "the timer restarted");
         let answer = rig.finish();
         assert_eq!(
             failed(Step::Soaking, Class::HealthGateFailed)(&answer),
@@ -386,12 +386,12 @@ fn answer_is_repeated_when_database_changes() {
     rig.run_for(3_000);
     rig.unhealthy.clear();
     rig.run_for(3_000);
-    let again = rig.reports.get(expected..).unwrap_or_default();
-    assert_eq!(again.len(), 2, "{again:?}");
+    let repeated = rig.reports.get(expected..).unwrap_or_default();
+    assert_eq!(repeated.len(), 2, "{repeated:?}");
     assert!(
-        again
+        repeated
             .iter()
-            .all(|report| matches!(report, Report::Answered { .. }))
+            .all(|report| matches!(report, Report::Finished { .. }))
     );
 }
 
@@ -400,7 +400,7 @@ fn answer_is_repeated_when_database_changes() {
 #[test]
 fn process_manager_problems_fail_staging() {
     let held = ManagerStatus {
-        is_held: true,
+        stopped_by_operator: true,
         ..ManagerStatus::default()
     };
     let masked = ManagerStatus {
@@ -412,7 +412,7 @@ fn process_manager_problems_fail_staging() {
         (masked, Some(old().digest), "it is masked"),
     ] {
         let mut rig = Harness::new();
-        (rig.managed, rig.running) = (managed, running);
+        (rig.manager, rig.running) = (managed, running);
         rig.run_for(1_000);
         rig.apply_intent(stage(Some("https://origin/new")));
         let answer = rig.finish();
@@ -436,7 +436,7 @@ fn staged_binary_is_not_pruned() {
 
 #[test]
 fn unverified_binary_is_startable_but_not_good() {
-    let good = |rig: &Harness| rig.host.ledger.good.clone();
+    let good = |rig: &Harness| rig.host.ledger.last_good.clone();
     let startable = |rig: &Harness| rig.host.ledger.startable_binaries();
     let mut rig = Harness::new();
     assert_eq!(good(&rig), Some(old()));
@@ -470,33 +470,33 @@ fn unverified_binary_is_startable_but_not_good() {
 
 #[test]
 fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
-    let refuses = |act: &'static str| {
+    let failing_at = |effect: &'static str| {
         let mut rig = Harness::new();
-        rig.failures = vec![(act, Failure::new(FailureKind::Permanent, "no"))];
+        rig.failures = vec![(effect, Failure::new(FailureKind::Permanent, "no"))];
         rig
     };
-    for act in ["drain", "flush"] {
-        let mut unhealthy = refuses(act);
+    for effect in ["drain", "flush"] {
+        let mut unhealthy = failing_at(effect);
         unhealthy.unhealthy.insert(old().digest);
         unhealthy.apply_intent(update());
         assert!(
             matches!(unhealthy.finish(), IntentResult::Updated { .. }),
-            "{act}"
+            "{effect}"
         );
-        let mut back = refuses(act);
+        let mut back = failing_at(effect);
         (back.running, back.installed) = (Some(new().digest), new().digest);
         back.apply_intent(rollback(false));
         assert!(
             matches!(back.finish(), IntentResult::RolledBack { .. }),
-            "{act}"
+            "{effect}"
         );
     }
     // There is nothing to stop.
-    let mut down = refuses("stop");
+    let mut down = failing_at("stop");
     down.running = None;
     down.apply_intent(update());
     assert!(matches!(down.finish(), IntentResult::Updated { .. }));
-    let mut up = refuses("stop");
+    let mut up = failing_at("stop");
     up.apply_intent(update());
     let class = Class::LauncherActivationFailed;
     assert!(failed(Step::Restarting, class)(&up.finish()));

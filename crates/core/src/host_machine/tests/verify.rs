@@ -35,7 +35,7 @@ fn late_wrong_version_fails_as_version_mismatch() {
         target,
         rollback_target: old(),
         back_up_data: false,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: false,
     });
     while rig.host.ledger.step() != Some(Step::Verifying) {
@@ -50,7 +50,7 @@ fn late_wrong_version_fails_as_version_mismatch() {
     let answer = rig.finish();
     let class = Class::VersionMismatch;
     assert!(
-        matches!(&answer, IntentResult::Failed { class: of, .. } if *of == class),
+        matches!(&answer, IntentResult::Failed { class: actual_class, .. } if *actual_class == class),
         "{answer:?}"
     );
 }
@@ -95,7 +95,7 @@ fn failed_undrain_is_retried_until_rejoin_timeout() {
         }
         let (step, class) = (Step::Rejoining, Class::RejoinFailed);
         assert!(
-            matches!(&answer, IntentResult::Failed { step: at, class: of, .. } if (*at, *of) == (step, class)),
+            matches!(&answer, IntentResult::Failed { step: at, class: actual_class, .. } if (*at, *actual_class) == (step, class)),
             "{answer:?}"
         );
         let waited_ms = rig.now.ms - since_ms;
@@ -123,7 +123,7 @@ fn host_check_fails_node_only_after_grace_period() {
     let (wrong, after_ms) = run_with_failures(FailureKind::Permanent, 10_000);
     let class = Class::HealthGateFailed;
     assert!(
-        matches!(&wrong, IntentResult::Failed { step: Step::Soaking, class: of, detail } if *of == class && detail.contains("0.7")),
+        matches!(&wrong, IntentResult::Failed { step: Step::Soaking, class: actual_class, detail } if *actual_class == class && detail.contains("0.7")),
         "{wrong:?}"
     );
     assert!(after_ms >= grace_ms, "{after_ms}");
@@ -161,7 +161,7 @@ fn unlisted_node_rejoins_on_its_own_health() {
         rig.ready,
         "the node should stop waiting for peers that never list it"
     );
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
 }
 
@@ -179,7 +179,7 @@ fn rollback_does_not_soak() {
         work.is_answered(),
         "a rollback should finish without soaking"
     );
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     assert_eq!(rig.finish(), IntentResult::RolledBack { rejoin });
 }
 
@@ -232,12 +232,15 @@ fn standalone_database_serves_before_peers_see_it() {
         rig.run_for(250);
     }
     assert!(rig.ready && !rig.host.ledger.drained);
-    assert_eq!(rig.applied.answered, None);
+    assert_eq!(rig.applied.result, None);
     rig.unseen_by_peers = false;
     let peers = Rejoin::Peers;
     assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
     assert_eq!(
-        rig.effects.iter().filter(|act| **act == "undrain").count(),
+        rig.effects
+            .iter()
+            .filter(|effect| **effect == "undrain")
+            .count(),
         1
     );
 }

@@ -51,7 +51,7 @@ use crate::base::version;
 pub trait Apply {
     /// Returns the first cluster version that allows this command. An older daemon that read it
     /// from the log would have to exit.
-    fn since(&self) -> version::Cluster {
+    fn min_cluster_version(&self) -> version::Cluster {
         version::Cluster::FIRST
     }
 
@@ -92,7 +92,7 @@ pub enum Class {
     Ordinary,
     /// Changes the operator-managed state, and is rejected while a state snapshot's write fence is
     /// up.
-    Record,
+    ManagedState,
     /// Stops or rolls back work in progress. No fence or limit may block it, or an operator could
     /// be unable to stop a bad update.
     EmergencyStop,
@@ -202,8 +202,8 @@ commands! {
 }
 
 impl Apply for Command {
-    fn since(&self) -> version::Cluster {
-        self.inner().since()
+    fn min_cluster_version(&self) -> version::Cluster {
+        self.inner().min_cluster_version()
     }
 
     fn proposer(&self) -> Proposer<'_> {

@@ -41,7 +41,7 @@ pub(super) fn end_if_finished(
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
         let why = state.stored_text().needs_operator(format_names(&broken));
         return transition_plan(state, context, id, |plan| {
-            let cause = first_cause(plan).unwrap_or_default();
+            let cause = first_failure_suffix(plan).unwrap_or_default();
             plan.fail(format!("{why}{cause}"))
         });
     }
@@ -59,7 +59,7 @@ pub(super) fn end_if_finished(
 ///
 /// Returns `None` for a plan from before cluster version 2, because older members store the text
 /// without it.
-fn first_cause(plan: &Plan) -> Option<String> {
+fn first_failure_suffix(plan: &Plan) -> Option<String> {
     plan.data.as_ref()?;
     plan.nodes.values().find_map(|node| match &node.status {
         progress::Status::NeedsOperator { detail, .. } => Some(format!(": {detail}")),
@@ -77,7 +77,7 @@ const fn is_finished(node: &Progress) -> bool {
 /// Ends a plan whose nodes are all updated or skipped. Any skipped node makes it `Failed`, because
 /// the versions are mixed.
 fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
-    if plan.notice_until_run_ms.is_some() {
+    if plan.rollback_notice_until_run_ms.is_some() {
         return Ok(());
     }
     let skipped = names_with_status(plan, |status| {
@@ -101,8 +101,8 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
     {
         return Ok(());
     }
-    let left = |(name, node): &(&NodeName, &Progress)| {
-        let stays = matches!(
+    let is_left_on_new = |(name, node): &(&NodeName, &Progress)| {
+        let stays_on_new = matches!(
             node.status,
             // A node whose slot was released after its restart permit may run either binary.
             progress::Status::Updated | progress::Status::Updating { .. }
@@ -110,13 +110,13 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
         let skipped = matches!(node.status, progress::Status::Skipped { .. });
         let failed = matches!(node.status, progress::Status::Failed { .. });
         // A node that was skipped before it got a permit never ran the new binary.
-        let stays = stays || (skipped && node.permitted);
-        stays
+        let stays_on_new = stays_on_new || (skipped && node.permitted);
+        stays_on_new
             || (failed && !plan.rolls_back(name))
             || awaits_retry_on_new_binary(state, plan, name, node)
     };
-    let left = plan.nodes.iter().filter(left);
-    let new: Vec<String> = left.map(|(name, _)| name.to_string()).collect();
+    let is_left_on_new = plan.nodes.iter().filter(is_left_on_new);
+    let new: Vec<String> = is_left_on_new.map(|(name, _)| name.to_string()).collect();
     if new.is_empty() {
         return transition_plan(state, context, plan.id, Plan::rolled_back);
     }
@@ -134,7 +134,7 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
 
 /// Returns whether the plan's rollback still has to roll back this node.
 pub fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
-    let leaves = matches!(
+    let can_roll_back = matches!(
         node.status,
         progress::Status::Failed { .. }
             | progress::Status::Updated
@@ -142,8 +142,8 @@ pub fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
             | progress::Status::RollingBack { .. }
     );
     // A node that already ran the target before the plan started has nothing to roll back.
-    let moved = node.permitted || matches!(node.status, progress::Status::Failed { .. });
-    plan.rolls_back(name) && leaves && moved
+    let may_have_changed = node.permitted || matches!(node.status, progress::Status::Failed { .. });
+    plan.rolls_back(name) && can_roll_back && may_have_changed
 }
 
 /// Returns a node whose host is working, or may be working, for this plan.
@@ -157,14 +157,15 @@ pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {
-            let given_up = match progress.status {
+            let is_abandoned = match progress.status {
                 progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
                 // A cancellation leaves a failed node as it is, so its host has no more work.
                 progress::Status::Failed { .. } => broken || plan.cancelling,
                 _ => broken && node.result.is_some(),
             };
-            let works = node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !given_up;
-            (works || is_updating(progress, node)).then_some(name)
+            let is_working =
+                node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !is_abandoned;
+            (is_working || is_updating(progress, node)).then_some(name)
         })
 }
 

@@ -37,7 +37,7 @@ type Rule<'a> = &'a dyn Fn(&mut State, &mut Context<'_>, &Plan) -> Result<(), Re
 /// databases, so some rules skip them.
 pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeName>) {
     replace_admin::settle(state, context);
-    for id in state.live_plan_ids() {
+    for id in state.active_plan_ids() {
         settle_plan(state, context, id, host);
     }
     snapshots::settle(state, context);
@@ -106,12 +106,12 @@ fn stop_if_quarantined(
     if rollback_preference::is_manual(state, plan) {
         return pause(state, context, plan.id, why);
     }
-    let turn = RollbackCause {
+    let cause = RollbackCause {
         scope: Scope::All,
         class,
         since_run_ms: state.run_ms(),
     };
-    begin_automatic_rollback(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
 /// Fails a plan whose identity epoch has ended. A plan that has already disrupted a node continues,
@@ -121,7 +121,7 @@ fn fail_if_epoch_changed(
     context: &mut Context<'_>,
     plan: &Plan,
 ) -> Result<(), Refusal> {
-    match preconditions::epoch_fence(state, plan) {
+    match preconditions::check_identity_epoch(state, plan) {
         Err(Refusal::EpochFenced { made, now, .. }) if is_untouched(state, plan) => {
             let why = state.stored_text().epoch_fenced(plan.id, made, now);
             transition_plan(state, context, plan.id, |plan| plan.fail(why))
@@ -146,33 +146,36 @@ fn fail_diverged_nodes(
     plan: &Plan,
     only: Option<&NodeName>,
 ) -> Result<(), Refusal> {
-    let left = |(name, node, host): (&NodeName, &Progress, &Node)| {
+    let affected = |(name, node, host): (&NodeName, &Progress, &Node)| {
         if node.status != progress::Status::Updated {
             return None;
         }
-        let runs = host.database.digest.or(host.database.installed)?;
-        let own = node.target.as_ref().map(|target| target.digest);
-        let fail_diverged_nodes =
-            runs != own.or(plan.release.as_ref().map(|release| release.sha256))?;
-        let back = node.rollback_target.as_ref().map(|back| back.digest);
-        let class = if back == Some(runs) {
+        let current_digest = host.database.digest.or(host.database.installed)?;
+        let node_target = node.target.as_ref().map(|target| target.digest);
+        let fail_diverged_nodes = current_digest
+            != node_target.or(plan.release.as_ref().map(|release| release.sha256))?;
+        let rollback_target = node
+            .rollback_target
+            .as_ref()
+            .map(|rollback_target| rollback_target.digest);
+        let class = if rollback_target == Some(current_digest) {
             Class::HealthGateFailed
         } else {
             Class::VersionMismatch
         };
-        fail_diverged_nodes.then(|| (name.clone(), class, runs))
+        fail_diverged_nodes.then(|| (name.clone(), class, current_digest))
     };
-    let left: Vec<_> = match only {
+    let affected: Vec<_> = match only {
         Some(name) => {
             let rows = plan.nodes.get(name).zip(state.nodes.get(name));
-            rows.and_then(|(node, host)| left((name, node, host)))
+            rows.and_then(|(node, host)| affected((name, node, host)))
                 .into_iter()
                 .collect()
         }
-        None => plan.nodes.join(&state.nodes).filter_map(left).collect(),
+        None => plan.nodes.join(&state.nodes).filter_map(affected).collect(),
     };
-    for (name, class, runs) in left {
-        let detail = state.stored_text().binary_changed(runs.short());
+    for (name, class, current_digest) in affected {
+        let detail = state.stored_text().binary_changed(current_digest.short());
         mark_failed(state, context, plan.id, &name, class, &detail)?;
     }
     Ok(())
@@ -180,7 +183,7 @@ fn fail_diverged_nodes(
 
 /// Returns the digest of the node's running binary, or of its installed binary if the database is
 /// down.
-fn runs(state: &State, name: &NodeName) -> Option<Digest> {
+fn current_digest(state: &State, name: &NodeName) -> Option<Digest> {
     let database = &state.nodes.get(name)?.database;
     database.digest.or(database.installed)
 }
@@ -221,42 +224,42 @@ fn handle_node_failures(
             plan.fail(format!("{name}: {detail}"))
         });
     }
-    if plan.notice_until_run_ms.is_some() {
+    if plan.rollback_notice_until_run_ms.is_some() {
         // After a quorum loss, all nodes roll back when the notice period ends, unless an operator
         // intervenes. One node's failure must not reduce that to a partial rollback.
         return Ok(());
     }
     let why = format!("{name} failed: {detail}");
-    let turn = |scope| RollbackCause {
+    let cause = |scope| RollbackCause {
         scope,
         class,
         since_run_ms: state.run_ms(),
     };
-    let turn = match plan.strategy.on_node_failure {
-        OnNodeFailure::RollbackAll => turn(Scope::All),
-        OnNodeFailure::RollbackNode => turn(Scope::Nodes(
+    let cause = match plan.strategy.on_node_failure {
+        OnNodeFailure::RollbackAll => cause(Scope::All),
+        OnNodeFailure::RollbackNode => cause(Scope::Nodes(
             failed.into_iter().map(|(name, _, _)| name).collect(),
         )),
         OnNodeFailure::Pause if plan.status == Status::InProgress => {
             return pause(state, context, plan.id, why);
         }
         // Replace the pause reason, which still says that the canaries are healthy.
-        OnNodeFailure::Pause if plan.canary == Canary::Waits => {
+        OnNodeFailure::Pause if plan.canary == Canary::AwaitingOperator => {
             state.plan_mut(plan.id)?.detail = Some(why);
             return Ok(());
         }
         OnNodeFailure::Pause => return Ok(()),
     };
     // A paused plan stays paused. The failed node is rolled back when the plan resumes.
-    if matches!(plan.status, Status::Paused { .. }) && plan.canary != Canary::Waits {
+    if matches!(plan.status, Status::Paused { .. }) && plan.canary != Canary::AwaitingOperator {
         return Ok(());
     }
     // Extending the rollback would discard writes. Continue the current one; its result names the
     // nodes that remain.
-    if plan.status == Status::RollingBack && !plan.nodes_losing_writes(&turn.scope).is_empty() {
+    if plan.status == Status::RollingBack && !plan.nodes_losing_writes(&cause.scope).is_empty() {
         return Ok(());
     }
-    begin_automatic_rollback(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
 fn pause(
@@ -283,20 +286,20 @@ fn roll_back_interrupted_hard_fork(
 ) -> Result<(), Refusal> {
     let is_mid_update = || {
         plan.nodes.values().any(|node| {
-            let moves = matches!(
+            let is_in_progress = matches!(
                 node.status,
                 progress::Status::Updating { .. }
                     | progress::Status::RollingBack { .. }
                     | progress::Status::Failed { .. }
             );
-            moves && node.permitted
+            is_in_progress && node.permitted
         })
     };
     let is_stopped = matches!(plan.status, Status::Paused { .. }) || plan.cancelling;
     if !(plan.strategy.hard_fork && plan.is_update() && is_stopped && is_mid_update()) {
         return Ok(());
     }
-    let turn = RollbackCause {
+    let cause = RollbackCause {
         scope: Scope::All,
         class: Class::ManualRollbackRequested,
         since_run_ms: state.run_ms(),
@@ -305,7 +308,7 @@ fn roll_back_interrupted_hard_fork(
         .detail
         .clone()
         .unwrap_or_else(|| state.stored_text().hard_fork_stopped());
-    begin_automatic_rollback(state, context, plan.id, turn, why)
+    begin_automatic_rollback(state, context, plan.id, cause, why)
 }
 
 /// Includes in the rollback any node that was waiting for a retry, but runs the new binary from its
@@ -321,7 +324,7 @@ fn roll_back_retried_nodes(
     if plan.status != Status::RollingBack {
         return Ok(());
     }
-    let left: Vec<NodeName> = plan
+    let affected: Vec<NodeName> = plan
         .nodes
         .iter()
         .filter(|(name, node)| {
@@ -329,7 +332,7 @@ fn roll_back_retried_nodes(
         })
         .map(|(name, _)| name.clone())
         .collect();
-    for name in left {
+    for name in affected {
         let detail = state.stored_text().retry_superseded();
         transition_node(state, context, plan.id, &name, |status| {
             status.fail(Class::ManualRollbackRequested, detail)
@@ -350,10 +353,10 @@ fn awaits_retry_on_new_binary(
         node.status,
         progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
     );
-    let runs = runs(state, name);
+    let current_digest = current_digest(state, name);
     let new = plan.target_of(name).map(|target| target.digest);
     let old = node.rollback_target.as_ref().map(|target| target.digest);
-    is_waiting && node.permitted && runs == new && new != old
+    is_waiting && node.permitted && current_digest == new && new != old
 }
 
 /// Marks failed nodes that are still on their old binary as rolled back, which avoids an
@@ -377,8 +380,8 @@ fn mark_untouched_rolled_back(
             let host = state.nodes.get(*name);
             let free = host.is_some_and(|host| {
                 // Check the installed binary too, because it runs after the next start.
-                let seen = [host.database.digest, host.database.installed];
-                let is_unchanged = !node.permitted || seen == [old; 2];
+                let digests = [host.database.digest, host.database.installed];
+                let is_unchanged = !node.permitted || digests == [old; 2];
                 old.is_none() || (host.slot.is_none() && is_unchanged)
             });
             let failed = matches!(node.status, progress::Status::Failed { .. });
@@ -402,27 +405,27 @@ fn pause_after_canaries(
     context: &mut Context<'_>,
     plan: &Plan,
 ) -> Result<(), Refusal> {
-    if plan.strategy.canary == 0 || plan.canary != Canary::Ahead {
+    if plan.strategy.canary == 0 || plan.canary != Canary::NotReached {
         return Ok(());
     }
     let is_updated = |node: &Progress| node.status == progress::Status::Updated;
-    let first = plan.nodes.iter();
-    let first = first.filter(|(_, node)| node.permitted && is_updated(node));
-    let first: Vec<&str> = first.map(|(name, _)| name.as_str()).collect();
-    let enough = first.len() >= plan.strategy.canary as usize;
+    let canary_nodes = plan.nodes.iter();
+    let canary_nodes = canary_nodes.filter(|(_, node)| node.permitted && is_updated(node));
+    let canary_nodes: Vec<&str> = canary_nodes.map(|(name, _)| name.as_str()).collect();
+    let enough = canary_nodes.len() >= plan.strategy.canary as usize;
     let is_last = plan.nodes.values().all(is_updated);
     let is_due = plan.is_advancing() && enough && !is_last;
     if !is_due || node_in_progress(state, plan).is_some() {
         return Ok(());
     }
-    let detail = match first.as_slice() {
+    let detail = match canary_nodes.as_slice() {
         [node] => state.stored_text().canary_healthy(node),
         nodes => state.stored_text().canaries_healthy(format_names(nodes)),
     };
     transition_plan(state, context, plan.id, |plan| {
         // `false`: quorum was not lost.
         plan.pause(false)?;
-        plan.canary = Canary::Waits;
+        plan.canary = Canary::AwaitingOperator;
         plan.detail = Some(detail);
         Ok(())
     })

@@ -97,13 +97,13 @@ fn replace_at(
 #[test]
 fn approver_majority_replaces_admin() {
     let mut log = cluster();
-    let [own, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
-    for few in [
+    let [outgoing, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
+    for too_few in [
         vec![anna.clone()],
         vec![anna.clone(), anna.clone()],
-        vec![own, anna.clone()],
+        vec![outgoing, anna.clone()],
     ] {
-        let refused = replace(&mut log, few);
+        let refused = replace(&mut log, too_few);
         let expected = Err(Refusal::TooFewSignatures {
             old: "old".to_owned(),
             new: "new".to_owned(),
@@ -156,14 +156,14 @@ fn replacement_undoes_old_admins_changes() {
     assert_eq!(replace(&mut log, signatures.clone()), Ok(Reply::Done));
     let id = "ben".to_owned();
     assert!(log.facts.contains(&Fact::TokenRestored { id }));
-    let good = log.state.tokens.values().filter(|token| !token.revoked);
-    let good: Vec<&str> = good.map(|token| token.id.as_str()).collect();
-    assert_eq!(good, ["anna", "ben", "carl", "new"]);
+    let valid = log.state.tokens.values().filter(|token| !token.revoked);
+    let valid: Vec<&str> = valid.map(|token| token.id.as_str()).collect();
+    assert_eq!(valid, ["anna", "ben", "carl", "new"]);
     // The signatures cannot be replayed.
     apply_as_admin(&mut log, "new", create("old", Role::Admin, None));
-    let again = replace(&mut log, signatures);
+    let replayed = replace(&mut log, signatures);
     assert!(matches!(
-        again,
+        replayed,
         Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
     ));
 }
@@ -183,10 +183,10 @@ fn scheduled_replacement_waits_for_its_epoch() {
     }
     replace_at(&mut log, signatures, at).unwrap();
     let (id, role) = ("old".to_owned(), Role::Admin);
-    let objects = RevokeToken {
+    let revoke_successor = RevokeToken {
         id: "new".to_owned(),
     };
-    log.apply_as(Principal::Token { id, role }, objects.into())
+    log.apply_as(Principal::Token { id, role }, revoke_successor.into())
         .unwrap();
     log.state.head.clock.wall_ms += 2 * ADMIN_UNDO_WINDOW.0;
     log.apply_as_operator(AdvanceEpoch { from: from + 1 }.into())

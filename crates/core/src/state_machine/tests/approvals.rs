@@ -87,16 +87,22 @@ fn cluster_id(log: &TestCluster) -> String {
 #[test]
 fn execute_requires_two_distinct_approvals() {
     let mut log = pending();
-    let own = cluster_id(&log);
+    let this_cluster = cluster_id(&log);
     let refused = log.apply_as_operator(execute());
     assert!(matches!(
         refused,
         Err(Refusal::NotApproved { needed: 2, .. })
     ));
-    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Done));
-    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Unchanged));
     assert_eq!(
-        approve_as(&mut log, "anna-again", 1, &own),
+        approve_as(&mut log, "anna", 1, &this_cluster),
+        Ok(Reply::Done)
+    );
+    assert_eq!(
+        approve_as(&mut log, "anna", 1, &this_cluster),
+        Ok(Reply::Unchanged)
+    );
+    assert_eq!(
+        approve_as(&mut log, "anna-again", 1, &this_cluster),
         Ok(Reply::Unchanged),
         "one key counted twice"
     );
@@ -105,15 +111,18 @@ fn execute_requires_two_distinct_approvals() {
         matches!(&refused, Err(Refusal::NotApproved { by, .. }) if by == &["anna"]),
         "{refused:?}"
     );
-    assert_eq!(approve_as(&mut log, "ben", 2, &own), Ok(Reply::Done));
+    assert_eq!(
+        approve_as(&mut log, "ben", 2, &this_cluster),
+        Ok(Reply::Done)
+    );
     assert!(log.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
 fn forged_foreign_and_self_approvals_are_rejected() {
     let mut log = pending();
-    let own = cluster_id(&log);
-    let forged = approve_as(&mut log, "anna", 2, &own);
+    let this_cluster = cluster_id(&log);
+    let forged = approve_as(&mut log, "anna", 2, &this_cluster);
     assert!(
         matches!(forged, Err(Refusal::NotAnApprover { .. })),
         "{forged:?}"
@@ -123,13 +132,13 @@ fn forged_foreign_and_self_approvals_are_rejected() {
         matches!(foreign, Err(Refusal::NotAnApprover { .. })),
         "{foreign:?}"
     );
-    let unknown = approve_as(&mut log, "nobody", 1, &own);
+    let unknown = approve_as(&mut log, "nobody", 1, &this_cluster);
     assert!(
         matches!(unknown, Err(Refusal::NotAnApprover { .. })),
         "{unknown:?}"
     );
     log.state.plans.get_mut(&PLAN).unwrap().creator = "token anna".to_owned();
-    let by_author = approve_as(&mut log, "anna", 1, &own);
+    let by_author = approve_as(&mut log, "anna", 1, &this_cluster);
     assert!(
         matches!(by_author, Err(Refusal::NotAnApprover { .. })),
         "{by_author:?}"
@@ -149,9 +158,9 @@ fn revocation_expiry_and_edit_invalidate_approval() {
     ];
     for invalidate in invalidations {
         let mut log = pending();
-        let own = cluster_id(&log);
-        approve_as(&mut log, "anna", 1, &own).unwrap();
-        approve_as(&mut log, "ben", 2, &own).unwrap();
+        let this_cluster = cluster_id(&log);
+        approve_as(&mut log, "anna", 1, &this_cluster).unwrap();
+        approve_as(&mut log, "ben", 2, &this_cluster).unwrap();
         invalidate(&mut log);
         let refused = log.apply_as_operator(execute());
         assert!(
@@ -165,7 +174,7 @@ fn revocation_expiry_and_edit_invalidate_approval() {
 #[test]
 fn scope_requires_its_own_approvers() {
     let mut log = pending();
-    let own = cluster_id(&log);
+    let this_cluster = cluster_id(&log);
     let settings = ChangeSettings {
         approvals: Some(0),
         ..ChangeSettings::default()
@@ -190,21 +199,24 @@ fn scope_requires_its_own_approvers() {
         matches!(&refused, Err(Refusal::NotApproved { missing, .. }) if missing == &["anna"]),
         "{refused:?}"
     );
-    let outsider = approve_as(&mut log, "ben", 2, &own);
+    let outsider = approve_as(&mut log, "ben", 2, &this_cluster);
     assert!(matches!(outsider, Err(Refusal::NotAnApprover { .. })));
     // A plan that does not affect the scope needs no approval.
     log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = Some([name(3)].into());
     assert!(log.fork().apply_as_operator(execute()).is_ok());
     log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = None;
-    assert_eq!(approve_as(&mut log, "anna", 1, &own), Ok(Reply::Done));
+    assert_eq!(
+        approve_as(&mut log, "anna", 1, &this_cluster),
+        Ok(Reply::Done)
+    );
     assert!(log.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
 fn editor_of_release_cannot_approve() {
     let mut log = pending();
-    let own = cluster_id(&log);
-    approve_as(&mut log, "ben", 2, &own).unwrap();
+    let this_cluster = cluster_id(&log);
+    approve_as(&mut log, "ben", 2, &this_cluster).unwrap();
     let other = edit(&release().url, Digest::of(b"hers"));
     assert_eq!(log.rejection(1, other.clone()), Some(Refusal::MakerUnknown));
     let anna = Principal::Token {
@@ -212,7 +224,7 @@ fn editor_of_release_cannot_approve() {
         role: Role::Admin,
     };
     log.apply_as(anna, other).unwrap();
-    let refused = approve_as(&mut log, "anna", 1, &own);
+    let refused = approve_as(&mut log, "anna", 1, &this_cluster);
     assert!(matches!(refused, Err(Refusal::NotAnApprover { .. })));
     let refused = log.apply_as_operator(execute());
     assert!(matches!(refused, Err(Refusal::NotApproved { by, .. }) if by.is_empty()));

@@ -6,7 +6,7 @@ use crate::state_machine::commands::{AdvanceCaRotation, Command, StartCaRotation
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{TestCluster, name};
 
-fn replace(new: &str) -> Command {
+fn start_rotation(new: &str) -> Command {
     Command::StartCaRotation(StartCaRotation {
         certificate_pem: new.to_owned(),
         authority: Digest::of(new.as_bytes()),
@@ -15,7 +15,10 @@ fn replace(new: &str) -> Command {
 
 fn step(new: &str, phase: Phase) -> Step {
     let authority = Digest::of(new.as_bytes());
-    Step { authority, phase }
+    Step {
+        ca_digest: authority,
+        phase,
+    }
 }
 
 fn advance(step: Step, ready: &[u64]) -> Command {
@@ -24,14 +27,14 @@ fn advance(step: Step, ready: &[u64]) -> Command {
 }
 
 fn current_step(log: &TestCluster) -> Option<Step> {
-    log.state.head.authority.as_ref().map(|known| known.step)
+    log.state.head.ca_rotation.as_ref().map(|known| known.step)
 }
 
 #[test]
 fn phase_advances_only_when_all_members_are_ready() {
     let mut log = TestCluster::with_nodes(3);
-    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Done));
-    for phase in [Phase::Trust, Phase::Show, Phase::Drop] {
+    assert_eq!(log.apply_as_operator(start_rotation("a")), Ok(Reply::Done));
+    for phase in [Phase::Trust, Phase::Present, Phase::DropOld] {
         let step = step("a", phase);
         assert_eq!(current_step(&log), Some(step));
         // `n3` is missing, because it joined after the leader's check or was unreachable.
@@ -43,7 +46,7 @@ fn phase_advances_only_when_all_members_are_ready() {
         );
     }
     assert_eq!(current_step(&log), None);
-    assert_eq!(log.apply_as_operator(replace("b")), Ok(Reply::Done));
+    assert_eq!(log.apply_as_operator(start_rotation("b")), Ok(Reply::Done));
 }
 
 /// The new CA's key may be lost with the only host that held it, so it can be replaced at first.
@@ -51,11 +54,17 @@ fn phase_advances_only_when_all_members_are_ready() {
 #[test]
 fn new_ca_is_replaceable_only_during_trust_phase() {
     let mut log = TestCluster::with_nodes(3);
-    log.apply_as_operator(replace("lost")).unwrap();
-    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Done));
+    log.apply_as_operator(start_rotation("lost")).unwrap();
+    assert_eq!(log.apply_as_operator(start_rotation("a")), Ok(Reply::Done));
     assert!(log.is_stale(advance(step("lost", Phase::Trust), &[1, 2, 3])));
-    assert_eq!(log.apply_as_operator(replace("a")), Ok(Reply::Unchanged));
+    assert_eq!(
+        log.apply_as_operator(start_rotation("a")),
+        Ok(Reply::Unchanged)
+    );
     log.apply_as_leader(advance(step("a", Phase::Trust), &[1, 2, 3]));
-    assert_eq!(log.apply_as_operator(replace("b")), Ok(Reply::Unchanged));
-    assert_eq!(current_step(&log), Some(step("a", Phase::Show)));
+    assert_eq!(
+        log.apply_as_operator(start_rotation("b")),
+        Ok(Reply::Unchanged)
+    );
+    assert_eq!(current_step(&log), Some(step("a", Phase::Present)));
 }

@@ -6,7 +6,7 @@ use crate::plans::gates::Gate;
 use crate::plans::plan::{Canary, Status};
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, FailNode, Purpose, ResumePlan};
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary};
 
 /// Returns a plan that is paused after updating its canary, `n2`.
 fn paused_after_canary() -> TestCluster {
@@ -19,7 +19,7 @@ fn paused_after_canary() -> TestCluster {
     );
     log.update(2);
     assert!(matches!(log.status(), Status::Paused { .. }));
-    assert_eq!(log.plan().canary, Canary::Waits);
+    assert_eq!(log.plan().canary, Canary::AwaitingOperator);
     assert!(log.is_stale(log.grant(3, Purpose::Update, &[])));
     log
 }
@@ -35,16 +35,16 @@ fn resume_after_canary_does_not_pause_again() {
 }
 
 fn fail_canary(log: &mut TestCluster) {
-    log.node(2).database = healthy(new());
+    log.node(2).database = healthy(new_binary());
     log.node(2).database.healthy = false;
     let seen_run_ms = Some(log.progress(2).since_run_ms);
     let failed = FailNode {
         plan: PLAN,
         node: crate::state_machine::test_log::name(2),
-        after: log.generation(2),
+        expected_generation: log.generation(2),
         class: Class::HealthGateFailed,
         detail: "it answers 503".to_owned(),
-        seen_run_ms,
+        last_progress_run_ms: seen_run_ms,
     };
     log.apply_as_leader(Command::FailNode(failed));
 }

@@ -11,7 +11,7 @@ use crate::plans::plan::Status;
 use crate::plans::progress::Step;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, Purpose, RecordQuorumLoss, RollBackPlan};
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary};
 
 fn rolling(strategy: Strategy) -> TestCluster {
     let mut log = TestCluster::rolling(3, strategy);
@@ -31,23 +31,23 @@ fn fail_node(log: &mut TestCluster, number: u64, step: Step) {
         }
     ));
     log.report(number, Report::Entered(step)).unwrap();
-    log.node(number).database = healthy(new());
+    log.node(number).database = healthy(new_binary());
     log.node(number).database.healthy = false;
     let failed = IntentResult::Failed {
         step,
         class: Class::HealthGateFailed,
         detail: "it answered 503".to_owned(),
     };
-    log.answer(number, failed, true).unwrap();
+    log.report_result(number, failed, true).unwrap();
 }
 
 /// Asserts that the plan paused because of writes on `nodes_with_writes`, and that an operator can
 /// still roll it back.
-fn assert_waits_for_operator(log: &mut TestCluster, written: &str) {
+fn assert_waits_for_operator(log: &mut TestCluster, nodes_with_writes: &str) {
     assert!(matches!(log.status(), Status::Paused { .. }));
     let detail = log.plan().detail.clone().unwrap();
     assert!(
-        detail.ends_with(&format!("wrote on {written} since the update")),
+        detail.ends_with(&format!("wrote on {nodes_with_writes} since the update")),
         "{detail}"
     );
     let (plan, nodes) = (PLAN, None);
@@ -66,7 +66,7 @@ fn node_without_writes_rolls_back_automatically() {
     log.update(2);
     fail_node(&mut log, 3, Step::Verifying);
     assert_eq!(log.status(), Status::RollingBack);
-    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
 }
 
 #[test]
@@ -90,10 +90,10 @@ fn quorum_loss_after_writes_pauses() {
     let lost = vec!["n3".parse().unwrap()];
     log.apply_as_leader(Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: PLAN,
-        lost,
+        down_nodes: lost,
     }));
     let lost = Status::Paused {
-        of: crate::plans::plan::Direction::Forward,
+        direction: crate::plans::plan::Direction::Forward,
         quorum_lost: true,
     };
     assert_eq!(log.status(), lost);
@@ -105,21 +105,21 @@ fn result_names_nodes_left_on_release() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     fail_node(&mut log, 3, Step::Verifying);
-    log.node(2).database.digest = Some(crate::state_machine::test_log::old().digest);
+    log.node(2).database.digest = Some(crate::state_machine::test_log::old_binary().digest);
     log.report(
         2,
         Report::Noticed(crate::fleet::observation::Notice::Changed),
     )
     .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
-    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
     log.permit(3, crate::fleet::intent::PermitKind::Drain)
         .unwrap();
     log.permit(3, crate::fleet::intent::PermitKind::Restart)
         .unwrap();
-    log.node(3).database = healthy(crate::state_machine::test_log::old());
+    log.node(3).database = healthy(crate::state_machine::test_log::old_binary());
     let rejoin = crate::fleet::observation::Rejoin::Peers;
-    log.answer(3, IntentResult::RolledBack { rejoin }, true)
+    log.report_result(3, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
     assert_eq!(log.status(), Status::Failed);
     let detail = log.plan().detail.clone().unwrap();

@@ -48,7 +48,8 @@ fn drain_lasts_until_host_reports_undrained() {
         (log.status(), log.holds_slot(2)),
         (Status::InProgress, true)
     );
-    log.answer(2, IntentResult::Undrained, false).unwrap();
+    log.report_result(2, IntentResult::Undrained, false)
+        .unwrap();
     assert_eq!(
         (log.status(), log.holds_slot(2)),
         (Status::Completed, false)
@@ -68,11 +69,11 @@ fn undrain_ends_or_extends_drain() {
         Err(Refusal::NotDrained { node })
     );
     log.apply_as_operator(undrain(2, 3_600_000)).unwrap();
-    let until = log.plan().until.unwrap();
+    let until = log.plan().drain_expiry.unwrap();
     assert_eq!(until.run_ms, log.state.run_ms() + 3_600_000);
     assert_eq!(until.wall_ms, log.state.head.clock.wall_ms + 3_600_000);
     log.apply_as_operator(undrain(2, 0)).unwrap();
-    assert_eq!(log.plan().until.unwrap().run_ms, 0);
+    assert_eq!(log.plan().drain_expiry.unwrap().run_ms, 0);
 }
 
 /// A drain has nothing to roll back, and the host has already returned the node to rotation.
@@ -80,17 +81,20 @@ fn undrain_ends_or_extends_drain() {
 fn failed_drain_fails_plan() {
     let mut log = drained();
     let (plan, nodes) = (PLAN, None);
-    let back = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
+    let rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
     }));
-    assert!(matches!(back, Err(Refusal::WrongStatus { .. })), "{back:?}");
+    assert!(
+        matches!(rollback, Err(Refusal::WrongStatus { .. })),
+        "{rollback:?}"
+    );
     let failed = IntentResult::Failed {
         step: Step::Draining,
         class: Class::DrainFailed,
         detail: "no answer".to_owned(),
     };
-    log.answer(2, failed, false).unwrap();
+    log.report_result(2, failed, false).unwrap();
     assert_eq!((log.status(), log.holds_slot(2)), (Status::Failed, false));
 }

@@ -14,7 +14,7 @@ use crate::state_machine::commands::plan::edit_plan::Source;
 use crate::state_machine::commands::{Command, EditPlan, SkipNode};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{ALLOWED, PLAN, TestCluster, name, release};
+use crate::state_machine::test_log::{ALLOWED_URL, PLAN, TestCluster, name, release};
 
 pub fn edit(url: &str, sha256: Digest) -> Command {
     Command::EditPlan(EditPlan {
@@ -31,20 +31,20 @@ pub fn edit(url: &str, sha256: Digest) -> Command {
 #[test]
 fn source_edit_restages_only_unfinished_hosts() {
     let mut log = TestCluster::staging(3, Strategy::default());
-    log.answer(1, IntentResult::Staged, false).unwrap();
+    log.report_result(1, IntentResult::Staged, false).unwrap();
     let (plan, node) = (PLAN, name(2));
     log.apply_as_operator(SkipNode { plan, node }.into())
         .unwrap();
     let before = [1, 2, 3].map(|number| log.generation(number));
-    let mirror = format!("{ALLOWED}mirror");
+    let mirror = format!("{ALLOWED_URL}mirror");
     log.apply_as_operator(edit(&mirror, release().sha256))
         .unwrap();
     let after = [1, 2, 3].map(|number| log.generation(number));
     assert_eq!(after, [before[0], before[1], before[2].next()]);
     let goal = log.node(3).intent.clone().unwrap().goal;
     assert!(matches!(goal, Goal::Stage { url: Some(url), .. } if url == mirror));
-    let again = log.apply_as_operator(edit(&mirror, release().sha256));
-    assert_eq!(again, Ok(Reply::Unchanged));
+    let repeated = log.apply_as_operator(edit(&mirror, release().sha256));
+    assert_eq!(repeated, Ok(Reply::Unchanged));
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn started_plan_rejects_other_file_or_forbidden_url() {
 fn edit_history_is_bounded_and_omits_query_strings() {
     let mut log = TestCluster::staging(3, Strategy::default());
     for number in 0..=EDITS_KEPT {
-        let url = format!("{ALLOWED}{number}?signature=hush");
+        let url = format!("{ALLOWED_URL}{number}?signature=hush");
         log.apply_as_operator(edit(&url, release().sha256)).unwrap();
     }
     let plan = log.plan();

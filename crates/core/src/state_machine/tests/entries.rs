@@ -30,7 +30,7 @@ use crate::state_machine::invariants::{Violation, check};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, Request};
 use crate::state_machine::submission::{Position, RequestKey, Submission};
-use crate::state_machine::test_log::{PLAN, TestCluster, WALL, execute, name, spec};
+use crate::state_machine::test_log::{PLAN, START_WALL_MS, TestCluster, execute, name, spec};
 
 fn operator() -> Principal {
     Principal::Token {
@@ -43,7 +43,7 @@ fn create() -> Submission {
     Submission {
         elapsed_ms: 0,
         run_ms: None,
-        wall_ms: WALL,
+        wall_ms: START_WALL_MS,
         actor: operator(),
         reason: None,
         request: Some(key("first", b"body")),
@@ -86,7 +86,7 @@ fn repeated_request_returns_stored_reply() {
     };
     assert_eq!(apply_submission(&mut log, &other), Err(reused));
     let mut later = create();
-    later.wall_ms = WALL + REQUEST_KEY_TTL.0;
+    later.wall_ms = START_WALL_MS + REQUEST_KEY_TTL.0;
     assert_eq!(apply_submission(&mut log, &later), Ok(first));
     later.wall_ms += 1;
     apply_submission(&mut log, &later).unwrap();
@@ -99,20 +99,20 @@ fn repeated_request_returns_stored_reply() {
 #[test]
 fn idempotency_table_is_bounded() {
     let mut log = TestCluster::with_nodes(3);
-    let kept = |number: usize| {
+    let stored = |number: usize| {
         let id = (number / REQUEST_KEYS_PER_PRINCIPAL_MAX).to_string();
         let role = Role::Operator;
         Request {
             actor: Principal::Token { id, role },
             key: key(&number.to_string(), b""),
-            wall_ms: WALL,
+            wall_ms: START_WALL_MS,
             reply: Reply::Done,
         }
     };
-    log.state.requests = (1..REQUEST_KEYS_MAX).map(kept).collect();
+    log.state.requests = (1..REQUEST_KEYS_MAX).map(stored).collect();
     let mut full = log.fork();
     apply_submission(&mut log, &create()).unwrap();
-    full.state.requests.insert(kept(0));
+    full.state.requests.insert(stored(0));
     let limit = REQUEST_KEYS_MAX;
     let refused = Err(Refusal::RequestTableFull { limit });
     assert_eq!(apply_submission(&mut full, &create()), refused);
@@ -123,7 +123,7 @@ fn idempotency_table_is_bounded() {
 #[test]
 fn key_quota_is_per_principal_and_exempts_stops() {
     let mut log = TestCluster::rolling(3, Strategy::default());
-    let sent = |by: Principal, number: usize, command: Command| Submission {
+    let keyed_submission = |by: Principal, number: usize, command: Command| Submission {
         actor: by,
         request: Some(key(&number.to_string(), b"body")),
         command,
@@ -138,20 +138,20 @@ fn key_quota_is_per_principal_and_exempts_stops() {
         Command::ClearDrift(ClearDrift { node })
     };
     for number in 1..=REQUEST_KEYS_PER_PRINCIPAL_MAX {
-        apply_submission(&mut log, &sent(greedy(), number, clear())).unwrap();
+        apply_submission(&mut log, &keyed_submission(greedy(), number, clear())).unwrap();
     }
     let limit = REQUEST_KEYS_PER_PRINCIPAL_MAX;
     let full = Err(Refusal::RequestTableFull { limit });
     assert_eq!(
-        apply_submission(&mut log, &sent(greedy(), 0, clear())),
+        apply_submission(&mut log, &keyed_submission(greedy(), 0, clear())),
         full
     );
-    let again = apply_submission(&mut log, &sent(greedy(), 1, clear()));
-    assert_eq!(again, Ok(Reply::Unchanged), "nothing was evicted");
-    apply_submission(&mut log, &sent(operator(), 0, clear())).unwrap();
+    let repeated = apply_submission(&mut log, &keyed_submission(greedy(), 1, clear()));
+    assert_eq!(repeated, Ok(Reply::Unchanged), "nothing was evicted");
+    apply_submission(&mut log, &keyed_submission(operator(), 0, clear())).unwrap();
     let plan = PLAN;
     let nodes = None;
-    for stops in [
+    for stop_command in [
         Command::PausePlan(PausePlan { plan }),
         Command::CancelPlan(CancelPlan { plan }),
         Command::RollBackPlan(RollBackPlan {
@@ -160,23 +160,26 @@ fn key_quota_is_per_principal_and_exempts_stops() {
             data: Default::default(),
         }),
     ] {
-        let shown = format!("{stops:?}");
-        let kept = log.state.requests.len();
-        let stopped = apply_submission(&mut log.fork(), &sent(greedy(), 0, stops));
+        let shown = format!("{stop_command:?}");
+        let stored = log.state.requests.len();
+        let stopped = apply_submission(
+            &mut log.fork(),
+            &keyed_submission(greedy(), 0, stop_command),
+        );
         assert!(stopped.is_ok(), "{shown}: {stopped:?}");
-        assert_eq!(log.state.requests.len(), kept);
+        assert_eq!(log.state.requests.len(), stored);
     }
 }
 
 #[test]
 fn token_limit_evicts_revoked_and_expired_tokens() {
     let token = |number: usize, grants| Token {
-        made: None,
-        ended: None,
+        created: None,
+        revocation: None,
         id: number.to_string(),
         hash: Digest::of(b"secret"),
-        grants,
-        expires_wall_ms: WALL + 1,
+        permission: grants,
+        expires_wall_ms: START_WALL_MS + 1,
         revoked: false,
         key: None,
     };
@@ -207,7 +210,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
     revoked.apply_as_operator(another()).unwrap();
     assert!(!revoked.state.tokens.contains_key("7"));
     assert_eq!(revoked.state.tokens.len(), TOKENS_MAX);
-    log.wall_ms = WALL + 1;
+    log.wall_ms = START_WALL_MS + 1;
     log.apply_as_operator(another()).unwrap();
     assert_eq!(
         log.state.tokens.len(),
@@ -325,11 +328,11 @@ fn gap_is_quorum_loss_only_if_ticks_were_due() {
                 ..
             }
         );
-        remembered || log.plan().notice_until_run_ms.is_some()
+        remembered || log.plan().rollback_notice_until_run_ms.is_some()
     };
-    let paused = |works: bool| {
+    let paused = |has_node_in_progress: bool| {
         let mut log = TestCluster::rolling(3, Strategy::default());
-        if works {
+        if has_node_in_progress {
             log.start_update(2);
         }
         log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
@@ -369,30 +372,36 @@ fn consistency_check_detects_each_violation() {
         check(&log.state)
     };
     assert_eq!(violations_after(&|_| {}), []);
-    let apart = violations_after(&|log| log.node(2).generation.number += 1);
-    assert_eq!(apart, [Violation::GenerationApart { node: node() }]);
+    let mismatched = violations_after(&|log| log.node(2).generation.number += 1);
+    assert_eq!(mismatched, [Violation::GenerationMismatch { node: node() }]);
     let without_slot = violations_after(&|log| log.node(2).slot = None);
     assert_eq!(without_slot, [Violation::GrantWithoutSlot { node: node() }]);
     let permitted = violations_after(&|log| log.permit(2, PermitKind::Drain).map(drop).unwrap());
     assert_eq!(permitted, []);
-    let nowhere = violations_after(&|log| {
+    let future_permit = violations_after(&|log| {
         log.permit(2, PermitKind::Drain).unwrap();
         log.node(2).open_permits[0].generation.number += 1;
     });
-    assert_eq!(nowhere, [Violation::PermitFromNowhere { node: node() }]);
+    assert_eq!(
+        future_permit,
+        [Violation::PermitForFutureGeneration { node: node() }]
+    );
     let over = violations_after(&|log| {
         let slot = log.node(2).slot.clone();
         log.node(3).slot = slot;
     });
     let (held, allowed) = (2, 1);
     assert_eq!(over, [Violation::OverBudget { held, allowed }]);
-    let no_turn = Violation::PausedBackWithoutTurn { plan: PLAN };
+    let no_cause = Violation::RollbackWithoutCause { plan: PLAN };
     assert_eq!(
         violations_after(&|log| log.plan().status = Status::RollingBack),
-        [no_turn]
+        [no_cause]
     );
     let (of, quorum_lost) = (Direction::Forward, false);
-    let paused = Status::Paused { of, quorum_lost };
+    let paused = Status::Paused {
+        direction: of,
+        quorum_lost,
+    };
     assert_eq!(
         violations_after(&|log| log.plan().status = paused.clone()),
         []
@@ -441,10 +450,10 @@ fn repeated_failure_does_not_restart_rollback_deadline() {
     log.apply_as_leader(Command::FailNode(FailNode {
         plan: PLAN,
         node: name(2),
-        after: log.generation(2),
+        expected_generation: log.generation(2),
         class,
         detail: "it stayed ill".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     }));
     let failed = |fact: &Fact| matches!(fact, Fact::NodeStatus { class: Some(of), detail: Some(_), .. } if *of == class);
     assert!(log.facts.iter().any(failed));
@@ -456,7 +465,7 @@ fn repeated_failure_does_not_restart_rollback_deadline() {
     log.state.head.clock.run_ms += 5_000;
     log.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
     assert_eq!(
-        log.plan().rollback.as_ref().map(|turn| turn.since_run_ms),
+        log.plan().rollback.as_ref().map(|cause| cause.since_run_ms),
         Some(0)
     );
 }

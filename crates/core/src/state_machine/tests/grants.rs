@@ -17,11 +17,13 @@ use crate::state_machine::commands::{
     Command, Grant, PausePlan, Purpose, RevertNode, RollBackPlan,
 };
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, updated};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new_binary, updated};
 
 const UPDATE: Purpose = Purpose::Update;
-const MARKED: Purpose = Purpose::Rollback { marked: true };
-const UNMARKED: Purpose = Purpose::Rollback { marked: false };
+const UNHEALTHY_ROLLBACK: Purpose = Purpose::Rollback { is_unhealthy: true };
+const HEALTHY_ROLLBACK: Purpose = Purpose::Rollback {
+    is_unhealthy: false,
+};
 
 fn rolling(nodes: u64) -> TestCluster {
     TestCluster::rolling(nodes, Strategy::default())
@@ -41,9 +43,9 @@ fn grant_requires_leader_and_current_revision_and_generation() {
         ..grant.clone()
     };
     assert!(log.is_stale(Command::Grant(revised)));
-    let after = grant.after.next();
+    let after = grant.expected_generation.next();
     let later = Grant {
-        after,
+        expected_generation: after,
         ..grant.clone()
     };
     assert!(log.is_stale(Command::Grant(later)));
@@ -92,23 +94,23 @@ fn update_grant_requires_free_slot_and_full_evidence() {
         log.blocking_gate(log.grant(2, UPDATE, &[5])),
         Some(Gate::Outsiders)
     );
-    let unseen = |mut grant: Command| {
+    let without_last_sample = |mut grant: Command| {
         if let Command::Grant(grant) = &mut grant {
             grant.evidence.pop();
         }
         grant
     };
-    let grant = unseen(log.grant(2, UPDATE, &[]));
+    let grant = without_last_sample(log.grant(2, UPDATE, &[]));
     assert_eq!(log.blocking_gate(grant), Some(Gate::Outsiders));
     // Unhealthy nodes of the plan do not block each other, but `min_available` still applies.
     assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2, 5])), None);
-    let few = log.grant(2, UPDATE, &[2, 4, 5]);
-    assert_eq!(log.blocking_gate(few), Some(Gate::Databases));
+    let too_few_healthy = log.grant(2, UPDATE, &[2, 4, 5]);
+    assert_eq!(log.blocking_gate(too_few_healthy), Some(Gate::Databases));
     let mut skipped = rolling(5);
     let reason = String::new();
     skipped.progress(5).status = Status::Skipped { reason };
     assert_eq!(skipped.rejection(1, skipped.grant(2, UPDATE, &[5])), None);
-    let grant = unseen(skipped.grant(2, UPDATE, &[]));
+    let grant = without_last_sample(skipped.grant(2, UPDATE, &[]));
     assert_eq!(skipped.rejection(1, grant), None);
 }
 
@@ -132,19 +134,19 @@ fn rollback_grant_requires_node_in_rollback_scope() {
     log.update(2);
     log.update(3);
     assert!(
-        log.is_stale(log.grant(2, UNMARKED, &[])),
+        log.is_stale(log.grant(2, HEALTHY_ROLLBACK, &[])),
         "the plan is not rolling back"
     );
     log.apply_as_operator(rollback()).unwrap();
-    assert_eq!(log.rejection(1, log.grant(2, UNMARKED, &[])), None);
+    assert_eq!(log.rejection(1, log.grant(2, HEALTHY_ROLLBACK, &[])), None);
     assert!(
-        log.is_stale(log.grant(1, UNMARKED, &[])),
+        log.is_stale(log.grant(1, HEALTHY_ROLLBACK, &[])),
         "it was never updated"
     );
     let only = Scope::Nodes([name(3)].into());
     log.plan().rollback.as_mut().unwrap().scope = only;
-    assert!(log.is_stale(log.grant(2, UNMARKED, &[])));
-    assert_eq!(log.rejection(1, log.grant(3, UNMARKED, &[])), None);
+    assert!(log.is_stale(log.grant(2, HEALTHY_ROLLBACK, &[])));
+    assert_eq!(log.rejection(1, log.grant(3, HEALTHY_ROLLBACK, &[])), None);
 }
 
 fn rollback() -> Command {
@@ -162,24 +164,27 @@ fn only_unhealthy_node_rolls_back_without_free_slot() {
     log.start_update(3);
     log.apply_as_operator(rollback()).unwrap();
     assert_eq!(
-        log.blocking_gate(log.grant(2, UNMARKED, &[])),
+        log.blocking_gate(log.grant(2, HEALTHY_ROLLBACK, &[])),
         Some(Gate::Slot)
     );
     assert_eq!(
-        log.blocking_gate(log.grant(2, UNMARKED, &[2])),
+        log.blocking_gate(log.grant(2, HEALTHY_ROLLBACK, &[2])),
         Some(Gate::Slot)
     );
     assert_eq!(
-        log.blocking_gate(log.grant(2, MARKED, &[])),
+        log.blocking_gate(log.grant(2, UNHEALTHY_ROLLBACK, &[])),
         Some(Gate::Slot)
     );
-    assert_eq!(log.rejection(1, log.grant(2, MARKED, &[2])), None);
-    assert_eq!(log.rejection(1, log.grant(3, UNMARKED, &[])), None);
+    assert_eq!(
+        log.rejection(1, log.grant(2, UNHEALTHY_ROLLBACK, &[2])),
+        None
+    );
+    assert_eq!(log.rejection(1, log.grant(3, HEALTHY_ROLLBACK, &[])), None);
     let mut free = rolling(3);
     free.update(2);
     free.apply_as_operator(rollback()).unwrap();
-    let few = free.grant(2, UNMARKED, &[1, 3]);
-    assert_eq!(free.blocking_gate(few), Some(Gate::Databases));
+    let too_few_healthy = free.grant(2, HEALTHY_ROLLBACK, &[1, 3]);
+    assert_eq!(free.blocking_gate(too_few_healthy), Some(Gate::Databases));
 }
 
 #[test]
@@ -187,7 +192,7 @@ fn leader_reverts_only_before_commit_point() {
     let revert = |log: &TestCluster| {
         Command::RevertNode(RevertNode {
             node: name(2),
-            after: log.generation(2),
+            expected_generation: log.generation(2),
         })
     };
     let mut log = rolling(3);
@@ -196,11 +201,14 @@ fn leader_reverts_only_before_commit_point() {
     assert_eq!(log.rejection(2, revert(&log)), Some(Refusal::NotTheLeader));
     let after = log.generation(2).next();
     let node = name(2);
-    assert!(log.is_stale(Command::RevertNode(RevertNode { node, after })));
+    assert!(log.is_stale(Command::RevertNode(RevertNode {
+        node,
+        expected_generation: after
+    })));
     let mut answered = log.fork();
     let reason = "no permit".to_owned();
     answered
-        .answer(2, IntentResult::Returned { reason }, false)
+        .report_result(2, IntentResult::GrantReturned { reason }, false)
         .unwrap();
     assert!(answered.is_stale(revert(&answered)));
     log.permit(2, PermitKind::Drain).unwrap();
@@ -209,15 +217,15 @@ fn leader_reverts_only_before_commit_point() {
     assert!(in_progress.is_stale(revert(&in_progress)));
     log.apply_as_leader(revert(&log));
     let intent = log.node(2).intent.clone().unwrap();
-    assert_eq!((intent.goal, intent.granted), (Goal::Revert, None));
+    assert_eq!((intent.goal, intent.grant), (Goal::Revert, None));
 }
 
 #[test]
 fn successful_answer_frees_slot() {
     let mut log = rolling(3);
     log.start_update(2);
-    log.node(2).database = healthy(new());
-    log.answer(2, updated(), true).unwrap();
+    log.node(2).database = healthy(new_binary());
+    log.report_result(2, updated(), true).unwrap();
     assert_eq!(log.node_status(2), "Updated");
     assert!(!log.holds_slot(2));
 }

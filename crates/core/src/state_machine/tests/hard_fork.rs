@@ -13,7 +13,7 @@ use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, PausePlan, Purpose};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old};
+use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new_binary, old_binary};
 
 /// Returns a hard fork in which every node has its drain permit.
 fn drained() -> TestCluster {
@@ -56,7 +56,7 @@ fn nodes_pass_each_barrier_together() {
     }
     for number in 1..=3 {
         log.permit(number, PermitKind::Start).unwrap();
-        log.node(number).database = healthy(new());
+        log.node(number).database = healthy(new_binary());
     }
     for number in 1..=3 {
         assert!(log.plan().has_other_unverified_nodes(&name(1)));
@@ -80,10 +80,14 @@ fn rollback_start_waits_until_new_release_is_stopped() {
         class: Class::LauncherActivationFailed,
         detail: "it ended at once".to_owned(),
     };
-    log.answer(2, failed, true).unwrap();
+    log.report_result(2, failed, true).unwrap();
     assert_eq!(log.status(), Status::RollingBack);
     for number in [2, 1, 3] {
-        log.apply_as_leader(log.grant(number, Purpose::Rollback { marked: true }, &[1, 2, 3]));
+        log.apply_as_leader(log.grant(
+            number,
+            Purpose::Rollback { is_unhealthy: true },
+            &[1, 2, 3],
+        ));
         log.permit(number, PermitKind::Drain).unwrap();
         log.permit(number, PermitKind::Restart).unwrap();
         log.report(number, Report::Stopped).unwrap();
@@ -93,7 +97,7 @@ fn rollback_start_waits_until_new_release_is_stopped() {
         );
     }
     log.permit(2, PermitKind::Start).unwrap();
-    log.node(2).database = healthy(old());
+    log.node(2).database = healthy(old_binary());
 }
 
 /// The nodes ran two different versions before the fork. If each waited for the other to stop, none
@@ -110,7 +114,7 @@ fn rollback_allows_mixed_previous_versions() {
     log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
     for number in 1..=2 {
-        let rollback = Purpose::Rollback { marked: true };
+        let rollback = Purpose::Rollback { is_unhealthy: true };
         log.apply_as_leader(log.grant(number, rollback, &[1, 2]));
         log.permit(number, PermitKind::Drain).unwrap();
         log.permit(number, PermitKind::Restart).unwrap();

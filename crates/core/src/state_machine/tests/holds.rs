@@ -43,14 +43,20 @@ fn hold_does_not_block_rollback() {
         data: Default::default(),
     }))
     .unwrap();
-    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked: false }, &[]));
+    log.apply_as_leader(log.grant(
+        2,
+        Purpose::Rollback {
+            is_unhealthy: false,
+        },
+        &[],
+    ));
     log.permit(2, PermitKind::Drain).unwrap();
 }
 
 #[test]
 fn releasing_anothers_hold_requires_all_flag() {
     let mut log = held();
-    let release = |all| Command::ReleaseHold(ReleaseHold { all, of: None });
+    let release = |all| Command::ReleaseHold(ReleaseHold { all, holder: None });
     let other = log.apply_as_member(1, release(false));
     assert!(
         matches!(other, Err(Refusal::HeldByOthers { .. })),

@@ -10,7 +10,7 @@ use crate::plans::progress::Step;
 use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::Purpose;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{TestCluster, healthy, new, old, updated};
+use crate::state_machine::test_log::{TestCluster, healthy, new_binary, old_binary, updated};
 
 #[test]
 fn each_update_stage_has_one_sentence() {
@@ -20,10 +20,11 @@ fn each_update_stage_has_one_sentence() {
         |log: &TestCluster| sentences.extend(log.facts.iter().filter_map(Fact::sentence));
     collect_sentences(&log);
     for number in [1, 3, 2] {
-        let rollback_target = old();
+        let rollback_target = old_binary();
         log.report(number, Report::Preflight { rollback_target })
             .unwrap();
-        log.answer(number, IntentResult::Staged, false).unwrap();
+        log.report_result(number, IntentResult::Staged, false)
+            .unwrap();
     }
     collect_sentences(&log);
     log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
@@ -38,8 +39,8 @@ fn each_update_stage_has_one_sentence() {
         log.report(2, Report::Entered(step)).unwrap();
         collect_sentences(&log);
     }
-    log.node(2).database = healthy(new());
-    log.answer(2, updated(), true).unwrap();
+    log.node(2).database = healthy(new_binary());
+    log.report_result(2, updated(), true).unwrap();
     collect_sentences(&log);
     let expected = [
         "plan p-1 started",
@@ -66,11 +67,11 @@ fn actors_have_readable_names() {
         token,
         Principal::Host {
             member,
-            person: None,
+            login: None,
         },
         Principal::Host {
             member,
-            person: Some("anna".to_owned()),
+            login: Some("anna".to_owned()),
         },
         Principal::Member { member },
     ];

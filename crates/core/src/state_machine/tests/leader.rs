@@ -22,7 +22,9 @@ use crate::state_machine::commands::{
     RecordQuorumLoss, ResumePlan, RollBackPlan, SkipNode, Tick,
 };
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old, updated};
+use crate::state_machine::test_log::{
+    PLAN, TestCluster, healthy, name, new_binary, old_binary, updated,
+};
 
 const TICK: Command = Command::Tick(Tick { previous_ms: 1 });
 
@@ -34,10 +36,10 @@ fn fail(log: &TestCluster, number: u64) -> Command {
     Command::FailNode(FailNode {
         plan: PLAN,
         node: name(number),
-        after: log.generation(number),
+        expected_generation: log.generation(number),
         class: Class::HealthGateFailed,
         detail: "it stayed ill".to_owned(),
-        seen_run_ms: None,
+        last_progress_run_ms: None,
     })
 }
 
@@ -50,24 +52,31 @@ fn failure_decision_is_stale_after_node_progresses() {
     let seen = log.progress(2).since_run_ms;
     let mut late = fail(&log, 2);
     for (moved_ms, stale) in [(1, true), (0, false)] {
-        if let Command::FailNode(FailNode { seen_run_ms, .. }) = &mut late {
+        if let Command::FailNode(FailNode {
+            last_progress_run_ms: seen_run_ms,
+            ..
+        }) = &mut late
+        {
             *seen_run_ms = Some(seen + moved_ms);
         }
         assert_eq!(log.is_stale(late.clone()), stale);
     }
 }
 
-fn give_up(log: &TestCluster, number: u64) -> Command {
+fn handle_unreachable(log: &TestCluster, number: u64) -> Command {
     Command::HandleUnreachable(HandleUnreachable {
         plan: PLAN,
         node: name(number),
-        after: log.generation(number),
+        expected_generation: log.generation(number),
     })
 }
 
 fn lose_quorum() -> Command {
     let lost = vec![name(2), name(3)];
-    Command::RecordQuorumLoss(RecordQuorumLoss { plan: PLAN, lost })
+    Command::RecordQuorumLoss(RecordQuorumLoss {
+        plan: PLAN,
+        down_nodes: lost,
+    })
 }
 
 fn roll_back(log: &mut TestCluster) {
@@ -91,25 +100,26 @@ fn on_failure(on_node_failure: OnNodeFailure) -> Strategy {
 fn findings_require_leader_current_generation_and_active_plan() {
     let mut log = rolling(Strategy::default());
     log.update(2);
-    let not_leading = Some(Refusal::NotTheLeader);
-    assert_eq!(log.rejection(2, fail(&log, 2)), not_leading);
-    assert_eq!(log.rejection(2, give_up(&log, 3)), not_leading);
-    assert_eq!(log.rejection(2, lose_quorum()), not_leading);
-    let (for_two, for_three) = (fail(&log, 2), give_up(&log, 3));
+    let not_leader = Some(Refusal::NotTheLeader);
+    assert_eq!(log.rejection(2, fail(&log, 2)), not_leader);
+    assert_eq!(log.rejection(2, handle_unreachable(&log, 3)), not_leader);
+    assert_eq!(log.rejection(2, lose_quorum()), not_leader);
+    let (for_two, for_three) = (fail(&log, 2), handle_unreachable(&log, 3));
     let mut newer = log.fork();
     for number in [2, 3] {
         newer.node(number).generation = newer.generation(number).next();
     }
     assert!(newer.is_stale(for_two.clone()) && newer.is_stale(for_three.clone()));
-    let mut over = log.fork();
-    over.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    let mut cancelled = log.fork();
+    cancelled
+        .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     for command in [for_two, for_three, lose_quorum()] {
-        assert!(over.is_stale(command.clone()), "{command:?}");
+        assert!(cancelled.is_stale(command.clone()), "{command:?}");
     }
     assert!(log.is_stale(fail(&log, 3)), "the node has no grant yet");
     assert!(
-        log.is_stale(give_up(&log, 2)),
+        log.is_stale(handle_unreachable(&log, 2)),
         "the node is already updated"
     );
 }
@@ -117,7 +127,7 @@ fn findings_require_leader_current_generation_and_active_plan() {
 #[test]
 fn unreachable_node_pauses_plan_or_is_skipped() {
     let mut log = rolling(Strategy::default());
-    log.apply_as_leader(give_up(&log, 2));
+    log.apply_as_leader(handle_unreachable(&log, 2));
     assert!(matches!(
         log.status(),
         Status::Paused {
@@ -125,13 +135,13 @@ fn unreachable_node_pauses_plan_or_is_skipped() {
             ..
         }
     ));
-    assert!(log.is_stale(give_up(&log, 2)));
+    assert!(log.is_stale(handle_unreachable(&log, 2)));
     let on_unreachable = OnUnreachable::Skip;
     let mut log = rolling(Strategy {
         on_unreachable,
         ..Strategy::default()
     });
-    log.apply_as_leader(give_up(&log, 2));
+    log.apply_as_leader(handle_unreachable(&log, 2));
     assert_eq!(
         (log.node_status(2).as_str(), log.status()),
         ("Skipped", Status::InProgress)
@@ -142,7 +152,7 @@ fn unreachable_node_pauses_plan_or_is_skipped() {
 fn quorum_loss_gives_notice_once_or_pauses() {
     let mut log = rolling(Strategy::default());
     log.apply_as_leader(lose_quorum());
-    let until = log.plan().notice_until_run_ms;
+    let until = log.plan().rollback_notice_until_run_ms;
     assert_eq!(until, Some(log.plan().strategy.rollback_notice.0));
     assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
     assert!(log.is_stale(lose_quorum()));
@@ -200,7 +210,7 @@ fn progress_deadline_pauses_plan() {
     assert!(matches!(
         paused,
         Status::Paused {
-            of: Direction::Forward,
+            direction: Direction::Forward,
             ..
         }
     ));
@@ -216,8 +226,8 @@ fn repeated_grant_and_return_is_not_progress() {
         log.state.head.clock.run_ms = run_ms;
         log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
         let reason = "a gate is shut".to_owned();
-        let back = IntentResult::Returned { reason };
-        log.answer(2, back, false).unwrap();
+        let back = IntentResult::GrantReturned { reason };
+        log.report_result(2, back, false).unwrap();
     }
     assert_eq!(ticked(&log, 10 + deadline).status(), Status::InProgress);
     let paused = ticked(&log, 11 + deadline).status();
@@ -298,7 +308,7 @@ fn node_failure_follows_strategy() {
     assert!(matches!(
         paused,
         Status::Paused {
-            of: Direction::Forward,
+            direction: Direction::Forward,
             ..
         }
     ));
@@ -347,16 +357,16 @@ fn untouched_healthy_node_counts_as_rolled_back() {
                 .unwrap();
         }
         log.node(2).database = database;
-        log.answer(2, failed.clone(), permitted).unwrap();
+        log.report_result(2, failed.clone(), permitted).unwrap();
         (log.node_status(2), log.status())
     };
     // The plan ends with another node on the new release.
     let back = ("RolledBack".to_owned(), Status::Failed);
-    let old = healthy(old());
+    let old = healthy(old_binary());
     let waits = |ended: (String, Status)| ended.1 == Status::RollingBack;
     assert_eq!(after(old.clone(), true), back);
     assert_eq!(after(old.clone(), false), back);
-    let installed = Some(new().digest);
+    let installed = Some(new_binary().digest);
     assert!(waits(after(
         Database {
             installed,
@@ -364,7 +374,7 @@ fn untouched_healthy_node_counts_as_rolled_back() {
         },
         true
     )));
-    assert!(waits(after(healthy(new()), true)));
+    assert!(waits(after(healthy(new_binary()), true)));
     assert!(waits(after(
         Database {
             healthy: false,
@@ -383,15 +393,15 @@ fn plan_ends_when_no_node_is_in_progress() {
     log.start_update(1);
     log.node(1).database = Database {
         drained: true,
-        ..healthy(new())
+        ..healthy(new_binary())
     };
-    log.answer(1, updated(), true).unwrap();
+    log.report_result(1, updated(), true).unwrap();
     assert_eq!(
         (log.node_status(1).as_str(), log.status()),
         ("Updated", Status::InProgress)
     );
     log.node(1).database.drained = false;
-    log.answer(1, updated(), true).unwrap();
+    log.report_result(1, updated(), true).unwrap();
     assert_eq!(log.status(), Status::Completed);
     // The plan does not wait for a skipped node, although it still holds its slot.
     let mut skipped = rolling(Strategy::default());
@@ -416,7 +426,7 @@ fn plan_ends_when_no_node_is_in_progress() {
 #[test]
 fn hosts_stop_staging_when_plan_ends() {
     let mut log = TestCluster::staging(3, Strategy::default());
-    log.answer(3, IntentResult::Staged, false).unwrap();
+    log.report_result(3, IntentResult::Staged, false).unwrap();
     log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     assert_eq!(log.status(), Status::Cancelled);

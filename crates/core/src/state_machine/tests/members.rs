@@ -14,7 +14,7 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{PLAN, TestCluster, WALL, name};
+use crate::state_machine::test_log::{PLAN, START_WALL_MS, TestCluster, name};
 
 const TTL: u64 = 60_000;
 
@@ -38,7 +38,7 @@ fn join(token: &str, number: u64, nonce: &str) -> Command {
         peer: format!("host-{number}:2"),
         zone: None,
         key: None,
-        watched: false,
+        observe_only: false,
     })
 }
 
@@ -85,7 +85,7 @@ fn join_requires_valid_join_token() {
         .unwrap();
     assert_eq!(revoked.rejection(4, join("join", 4, "x")), bad);
     let mut late = log.fork();
-    late.wall_ms = WALL + TTL - 1;
+    late.wall_ms = START_WALL_MS + TTL - 1;
     assert_eq!(late.rejection(4, join("join", 4, "x")), None);
     late.wall_ms += 1;
     assert_eq!(late.rejection(4, join("join", 4, "x")), bad);

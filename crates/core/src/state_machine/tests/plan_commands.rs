@@ -24,7 +24,9 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old, spec, updated};
+use crate::state_machine::test_log::{
+    PLAN, TestCluster, healthy, name, new_binary, old_binary, spec, updated,
+};
 
 const CANCEL: Command = Command::CancelPlan(CancelPlan { plan: PLAN });
 const PAUSE: Command = Command::PausePlan(PausePlan { plan: PLAN });
@@ -33,13 +35,16 @@ fn rolling() -> TestCluster {
     TestCluster::rolling(3, Strategy::default())
 }
 
-fn paused(of: Direction, quorum_lost: bool) -> TestCluster {
+fn paused(paused_direction: Direction, quorum_lost: bool) -> TestCluster {
     let mut log = rolling();
     log.update(2);
-    if of == Direction::Back {
+    if paused_direction == Direction::Back {
         log.apply_as_operator(rollback(None)).unwrap();
     }
-    log.plan().status = Status::Paused { of, quorum_lost };
+    log.plan().status = Status::Paused {
+        direction: paused_direction,
+        quorum_lost,
+    };
     log
 }
 
@@ -109,8 +114,8 @@ fn operator_change_increments_revision() {
 
 #[test]
 fn resume_keeps_direction_or_starts_rollback() {
-    let to = |of, lost, direction| {
-        let mut log = paused(of, lost);
+    let to = |paused_direction, lost, direction| {
+        let mut log = paused(paused_direction, lost);
         log.apply_as_operator(resume(direction))
             .map(|_| log.status())
     };
@@ -147,13 +152,13 @@ fn cancel_is_allowed_unless_rolling_back() {
     assert_eq!(pending.apply_as_operator(CANCEL), Ok(Reply::Unchanged));
     let mut in_progress = rolling();
     in_progress.start_update(2);
-    in_progress.plan().notice_until_run_ms = Some(9_000);
+    in_progress.plan().rollback_notice_until_run_ms = Some(9_000);
     in_progress.apply_as_operator(CANCEL).unwrap();
     assert_eq!(in_progress.status(), Status::InProgress);
-    assert_eq!(in_progress.plan().notice_until_run_ms, None);
+    assert_eq!(in_progress.plan().rollback_notice_until_run_ms, None);
     assert_eq!(in_progress.apply_as_operator(CANCEL), Ok(Reply::Unchanged));
-    in_progress.node(2).database = healthy(new());
-    in_progress.answer(2, updated(), true).unwrap();
+    in_progress.node(2).database = healthy(new_binary());
+    in_progress.report_result(2, updated(), true).unwrap();
     assert_eq!(in_progress.status(), Status::Cancelled);
     let mut paused_forward = paused(Direction::Forward, false);
     paused_forward.apply_as_operator(CANCEL).unwrap();
@@ -174,13 +179,13 @@ fn cancel_is_allowed_unless_rolling_back() {
         class: Class::HealthGateFailed,
         detail: "it answered 503".to_owned(),
     };
-    unhealthy.answer(2, failed, true).unwrap();
+    unhealthy.report_result(2, failed, true).unwrap();
     assert!(matches!(unhealthy.status(), Status::Paused { .. }));
     unhealthy.state.head.clock.run_ms += 90_000;
     unhealthy.apply_as_operator(CANCEL).unwrap();
     assert_eq!(unhealthy.status(), Status::Cancelled);
     // The downtime must include a node that is still out of rotation.
-    assert!(unhealthy.plan().cost.away_longest_ms >= 90_000);
+    assert!(unhealthy.plan().cost.longest_out_of_rotation_ms >= 90_000);
     let mut back = rolling();
     back.update(2);
     back.apply_as_operator(rollback(None)).unwrap();
@@ -258,7 +263,7 @@ fn rollback_of_ended_plan_creates_new_plan() {
     part.apply_as_operator(rollback(Some(&[3]))).unwrap();
     assert_eq!(names(&part, PlanId(2)), [name(3)]);
     // A node that no longer runs the release has nothing to roll back.
-    log.node(3).database = healthy(old());
+    log.node(3).database = healthy(old_binary());
     log.apply_as_operator(rollback(None)).unwrap();
     assert_eq!(names(&log, PlanId(2)), [name(2)]);
     let plan = log.state.plans[&PlanId(2)].clone();
@@ -277,7 +282,7 @@ fn rollback_of_ended_plan_creates_new_plan() {
 #[test]
 fn rollback_skips_node_that_already_ran_release() {
     let mut log = ended();
-    log.progress(3).rollback_target = Some(new());
+    log.progress(3).rollback_target = Some(new_binary());
     log.apply_as_operator(rollback(None)).unwrap();
     let names: BTreeSet<NodeName> = log.state.plans[&PlanId(2)].nodes.keys().cloned().collect();
     assert_eq!(names, [name(2)].into());
@@ -289,13 +294,13 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         Command::ReleaseSlot(ReleaseSlot {
             node: name(2),
             host_is_off,
-            heard: reachable,
+            is_reachable: reachable,
         })
     };
     let node = || name(2);
     let mut log = rolling();
-    let none = log.fork().apply_as_operator(release(true, false));
-    assert_eq!(none, Err(Refusal::NoSlot { node: node() }));
+    let without_slot = log.fork().apply_as_operator(release(true, false));
+    assert_eq!(without_slot, Err(Refusal::NoSlot { node: node() }));
     log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     let reachable = log.fork().apply_as_operator(release(true, true));
     assert_eq!(reachable, Err(Refusal::HostHeard { node: node() }));
@@ -350,12 +355,12 @@ fn retry_stages_again_despite_held_slot() {
     let slot = Slot {
         plan: PLAN,
         was_healthy: true,
-        ran: None,
+        initial_digest: None,
         since_run_ms: 0,
     };
     log.node(2).slot = Some(slot);
     let progress = log.progress(2);
-    progress.rollback_target = Some(old());
+    progress.rollback_target = Some(old_binary());
     progress.status = progress::Status::Failed {
         class: Class::StagingFailed,
         detail: "wrong digest".to_owned(),

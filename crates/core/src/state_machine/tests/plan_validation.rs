@@ -18,7 +18,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{
-    ALLOWED, PLAN, TestCluster, execute, healthy, new, old, release, spec,
+    ALLOWED_URL, PLAN, TestCluster, execute, healthy, new_binary, old_binary, release, spec,
 };
 
 fn create_rejection(log: &TestCluster, spec: Spec) -> Option<Refusal> {
@@ -71,7 +71,7 @@ fn execute_is_idempotent_and_exclusive() {
         .apply_as_operator(Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
             revision: given,
-            basis: None,
+            preview_digest: None,
         }));
     assert!(matches!(revised, Err(Refusal::RevisionMismatch { .. })));
     log.apply_as_operator(execute()).unwrap();
@@ -79,14 +79,14 @@ fn execute_is_idempotent_and_exclusive() {
     let second = log.apply_as_operator(Command::ExecutePlan(ExecutePlan {
         plan: PlanId(2),
         revision: None,
-        basis: None,
+        preview_digest: None,
     }));
     assert_eq!(second, Err(Refusal::PlanLive { plan: PLAN }));
     log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
     assert_eq!(log.status(), Status::Cancelled);
-    let again = log.apply_as_operator(execute());
-    assert!(matches!(again, Err(Refusal::WrongStatus { .. })));
+    let repeated = log.apply_as_operator(execute());
+    assert!(matches!(repeated, Err(Refusal::WrongStatus { .. })));
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn membership_change_or_held_slot_blocks_execute() {
 #[test]
 fn release_url_must_be_allowed() {
     let log = TestCluster::with_nodes(3);
-    let of = |url: String| {
+    let url_rejection = |url: String| {
         let mut spec = spec(Strategy::default());
         spec.release = Some(Release { url, ..release() });
         match create_rejection(&log, spec) {
@@ -126,26 +126,32 @@ fn release_url_must_be_allowed() {
             }
         }
     };
-    assert!(of("https://b.example/new".to_owned()).is_some());
+    assert!(url_rejection("https://b.example/new".to_owned()).is_some());
     let signed = "https://b.example/new?sig=horse".to_owned();
     let command = "`aegis-updates cluster set --url-allow https://a.example/,https://b.example/`";
-    assert!(of(signed).is_some_and(|why| why.ends_with(command)));
-    let longest = format!("{ALLOWED}{}", "x".repeat(URL_LENGTH_MAX - ALLOWED.len()));
-    assert_eq!(of(longest.clone()), None);
-    assert_eq!(of(longest + "x").as_deref(), Some("it is too long"));
+    assert!(url_rejection(signed).is_some_and(|why| why.ends_with(command)));
+    let longest = format!(
+        "{ALLOWED_URL}{}",
+        "x".repeat(URL_LENGTH_MAX - ALLOWED_URL.len())
+    );
+    assert_eq!(url_rejection(longest.clone()), None);
+    assert_eq!(
+        url_rejection(longest + "x").as_deref(),
+        Some("it is too long")
+    );
 }
 
 #[test]
 fn downgrade_and_drift_must_be_allowed_explicitly() {
-    let runs = |version: &str| {
+    let cluster_running = |version: &str| {
         let mut log = TestCluster::with_nodes(3);
         log.node(2).database = Database {
             version: Some(version.to_owned()),
-            ..healthy(old())
+            ..healthy(old_binary())
         };
         log
     };
-    let ask = |log: &TestCluster, allow_downgrade| {
+    let try_create = |log: &TestCluster, allow_downgrade| {
         let refused = create_rejection(
             log,
             spec_with(Strategy {
@@ -156,13 +162,22 @@ fn downgrade_and_drift_must_be_allowed_explicitly() {
         assert!(matches!(refused, None | Some(Refusal::Downgrade { .. })));
         refused.is_none()
     };
-    assert!(ask(&runs("1.0.9"), false) && ask(&runs(&new().version), false));
-    assert!(!ask(&runs("1.1.1"), false) && ask(&runs("1.1.1"), true));
+    assert!(
+        try_create(&cluster_running("1.0.9"), false)
+            && try_create(&cluster_running(&new_binary().version), false)
+    );
+    assert!(
+        !try_create(&cluster_running("1.1.1"), false)
+            && try_create(&cluster_running("1.1.1"), true)
+    );
     // A `v` prefix and build metadata are ignored.
-    assert!(!ask(&runs("v1.3.0"), false) && ask(&runs("v1.1.0+build5"), false));
+    assert!(
+        !try_create(&cluster_running("v1.3.0"), false)
+            && try_create(&cluster_running("v1.1.0+build5"), false)
+    );
     let mut drifted = TestCluster::with_nodes(3);
     drifted.node(2).database.installed = Some(Digest::of(b"by hand"));
-    let ask = |allow_drift| {
+    let try_create = |allow_drift| {
         create_rejection(
             &drifted,
             spec_with(Strategy {
@@ -171,13 +186,13 @@ fn downgrade_and_drift_must_be_allowed_explicitly() {
             }),
         )
     };
-    assert!(matches!(ask(false), Some(Refusal::Drift { .. })));
-    assert_eq!(ask(true), None);
+    assert!(matches!(try_create(false), Some(Refusal::Drift { .. })));
+    assert_eq!(try_create(true), None);
 }
 
 #[test]
 fn budget_must_preserve_quorum_and_min_available() {
-    let ask = |nodes, max_unavailable, min_available, allow_downtime| {
+    let try_create = |nodes, max_unavailable, min_available, allow_downtime| {
         create_rejection(
             &TestCluster::with_nodes(nodes),
             spec_with(Strategy {
@@ -189,15 +204,15 @@ fn budget_must_preserve_quorum_and_min_available() {
         )
     };
     let is_unsafe = |refused| matches!(refused, Some(Refusal::QuorumUnsafe { .. }));
-    assert_eq!(ask(3, 1, None, false), None);
-    assert!(is_unsafe(ask(3, 0, None, false)));
-    assert_eq!(ask(3, 1, Some(2), false), None);
-    assert!(is_unsafe(ask(3, 1, Some(3), false)));
+    assert_eq!(try_create(3, 1, None, false), None);
+    assert!(is_unsafe(try_create(3, 0, None, false)));
+    assert_eq!(try_create(3, 1, Some(2), false), None);
+    assert!(is_unsafe(try_create(3, 1, Some(3), false)));
     // Two of three voters down would lose the majority. With only two voters, the rule does not
     // apply.
-    assert!(is_unsafe(ask(3, 2, Some(1), false)));
-    assert_eq!(ask(5, 2, None, false), None);
-    assert!(is_unsafe(ask(5, 3, Some(2), false)));
+    assert!(is_unsafe(try_create(3, 2, Some(1), false)));
+    assert_eq!(try_create(5, 2, None, false), None);
+    assert!(is_unsafe(try_create(5, 3, Some(2), false)));
     // Five of twelve hosts are voters. The budget may cover any number of hosts that can leave
     // three voters up.
     let mut large = TestCluster::with_nodes(12);
@@ -213,15 +228,18 @@ fn budget_must_preserve_quorum_and_min_available() {
     };
     assert_eq!(down(9), None);
     assert!(is_unsafe(down(10)));
-    assert_eq!(ask(2, 1, Some(1), false), None);
-    assert_eq!(ask(2, 2, Some(1), false), None);
+    assert_eq!(try_create(2, 1, Some(1), false), None);
+    assert_eq!(try_create(2, 2, Some(1), false), None);
     // A count that was probably meant as a percentage must not be reported as needing
     // `--allow-downtime`.
-    assert!(is_unsafe(ask(3, 50, None, false)));
-    assert_eq!(ask(1, 1, None, false), Some(Refusal::NoSecondNode));
-    assert_eq!(ask(1, 1, None, true), None);
-    assert_eq!(ask(3, 1, Some(0), false), Some(Refusal::NoSecondNode));
-    assert_eq!(ask(3, 1, Some(0), true), None);
+    assert!(is_unsafe(try_create(3, 50, None, false)));
+    assert_eq!(try_create(1, 1, None, false), Some(Refusal::NoSecondNode));
+    assert_eq!(try_create(1, 1, None, true), None);
+    assert_eq!(
+        try_create(3, 1, Some(0), false),
+        Some(Refusal::NoSecondNode)
+    );
+    assert_eq!(try_create(3, 1, Some(0), true), None);
 }
 
 #[test]

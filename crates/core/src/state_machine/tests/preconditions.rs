@@ -18,10 +18,10 @@ use crate::state_machine::commands::{
     AdvanceEpoch, ApproveSnapshot, CancelPlan, Command, ExecutePlan, Purpose, RecordBackup,
     RecordQuorumLoss, ResumePlan, RollBackPlan,
 };
-use crate::state_machine::preconditions::basis;
+use crate::state_machine::preconditions::preview_digest;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::snapshots::fence;
-use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new, spec};
+use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new_binary, spec};
 
 /// Completes the state snapshot in progress, if any, with approvals from a majority.
 fn complete_snapshot(log: &mut TestCluster) {
@@ -29,13 +29,13 @@ fn complete_snapshot(log: &mut TestCluster) {
         return;
     };
     for number in 1..=2 {
-        let (node, found) = (name(number), new().digest);
+        let (node, digest) = (name(number), new_binary().digest);
         log.apply_as_member(
             number,
             ApproveSnapshot {
                 snapshot,
                 node,
-                found,
+                digest,
                 signed: None,
             }
             .into(),
@@ -53,11 +53,11 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
             ..Strategy::default()
         },
     );
-    let report_backup = |log: &mut TestCluster, snapshot, number, made| {
+    let report_backup = |log: &mut TestCluster, snapshot, number, result| {
         let note = RecordBackup {
             snapshot: SnapshotId(snapshot),
             node: name(number),
-            made,
+            result,
         };
         log.apply_as_member(number, note.into()).unwrap();
         complete_snapshot(log);
@@ -127,9 +127,9 @@ fn hard_fork_must_start_in_its_identity_epoch() {
         later(TestCluster::rolling(3, Strategy::default())).status(),
         Status::InProgress
     );
-    let mut begun = TestCluster::rolling(3, fork());
-    begun.apply_as_leader(begun.grant(2, Purpose::Update, &[]));
-    assert_eq!(later(begun).status(), Status::InProgress);
+    let mut started = TestCluster::rolling(3, fork());
+    started.apply_as_leader(started.grant(2, Purpose::Update, &[]));
+    assert_eq!(later(started).status(), Status::InProgress);
 }
 
 #[test]
@@ -137,20 +137,20 @@ fn changed_binary_invalidates_preview() {
     let mut log = TestCluster::with_nodes(3);
     let mut requested = spec(Strategy::default());
     requested.nodes = Some([name(2)].into());
-    let basis = basis(&log.state, requested.nodes.as_ref());
+    let basis = preview_digest(&log.state, requested.nodes.as_ref());
     log.apply_as_operator(requested.into()).unwrap();
     let execute = || {
         ExecutePlan {
             plan: PLAN,
             revision: None,
-            basis,
+            preview_digest: basis,
         }
         .into()
     };
-    log.node(3).database = healthy(new());
+    log.node(3).database = healthy(new_binary());
     log.node(2).database.healthy = false;
     assert_eq!(log.rejection(1, execute()), None);
-    log.node(2).database = healthy(new());
+    log.node(2).database = healthy(new_binary());
     assert_eq!(log.rejection(1, execute()), Some(Refusal::PreviewOutdated));
 }
 
@@ -162,7 +162,7 @@ fn first_report_does_not_invalidate_preview() {
     let execute = ExecutePlan {
         plan: PLAN,
         revision: None,
-        basis: basis(&log.state, None),
+        preview_digest: preview_digest(&log.state, None),
     };
     log.apply_as_operator(spec(Strategy::default()).into())
         .unwrap();
@@ -173,7 +173,7 @@ fn first_report_does_not_invalidate_preview() {
 #[test]
 fn irreversible_plan_allows_rollback_until_restart_permit() {
     let plan = PLAN;
-    let back = || {
+    let rollback = || {
         Command::from(RollBackPlan {
             plan,
             nodes: None,
@@ -186,15 +186,15 @@ fn irreversible_plan_allows_rollback_until_restart_permit() {
     let mut drained = log.fork();
     drained.apply_as_leader(drained.grant(2, Purpose::Update, &[]));
     drained.permit(2, PermitKind::Drain).unwrap();
-    assert_eq!(drained.rejection(1, back()), None);
+    assert_eq!(drained.rejection(1, rollback()), None);
     drained.permit(2, PermitKind::Restart).unwrap();
-    assert_eq!(drained.rejection(1, back()), refused);
+    assert_eq!(drained.rejection(1, rollback()), refused);
 
     log.update(2);
     log.apply_as_leader(
         RecordQuorumLoss {
             plan,
-            lost: vec![name(3)],
+            down_nodes: vec![name(3)],
         }
         .into(),
     );
@@ -206,7 +206,7 @@ fn irreversible_plan_allows_rollback_until_restart_permit() {
     );
     log.apply_as_operator(CancelPlan { plan }.into()).unwrap();
     assert_eq!(
-        (log.status(), log.rejection(1, back())),
+        (log.status(), log.rejection(1, rollback())),
         (Status::Cancelled, refused)
     );
 }
@@ -221,14 +221,14 @@ fn old_plans_are_pruned_without_manual_snapshot() {
             ExecutePlan {
                 plan,
                 revision: None,
-                basis: None,
+                preview_digest: None,
             }
             .into(),
         )
         .unwrap();
         complete_snapshot(&mut log);
         log.apply_as_operator(CancelPlan { plan }.into()).unwrap();
-        log.plan().past_no_return = true;
+        log.plan().past_point_of_no_return = true;
     }
     assert_eq!(log.state.plans.len(), RECENT_PLANS_KEPT + 1);
 }
@@ -246,13 +246,13 @@ fn point_of_no_return_blocks_earlier_plans_rollback() {
     log.apply_as_operator(CancelPlan { plan: PLAN }.into())
         .unwrap();
     assert!(targets(&log.state, &failed).is_empty());
-    let back = RollBackPlan {
+    let rollback = RollBackPlan {
         plan: failed.id,
         nodes: None,
         data: Default::default(),
     };
     assert_eq!(
-        log.apply_as_operator(back.into()),
+        log.apply_as_operator(rollback.into()),
         Err(Refusal::PastNoReturn { plan: PLAN })
     );
 }
@@ -289,7 +289,7 @@ fn later_release_inherits_irreversibility_for_unmigrated_nodes() {
             ExecutePlan {
                 plan,
                 revision,
-                basis,
+                preview_digest: basis,
             }
             .into(),
         )

@@ -22,7 +22,7 @@ use crate::state_machine::commands::{
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{
-    ALLOWED, PLAN, TestCluster, execute, healthy, new, old, spec,
+    ALLOWED_URL, PLAN, TestCluster, execute, healthy, new_binary, old_binary, spec,
 };
 
 fn create() -> Command {
@@ -30,7 +30,7 @@ fn create() -> Command {
 }
 
 fn lift() -> Command {
-    let sha256 = new().digest;
+    let sha256 = new_binary().digest;
     Command::LiftQuarantine(LiftQuarantine { sha256 })
 }
 
@@ -40,12 +40,12 @@ fn ended_for(class: Class) -> TestCluster {
     let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
     fail_node(&mut log, class);
-    log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+    log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
     log.permit(3, PermitKind::Drain).unwrap();
     log.permit(3, PermitKind::Restart).unwrap();
-    log.node(3).database = healthy(old());
+    log.node(3).database = healthy(old_binary());
     let rejoin = Rejoin::Peers;
-    log.answer(3, IntentResult::RolledBack { rejoin }, true)
+    log.report_result(3, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
     assert_eq!(log.status(), Status::Failed);
     log
@@ -54,20 +54,20 @@ fn ended_for(class: Class) -> TestCluster {
 pub fn fail_node(log: &mut TestCluster, class: Class) {
     log.start_update(3);
     let database = &mut log.node(3).database;
-    *database = healthy(new());
+    *database = healthy(new_binary());
     database.healthy = false;
     let failed = IntentResult::Failed {
         step: Step::Verifying,
         class,
         detail: "it answered 503".to_owned(),
     };
-    log.answer(3, failed, true).unwrap();
+    log.report_result(3, failed, true).unwrap();
 }
 
 /// Inserts a trusted repository directly, as if it had been added before the plan.
 pub fn trust_repository(log: &mut TestCluster) -> Repository {
     let repository = Repository {
-        url: format!("{ALLOWED}releases"),
+        url: format!("{ALLOWED_URL}releases"),
         product: "aegis-server".to_owned(),
         root: "{}".to_owned(),
         metadata: Metadata::default(),
@@ -93,7 +93,7 @@ pub fn revoke(log: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
             snapshot: version,
             targets: version,
         },
-        revoked: BTreeMap::from([(new().digest, revocation)]),
+        revoked: BTreeMap::from([(new_binary().digest, revocation)]),
         offers: Vec::new(),
         advice: BTreeMap::new(),
     };
@@ -110,8 +110,8 @@ fn unhealthy_release_is_quarantined_until_lifted() {
     );
     assert_eq!(log.apply_as_operator(lift()), Ok(Reply::Done));
     assert!(log.apply_as_operator(create()).is_ok());
-    let again = log.apply_as_operator(lift());
-    assert!(matches!(again, Err(Refusal::NotQuarantined { .. })));
+    let repeated = log.apply_as_operator(lift());
+    assert!(matches!(repeated, Err(Refusal::NotQuarantined { .. })));
     // A version mismatch does not quarantine the release, so the operator can correct the version
     // immediately.
     let mut log = ended_for(Class::VersionMismatch);
@@ -120,20 +120,20 @@ fn unhealthy_release_is_quarantined_until_lifted() {
 
 #[test]
 fn rollback_target_is_never_quarantined() {
-    for (before, is_quarantined) in [(old(), true), (new(), false)] {
+    for (before, is_quarantined) in [(old_binary(), true), (new_binary(), false)] {
         let mut log = TestCluster::rolling(3, Strategy::default());
         log.progress(1).rollback_target = Some(before);
         fail_node(&mut log, Class::HealthGateFailed);
-        log.node(3).database = healthy(old());
-        log.apply_as_leader(log.grant(3, Purpose::Rollback { marked: true }, &[3]));
+        log.node(3).database = healthy(old_binary());
+        log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
         log.permit(3, PermitKind::Drain).unwrap();
         log.permit(3, PermitKind::Restart).unwrap();
         let rejoin = Rejoin::Peers;
-        log.answer(3, IntentResult::RolledBack { rejoin }, true)
+        log.report_result(3, IntentResult::RolledBack { rejoin }, true)
             .unwrap();
         assert_eq!(log.status(), Status::RolledBack);
         assert_eq!(
-            log.state.quarantine.contains_key(&new().digest),
+            log.state.quarantine.contains_key(&new_binary().digest),
             is_quarantined
         );
     }
@@ -165,7 +165,7 @@ fn revocation_during_update_rolls_back_and_blocks_permits() {
     log.permit(3, PermitKind::Drain).unwrap();
     revoke(&mut log, 1).unwrap();
     assert_eq!(log.status(), Status::RollingBack);
-    let class = log.plan().rollback.as_ref().map(|turn| turn.class);
+    let class = log.plan().rollback.as_ref().map(|cause| cause.class);
     assert_eq!(class, Some(Class::ReleaseRevoked));
     assert!(log.permit(3, PermitKind::Restart).is_err());
 }
@@ -192,16 +192,25 @@ fn revocation_survives_older_metadata_and_manual_quarantine() {
     let missing = revoke(&mut log, 1);
     assert_eq!(missing, Err(Refusal::NoRepository));
     trust_repository(&mut log);
-    let by_hand = Command::QuarantineRelease(QuarantineRelease {
-        sha256: new().digest,
+    let manual_quarantine = Command::QuarantineRelease(QuarantineRelease {
+        sha256: new_binary().digest,
         version: "1.1.0".to_owned(),
     });
-    assert_eq!(log.apply_as_operator(by_hand.clone()), Ok(Reply::Done));
-    assert_eq!(log.apply_as_operator(by_hand.clone()), Ok(Reply::Unchanged));
+    assert_eq!(
+        log.apply_as_operator(manual_quarantine.clone()),
+        Ok(Reply::Done)
+    );
+    assert_eq!(
+        log.apply_as_operator(manual_quarantine.clone()),
+        Ok(Reply::Unchanged)
+    );
     revoke(&mut log, 5).unwrap();
-    let cause = |log: &TestCluster| log.state.quarantine[&new().digest].cause.clone();
+    let cause = |log: &TestCluster| log.state.quarantine[&new_binary().digest].cause.clone();
     assert_eq!(cause(&log), Cause::Revoked);
-    assert_eq!(log.apply_as_operator(by_hand), Ok(Reply::Unchanged));
+    assert_eq!(
+        log.apply_as_operator(manual_quarantine),
+        Ok(Reply::Unchanged)
+    );
     assert_eq!(revoke(&mut log, 4), Ok(Reply::Unchanged));
     let stored = log.state.repositories[&()].metadata.versions;
     assert_eq!((stored.timestamp, cause(&log)), (5, Cause::Revoked));
@@ -217,7 +226,7 @@ fn repository_change_needs_idle_cluster_and_keeps_window() {
     let mut log = TestCluster::staging(3, Strategy::default());
     let repository = trust_repository(&mut log);
     let trust = |url: &str| {
-        let url = format!("{ALLOWED}{url}");
+        let url = format!("{ALLOWED_URL}{url}");
         let repository = Repository {
             url,
             ..repository.clone()

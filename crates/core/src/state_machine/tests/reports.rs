@@ -13,7 +13,9 @@ use crate::plans::progress::Step;
 use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::test_log::{PLAN, TestCluster, healthy, name, new, old, updated};
+use crate::state_machine::test_log::{
+    PLAN, TestCluster, healthy, name, new_binary, old_binary, updated,
+};
 
 /// A strategy that pauses on a failure, so that the failed node's status can be inspected.
 fn pausing() -> Strategy {
@@ -40,20 +42,26 @@ fn rolling_back() -> TestCluster {
     }))
     .unwrap();
     let marked = false;
-    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked }, &[]));
+    log.apply_as_leader(log.grant(
+        2,
+        Purpose::Rollback {
+            is_unhealthy: marked,
+        },
+        &[],
+    ));
     log
 }
 
 fn returned() -> IntentResult {
     let reason = "no permit".to_owned();
-    IntentResult::Returned { reason }
+    IntentResult::GrantReturned { reason }
 }
 
 #[test]
 fn foreign_and_stale_reports_are_rejected() {
     let mut log = granted();
     let node = log.node(2).clone();
-    let seen = |sequence, generation, report| {
+    let observe = |sequence, generation, report| {
         Command::Observe(Observation {
             node: name(2),
             generation,
@@ -71,19 +79,22 @@ fn foreign_and_stale_reports_are_rejected() {
     };
     let foreign = Refusal::ForeignReport { node: name(2) };
     assert_eq!(
-        log.rejection(3, seen(next, newest, entered())),
+        log.rejection(3, observe(next, newest, entered())),
         Some(foreign)
     );
     let stale = Refusal::StaleReport { node: name(2) };
-    let repeated = log.rejection(2, seen(node.sequence, newest, entered()));
+    let repeated = log.rejection(2, observe(node.sequence, newest, entered()));
     assert_eq!(repeated, Some(stale));
-    let of_another = |generation, report| {
-        let refused = log.rejection(2, seen(next, generation, report));
+    let is_stale_generation = |generation, report| {
+        let refused = log.rejection(2, observe(next, generation, report));
         matches!(refused, Some(Refusal::StaleGeneration { .. }))
     };
-    assert!(of_another(newest.next(), entered()) && of_another(newest.next(), changed()));
-    assert!(of_another(older, entered()) && !of_another(older, changed()));
-    assert!(!of_another(newest, entered()) && !of_another(newest, changed()));
+    assert!(
+        is_stale_generation(newest.next(), entered())
+            && is_stale_generation(newest.next(), changed())
+    );
+    assert!(is_stale_generation(older, entered()) && !is_stale_generation(older, changed()));
+    assert!(!is_stale_generation(newest, entered()) && !is_stale_generation(newest, changed()));
 }
 
 #[test]
@@ -95,7 +106,7 @@ fn step_report_must_match_intent() {
     log.report(2, Report::Entered(Step::Staging)).unwrap();
     assert_eq!(log.node_status(2), "Staging");
     let mut answered = granted();
-    answered.answer(2, returned(), false).unwrap();
+    answered.report_result(2, returned(), false).unwrap();
     answered.report(2, Report::Entered(Step::Draining)).unwrap();
     assert_eq!(
         (answered.node_status(2).as_str(), answered.facts.len()),
@@ -106,31 +117,34 @@ fn step_report_must_match_intent() {
 #[test]
 fn answer_for_wrong_goal_fails_node() {
     let other = Class::VersionMismatch;
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     let back = || IntentResult::RolledBack { rejoin };
-    let after = |mut log: TestCluster, answer| {
-        log.answer(2, answer, true).unwrap();
+    let status_after = |mut log: TestCluster, answer| {
+        log.report_result(2, answer, true).unwrap();
         log.node_status(2)
     };
     let staging = || TestCluster::staging(3, pausing());
     assert_eq!(
-        after(granted(), IntentResult::Staged),
+        status_after(granted(), IntentResult::Staged),
         format!("Failed {other}")
     );
-    assert_eq!(after(granted(), back()), format!("Failed {other}"));
-    assert_eq!(after(granted(), returned()), "Staged");
-    assert_eq!(after(granted(), IntentResult::Reverted), "Staged");
+    assert_eq!(status_after(granted(), back()), format!("Failed {other}"));
+    assert_eq!(status_after(granted(), returned()), "Staged");
+    assert_eq!(status_after(granted(), IntentResult::Reverted), "Staged");
     let mut log = staging();
-    log.answer(2, returned(), false).unwrap();
+    log.report_result(2, returned(), false).unwrap();
     assert_eq!(log.status().name(), "Failed", "no node got a permit");
     assert_eq!(log.node_status(2), format!("Failed {other}"));
     let needs = format!("NeedsOperator {other}");
-    assert_eq!(after(rolling_back(), updated()), needs);
-    assert_eq!(after(rolling_back(), IntentResult::Staged), needs);
-    assert_eq!(after(rolling_back(), returned()), "RollingBack");
-    assert_eq!(after(rolling_back(), IntentResult::Reverted), "RollingBack");
+    assert_eq!(status_after(rolling_back(), updated()), needs);
+    assert_eq!(status_after(rolling_back(), IntentResult::Staged), needs);
+    assert_eq!(status_after(rolling_back(), returned()), "RollingBack");
     assert_eq!(
-        after(rolling_back(), IntentResult::Recovered),
+        status_after(rolling_back(), IntentResult::Reverted),
+        "RollingBack"
+    );
+    assert_eq!(
+        status_after(rolling_back(), IntentResult::Recovered),
         "RollingBack"
     );
 }
@@ -139,7 +153,7 @@ fn answer_for_wrong_goal_fails_node() {
 fn answer_detail_is_journaled() {
     let journaled_detail = |answer| {
         let mut log = granted();
-        log.answer(2, answer, true).unwrap();
+        log.report_result(2, answer, true).unwrap();
         let recorded = log.facts.into_iter().find_map(|fact| match fact {
             Fact::Answered { detail, .. } => Some(detail),
             _ => None,
@@ -160,7 +174,7 @@ fn answer_detail_is_journaled() {
 
 #[test]
 fn success_requires_healthy_target_digest_and_version() {
-    let new = healthy(new());
+    let new = healthy(new_binary());
     let invalid = [
         Database {
             healthy: false,
@@ -171,14 +185,14 @@ fn success_requires_healthy_target_digest_and_version() {
             ..new.clone()
         },
         Database {
-            digest: Some(old().digest),
+            digest: Some(old_binary().digest),
             ..new.clone()
         },
     ];
-    let after = |database| {
+    let status_after = |database| {
         let mut log = granted();
         log.node(2).database = database;
-        log.answer(2, updated(), true).unwrap();
+        log.report_result(2, updated(), true).unwrap();
         log.node_status(2)
     };
     let with_v = Database {
@@ -186,31 +200,31 @@ fn success_requires_healthy_target_digest_and_version() {
         ..new.clone()
     };
     assert_eq!(
-        (after(new), after(with_v)),
+        (status_after(new), status_after(with_v)),
         ("Updated".into(), "Updated".into())
     );
     for database in invalid {
         let failed = format!("Failed {}", Class::HealthGateFailed);
-        assert_eq!(after(database.clone()), failed, "{database:?}");
+        assert_eq!(status_after(database.clone()), failed, "{database:?}");
     }
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     let mut back = rolling_back();
-    back.answer(2, IntentResult::RolledBack { rejoin }, true)
+    back.report_result(2, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
     assert_eq!(
         back.node_status(2),
         format!("NeedsOperator {}", Class::HealthGateFailed)
     );
     let mut back = rolling_back();
-    back.node(2).database = healthy(old());
-    back.answer(2, IntentResult::RolledBack { rejoin }, true)
+    back.node(2).database = healthy(old_binary());
+    back.report_result(2, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
     assert_eq!(back.node_status(2), "RolledBack");
 }
 
 #[test]
 fn slot_is_freed_if_serving_or_untouched() {
-    let old = healthy(old());
+    let old = healthy(old_binary());
     let unhealthy = Database {
         healthy: false,
         ..old.clone()
@@ -257,11 +271,11 @@ fn slot_is_freed_if_serving_or_untouched() {
     for (database, acted, held) in cases {
         let mut log = granted();
         log.node(2).database = database.clone();
-        log.answer(2, returned(), acted).unwrap();
+        log.report_result(2, returned(), acted).unwrap();
         assert_eq!(log.holds_slot(2), held, "{database:?}, acted: {acted}");
         // A later report for the same generation can still free the slot.
         log.node(2).database = old.clone();
-        log.answer(2, returned(), acted).unwrap();
+        log.report_result(2, returned(), acted).unwrap();
         assert!(!log.holds_slot(2));
     }
 }
@@ -272,7 +286,7 @@ fn external_change_pauses_plan_once() {
     let notice = || Report::Noticed(Notice::ExternalChange { detail: detail() });
     let mut log = granted();
     log.report(3, notice()).unwrap();
-    assert_eq!(log.node(3).drifted, Some(detail()));
+    assert_eq!(log.node(3).drift, Some(detail()));
     assert!(matches!(
         log.status(),
         PlanStatus::Paused {
@@ -281,9 +295,9 @@ fn external_change_pauses_plan_once() {
         }
     ));
     log.report(2, notice()).unwrap();
-    assert_eq!(log.node(2).drifted, Some(detail()));
+    assert_eq!(log.node(2).drift, Some(detail()));
     let mut noticed = TestCluster::rolling(3, pausing());
-    noticed.plan().notice_until_run_ms = Some(9_000);
+    noticed.plan().rollback_notice_until_run_ms = Some(9_000);
     noticed.report(3, notice()).unwrap();
     assert!(matches!(
         noticed.status(),

@@ -9,7 +9,7 @@ use crate::plans::strategy::Strategy;
 use crate::state_machine::commands::{Command, HoldRolls, Purpose, RollBackPlan};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::test_log::{
-    PLAN, TestCluster, execute, healthy, name, old, release, spec, updated,
+    PLAN, TestCluster, execute, healthy, name, old_binary, release, spec, updated,
 };
 
 fn create_restart_plan() -> Command {
@@ -31,38 +31,43 @@ fn restart_targets_each_nodes_running_binary() {
     log.apply_as_operator(execute()).unwrap();
     assert_eq!(log.plan().kind, Kind::Restart);
     for number in 1..=3 {
-        let rollback_target = if number == 3 { other.clone() } else { old() };
+        let rollback_target = if number == 3 {
+            other.clone()
+        } else {
+            old_binary()
+        };
         assert_eq!(log.progress(number).target, Some(rollback_target.clone()));
         let report = Report::Preflight { rollback_target };
         log.report(number, report).unwrap();
-        log.answer(number, IntentResult::Staged, false).unwrap();
+        log.report_result(number, IntentResult::Staged, false)
+            .unwrap();
     }
     // Record a failed leadership transfer, so that the leader's node can be restarted too.
     log.state.head.term.handoff_failed = true;
     for number in [2, 3, 1] {
         log.start_update(number);
         assert!(log.node(number).intent.as_ref().unwrap().restart);
-        log.answer(number, updated(), true).unwrap();
+        log.report_result(number, updated(), true).unwrap();
     }
     assert_eq!(log.status(), Status::Completed);
     let (plan, nodes) = (PLAN, None);
-    let back = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
+    let rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
     }));
-    assert_eq!(back, Err(Refusal::NothingToRollBack { plan: PLAN }));
+    assert_eq!(rollback, Err(Refusal::NothingToRollBack { plan: PLAN }));
 }
 
 #[test]
 fn restart_rejects_node_with_unknown_version() {
     let mut log = TestCluster::with_nodes(3);
-    let silent = Database {
+    let unknown_version = Database {
         version: None,
         healthy: false,
         ..healthy(release().binary())
     };
-    log.node(2).database = silent;
+    log.node(2).database = unknown_version;
     log.apply_as_operator(create_restart_plan()).unwrap();
     let refused = log.apply_as_operator(execute());
     let is_named = |refusal: &Refusal| match refusal {
@@ -80,10 +85,11 @@ fn hold_blocks_restart() {
     log.apply_as_operator(create_restart_plan()).unwrap();
     log.apply_as_operator(execute()).unwrap();
     for number in 1..=3 {
-        let rollback_target = old();
+        let rollback_target = old_binary();
         let report = Report::Preflight { rollback_target };
         log.report(number, report).unwrap();
-        log.answer(number, IntentResult::Staged, false).unwrap();
+        log.report_result(number, IntentResult::Staged, false)
+            .unwrap();
     }
     let hold = HoldRolls { ttl_ms: 60_000 };
     log.apply_as_operator(Command::HoldRolls(hold)).unwrap();

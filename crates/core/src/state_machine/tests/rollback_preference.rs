@@ -79,7 +79,7 @@ fn revoked_release_rolls_back_per_scope_except_hard_fork() {
     log.plan().strategy.hard_fork = false;
 
     log.apply_as_leader(RollBackRevoked { plan: PLAN }.into());
-    let back = log.state.live_plan().unwrap().id;
+    let back = log.state.active_plan().unwrap().id;
     log.state.plans.get_mut(&back).unwrap().status = Status::Failed;
     assert_eq!(due(&log), None, "each node should get only one attempt");
     set_preference(&mut log, 3, Automatic);

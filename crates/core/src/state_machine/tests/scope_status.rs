@@ -13,12 +13,14 @@ use crate::state_machine::scope_status::Transition::{
     AwaitingCutover, CuttingOver, Idle, RollingBack,
 };
 use crate::state_machine::scope_status::{PRODUCT, Residency, ScopeStatus, Transition};
-use crate::state_machine::test_log::{PLAN, TestCluster, execute, healthy, name, new, old, spec};
+use crate::state_machine::test_log::{
+    PLAN, TestCluster, execute, healthy, name, new_binary, old_binary, spec,
+};
 
 fn status_of(log: &TestCluster, nodes: impl IntoIterator<Item = u64>) -> (Residency, Transition) {
     let nodes: BTreeSet<_> = nodes.into_iter().map(name).collect();
-    let standing = ScopeStatus::of(&log.state, &nodes);
-    (standing.residency, standing.transition)
+    let status = ScopeStatus::compute(&log.state, &nodes);
+    (status.residency, status.transition)
 }
 
 fn create(log: &mut TestCluster) {
@@ -49,12 +51,18 @@ fn status_follows_update_and_rollback() {
     });
     log.apply_as_operator(roll_back).unwrap();
     assert_eq!(status_of(&log, 1..=3), (Coexisting, RollingBack));
-    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked: false }, &[]));
-    log.node(2).database = healthy(old());
-    log.answer(
+    log.apply_as_leader(log.grant(
+        2,
+        Purpose::Rollback {
+            is_unhealthy: false,
+        },
+        &[],
+    ));
+    log.node(2).database = healthy(old_binary());
+    log.report_result(
         2,
         IntentResult::RolledBack {
-            rejoin: Rejoin::Own,
+            rejoin: Rejoin::SelfCheck,
         },
         true,
     )
@@ -115,30 +123,40 @@ fn every_edge_of_residency_and_transition_is_taken() {
     let mut taken = BTreeSet::new();
     let mut take = |mut log: TestCluster, event, act: &dyn Fn(&mut TestCluster)| {
         let scope = (2..=4).map(name).collect();
-        let from = ScopeStatus::of(&log.state, &scope).name();
+        let from = ScopeStatus::compute(&log.state, &scope).name();
         act(&mut log);
-        taken.insert((from, event, ScopeStatus::of(&log.state, &scope).name()));
+        taken.insert((from, event, ScopeStatus::compute(&log.state, &scope).name()));
     };
     let with = |transition, second: &Database, third: &Database| {
         let mut log = cluster_in(transition);
         (log.node(2).database, log.node(3).database) = (second.clone(), third.clone());
         log
     };
-    let (on_old, on_new, down) = (healthy(old()), healthy(new()), Database::default());
+    let (on_old, on_new, down) = (
+        healthy(old_binary()),
+        healthy(new_binary()),
+        Database::default(),
+    );
     for (second, third) in [(&on_old, &on_old), (&on_new, &on_old), (&on_new, &on_new)] {
-        let at = |transition| with(transition, second, third);
-        take(at(AwaitingCutover), "execute", &|log| {
+        let cluster_at = |transition| with(transition, second, third);
+        take(cluster_at(AwaitingCutover), "execute", &|log| {
             log.apply_as_operator(execute()).unwrap();
         });
-        take(at(AwaitingCutover), "cancelled", &cancel);
-        take(at(CuttingOver), "turn", &roll_back);
-        take(at(CuttingOver), "end", &cancel);
-        take(at(Idle), "roll_back", &roll_back);
-        take(at(RollingBack), "end", &|log| {
-            log.apply_as_leader(log.grant(4, Purpose::Rollback { marked: false }, &[]));
-            log.node(4).database.installed = Some(old().digest);
-            let rejoin = Rejoin::Own;
-            log.answer(4, IntentResult::RolledBack { rejoin }, true)
+        take(cluster_at(AwaitingCutover), "cancelled", &cancel);
+        take(cluster_at(CuttingOver), "turn", &roll_back);
+        take(cluster_at(CuttingOver), "end", &cancel);
+        take(cluster_at(Idle), "roll_back", &roll_back);
+        take(cluster_at(RollingBack), "end", &|log| {
+            log.apply_as_leader(log.grant(
+                4,
+                Purpose::Rollback {
+                    is_unhealthy: false,
+                },
+                &[],
+            ));
+            log.node(4).database.installed = Some(old_binary().digest);
+            let rejoin = Rejoin::SelfCheck;
+            log.report_result(4, IntentResult::RolledBack { rejoin }, true)
                 .unwrap();
         });
     }
@@ -152,7 +170,7 @@ fn every_edge_of_residency_and_transition_is_taken() {
             }
         }
     }
-    let drawn = PRODUCT.iter();
-    let drawn = drawn.map(|(from, event, to)| (from.to_string(), *event, to.to_string()));
-    assert_eq!(taken, drawn.collect());
+    let expected = PRODUCT.iter();
+    let expected = expected.map(|(from, event, to)| (from.to_string(), *event, to.to_string()));
+    assert_eq!(taken, expected.collect());
 }

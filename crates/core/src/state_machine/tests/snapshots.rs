@@ -19,7 +19,7 @@ use crate::state_machine::commands::{
 };
 use crate::state_machine::managed_state::digest as records;
 use crate::state_machine::refusal::Refusal;
-use crate::state_machine::snapshots::{begun_at, fence};
+use crate::state_machine::snapshots::{fence, fenced_at};
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, spec};
 
@@ -41,7 +41,7 @@ fn found(log: &mut TestCluster, snapshot: SnapshotId, member: u64, found: Digest
     let approve = ApproveSnapshot {
         snapshot,
         node,
-        found,
+        digest: found,
         signed: None,
     };
     log.apply_as_member(member, Command::ApproveSnapshot(approve))
@@ -65,7 +65,7 @@ fn create() -> Command {
 fn matching_majority_commits_snapshot_and_flags_mismatch() {
     let mut log = TestCluster::with_nodes(3);
     let id = propose(&mut log, None);
-    assert_eq!(begun_at(&log.state, log.state.head.applied), Some(id));
+    assert_eq!(fenced_at(&log.state, log.state.head.applied), Some(id));
     let digest = records(&log.state).unwrap();
     let fenced = log.apply_as_operator(create());
     assert!(
@@ -134,16 +134,17 @@ fn snapshot_waits_for_slots_and_earlier_snapshots() {
     let slot = Slot {
         plan: PLAN,
         was_healthy: true,
-        ran: None,
+        initial_digest: None,
         since_run_ms: 0,
     };
-    let held = |log: &mut TestCluster, slot| log.state.nodes.get_mut(&name(2)).unwrap().slot = slot;
-    held(&mut log, Some(slot));
+    let set_slot =
+        |log: &mut TestCluster, slot| log.state.nodes.get_mut(&name(2)).unwrap().slot = slot;
+    set_slot(&mut log, Some(slot));
     let (first, second) = (propose(&mut log, None), propose(&mut log, None));
     assert!(fence(&log.state).is_none());
     // An active plan that holds no slot does not block a snapshot. It may wait hours for its
     // window.
-    held(&mut log, None);
+    set_slot(&mut log, None);
     advance_time(&mut log, 1);
     assert_eq!(fence(&log.state).map(|fenced| fenced.id), Some(first));
     let abort = Command::AbortSnapshot(AbortSnapshot { snapshot: first });
@@ -243,7 +244,7 @@ fn snapshot_approvals_are_signed_and_journaled() {
         let mut approval = ApproveSnapshot {
             snapshot,
             node: name(number.into()),
-            found,
+            digest: found,
             signed: None,
         };
         let statement = approval.statement(&log.state).unwrap();
@@ -258,7 +259,7 @@ fn snapshot_approvals_are_signed_and_journaled() {
         ..approval(&log, 2, 2, right)
     };
     let changed = ApproveSnapshot {
-        found: wrong,
+        digest: wrong,
         ..approval(&log, 2, 2, right)
     };
     for forged in [unsigned, changed, approval(&log, 2, 1, right)] {

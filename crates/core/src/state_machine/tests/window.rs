@@ -67,7 +67,13 @@ fn closed_window_suspends_deadline_and_allows_rollback() {
         data: Default::default(),
     }))
     .unwrap();
-    log.apply_as_leader(log.grant(2, Purpose::Rollback { marked: false }, &[]));
+    log.apply_as_leader(log.grant(
+        2,
+        Purpose::Rollback {
+            is_unhealthy: false,
+        },
+        &[],
+    ));
 }
 
 #[test]
@@ -81,10 +87,11 @@ fn window_can_be_overridden_but_databases_gate_cannot() {
             withdrawn,
         })
     };
-    let pass = |gate| override_gate(gate, false);
-    log.apply_as_operator(pass(Gate::Window)).unwrap();
+    let enable_override = |gate| override_gate(gate, false);
+    log.apply_as_operator(enable_override(Gate::Window))
+        .unwrap();
     assert_eq!(
-        log.apply_as_operator(pass(Gate::Window)),
+        log.apply_as_operator(enable_override(Gate::Window)),
         Ok(Reply::Unchanged)
     );
     assert_eq!(blocking_gate(&mut log, 2), None);
@@ -94,7 +101,7 @@ fn window_can_be_overridden_but_databases_gate_cannot() {
     assert_eq!(blocking_gate(&mut log, 2), Some(Gate::Window));
     let gate = Gate::Databases;
     assert_eq!(
-        log.apply_as_operator(pass(gate)),
+        log.apply_as_operator(enable_override(gate)),
         Err(Refusal::GateNeeded { gate })
     );
 }

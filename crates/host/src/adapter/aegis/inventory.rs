@@ -14,7 +14,7 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 
 use super::Aegis;
-use crate::adapter::json_summary::{Summary, Unordered};
+use crate::adapter::json_summary::{Summary, UnorderedDigest};
 use crate::adapter::{Error, REPLICATED_MODEL, json_summary, request};
 use crate::inventory::{Count, Inventory, Items};
 
@@ -34,7 +34,7 @@ pub const LIMITS: &str = "Aegis does not store streams or transit keys, so every
 /// peers does not set it. The daemon's requests rotate through an address range that is reserved
 /// for documentation. They therefore do not use up the peers' allowance, and rarely reach the limit
 /// themselves.
-pub fn forwarded_for() -> String {
+pub fn next_forwarded_for() -> String {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     format!("198.51.100.{}", NEXT.fetch_add(1, Ordering::Relaxed))
 }
@@ -56,10 +56,10 @@ impl Aegis {
     /// Counts every model. A model that cannot be counted carries the reason.
     pub async fn inventory(&self) -> Inventory {
         let (sql, keys, documents, vault) = tokio::join!(
-            self.tables(&self.settings.address),
-            self.total("/api/v1/admin/database?local=true", "total_keys", "keys"),
-            self.collections(),
-            self.total("/api/v1/vault/status", "secret_count", "vault"),
+            self.count_table_rows(&self.settings.address),
+            self.fetch_count("/api/v1/admin/database?local=true", "total_keys", "keys"),
+            self.count_documents(),
+            self.fetch_count("/api/v1/vault/status", "secret_count", "vault"),
         );
         let exact = |items: Result<Items, String>| items.map_or_else(Count::Unknown, Count::Exact);
         let counts = [
@@ -72,24 +72,24 @@ impl Aegis {
         let mut inventory = Inventory(counts.into());
         // A server that fails all the cheap requests is not sent the expensive ones.
         if inventory.is_usable() {
-            let points = self.points().await;
+            let points = self.count_points().await;
             let points = points.map_or_else(Count::Unknown, Count::Approximate);
             inventory.0.insert("timeseries".to_owned(), points);
             inventory
                 .0
-                .insert("graph".to_owned(), exact(self.graph().await));
+                .insert("graph".to_owned(), exact(self.count_graph().await));
         }
         inventory
     }
 
     /// Checks with one cheap request that the server can be counted.
     pub async fn probe_inventory(&self) -> Result<(), String> {
-        let counted = self.collections().await;
+        let counted = self.count_documents().await;
         counted.map(drop).map_err(|_| "failed to list the database's collections; if it requires a login, set `database.credentials_file`".to_owned())
     }
 
     /// Returns the row counts of the server at `address`.
-    pub async fn tables(&self, address: &str) -> Result<Items, String> {
+    pub async fn count_table_rows(&self, address: &str) -> Result<Items, String> {
         let response = self.get(address, TABLES).await?;
         named_counts(&response["tables"], "row_count")
     }
@@ -104,35 +104,38 @@ impl Aegis {
 
     /// Hashes every record of a model. Returns an error if the API does not expose all of them.
     pub async fn content_digest(&self, model: &str, data_dir: &Path) -> Result<Digest, String> {
-        let mut sum = Unordered::default();
+        let mut sum = UnorderedDigest::default();
         match model {
             "keys" => {
                 let path = format!("/api/v1/kv/keys?limit={}", u32::MAX);
-                sum.add("", field(&self.stream(&path, None).await?, "keys")?.digest);
+                sum.add(
+                    "",
+                    field(&self.fetch_summary(&path, None).await?, "keys")?.digest,
+                );
             }
             "graph" => {
-                let graph = self.stream("/api/v1/graph/data", None).await?;
+                let graph = self.fetch_summary("/api/v1/graph/data", None).await?;
                 for part in ["nodes", "edges"] {
                     sum.add(part, field(&graph, part)?.digest);
                 }
             }
             "documents" => {
-                for name in self.collections().await?.keys() {
+                for name in self.count_documents().await?.keys() {
                     let path = format!("/api/v1/documents/collections/{}/documents", escape(name));
                     sum.add(
                         name,
-                        field(&self.stream(&path, None).await?, "documents")?.digest,
+                        field(&self.fetch_summary(&path, None).await?, "documents")?.digest,
                     );
                 }
             }
             REPLICATED_MODEL if has_only_default_database(data_dir) => {
-                for name in self.tables(&self.settings.address).await?.keys() {
+                for name in self.count_table_rows(&self.settings.address).await?.keys() {
                     // The name becomes part of a statement, and Aegis does not accept quoted names.
                     if !name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
                         return Err(format!("table {name} cannot be queried"));
                     }
                     let query = json!({ "sql": format!("SELECT * FROM {name}") });
-                    let rows = self.stream("/api/v1/query", Some(&query)).await?;
+                    let rows = self.fetch_summary("/api/v1/query", Some(&query)).await?;
                     sum.add(name, field(&rows, "data")?.digest);
                 }
             }
@@ -142,13 +145,13 @@ impl Aegis {
     }
 
     /// Reads one number from `field` of the response, and returns it as the count of `item`.
-    async fn total(&self, path: &str, field: &str, item: &str) -> Result<Items, String> {
+    async fn fetch_count(&self, path: &str, field: &str, item: &str) -> Result<Items, String> {
         let count = self.get(&self.settings.address, path).await?[field].as_u64();
         let count = count.ok_or_else(|| format!("the response has no {field}"))?;
         Ok([(item.to_owned(), count)].into())
     }
 
-    async fn collections(&self) -> Result<Items, String> {
+    async fn count_documents(&self) -> Result<Items, String> {
         let path = "/api/v1/documents/collections";
         named_counts(
             &self.get(&self.settings.address, path).await?,
@@ -156,14 +159,14 @@ impl Aegis {
         )
     }
 
-    async fn graph(&self) -> Result<Items, String> {
-        let graph = self.stream("/api/v1/graph/data", None).await?;
+    async fn count_graph(&self) -> Result<Items, String> {
+        let graph = self.fetch_summary("/api/v1/graph/data", None).await?;
         let count = |part: &str| Ok((part.to_owned(), field(&graph, part)?.length.unwrap_or(0)));
         ["nodes", "edges"].into_iter().map(count).collect()
     }
 
     /// Counts the last 24 hours of each registered metric.
-    async fn points(&self) -> Result<Items, String> {
+    async fn count_points(&self) -> Result<Items, String> {
         let path = "/api/v1/timeseries/metrics";
         let metrics = self.get(&self.settings.address, path).await?;
         let metrics = metrics.as_array().ok_or("the response is not a list")?;
@@ -171,7 +174,7 @@ impl Aegis {
         for name in metrics.iter().filter_map(|metric| metric["name"].as_str()) {
             let query = json!({ "metric": name });
             let series = self
-                .stream("/api/v1/timeseries/query", Some(&query))
+                .fetch_summary("/api/v1/timeseries/query", Some(&query))
                 .await?;
             let points = field(&series, "points_returned")?.number;
             items.insert(name.to_owned(), points.unwrap_or(0));
@@ -188,17 +191,17 @@ impl Aegis {
     }
 
     /// Sends a GET, or a POST of `body`, and summarizes a response of any size.
-    async fn stream(
+    async fn fetch_summary(
         &self,
         path: &str,
         body: Option<&Value>,
     ) -> Result<BTreeMap<String, Summary>, String> {
-        let response = self.open(path, body).await;
-        json_summary::of_response(response.map_err(|error| error.to_string())?).await
+        let response = self.send_streaming(path, body).await;
+        json_summary::summarize_response(response.map_err(|error| error.to_string())?).await
     }
 
     /// Sends the request without reading the response body. After a 401, logs in and retries once.
-    async fn open(&self, path: &str, body: Option<&Value>) -> Result<Response, Error> {
+    async fn send_streaming(&self, path: &str, body: Option<&Value>) -> Result<Response, Error> {
         let address = &self.settings.address;
         let url = self.url(address, path);
         let send = async || {
@@ -238,7 +241,7 @@ impl Aegis {
 
 fn with_count_options(request: RequestBuilder) -> RequestBuilder {
     request
-        .header("x-forwarded-for", forwarded_for())
+        .header("x-forwarded-for", next_forwarded_for())
         .timeout(COUNT_TIMEOUT)
 }
 

@@ -37,7 +37,8 @@ pub struct Settings {
     pub advertised: Option<String>,
     pub timeout: Duration,
     /// Enables HTTPS. A PEM file with the certificate to trust: the database's own or its CA's.
-    pub authority: Option<PathBuf>,
+    #[serde(rename = "authority")]
+    pub ca_file: Option<PathBuf>,
     /// The name in the certificate, if it differs from the host in `address`.
     pub tls_name: Option<String>,
     pub rejoin_evidence: RejoinEvidence,
@@ -92,15 +93,16 @@ pub struct Aegis {
 
 impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
-        let trust = match &settings.authority {
+        let trust = match &settings.ca_file {
             Some(path) => {
                 let invalid = |why: String| Error::BadSetting {
                     setting: "ca_file",
                     why: format!("points to an unusable file, {}: {why}", path.display()),
                 };
                 let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-                let named = TrustedCertificates::from_pem(&pem, settings.tls_name.as_deref());
-                TlsTrust::Custom(named.map_err(invalid)?)
+                let certificates =
+                    TrustedCertificates::from_pem(&pem, settings.tls_name.as_deref());
+                TlsTrust::Custom(certificates.map_err(invalid)?)
             }
             None => TlsTrust::NoCertificates,
         };
@@ -112,7 +114,7 @@ impl Aegis {
         }
         Ok(Self {
             client: request::client(settings.timeout, trust)?,
-            scheme: if settings.authority.is_some() {
+            scheme: if settings.ca_file.is_some() {
                 "https"
             } else {
                 "http"
@@ -179,16 +181,16 @@ impl Aegis {
             ..
         } = &self.settings;
         let address = advertised.as_ref().unwrap_or(address);
-        let own = rows
+        let local_row = rows
             .iter()
             .filter(|row| row["id"] == node_id.as_str() || row["address"] == address.as_str());
-        let own = own.max_by_key(|row| row["last_seen"].as_u64());
-        let Some(own) = own else {
+        let local_row = local_row.max_by_key(|row| row["last_seen"].as_u64());
+        let Some(local_row) = local_row else {
             return Ok(None);
         };
-        let last_seen_ms = own["last_seen"].as_u64();
+        let last_seen_ms = local_row["last_seen"].as_u64();
         Ok(Some(PeerView {
-            online: own["status"] == "Online",
+            online: local_row["status"] == "Online",
             last_seen_ms: last_seen_ms
                 .ok_or_else(|| invalid_response("`last_seen` is not a number"))?,
         }))
@@ -372,7 +374,7 @@ mod tests {
             address: "127.0.0.1:1".to_owned(),
             node_id: "node-1".to_owned(),
             timeout: Duration::from_secs(1),
-            authority: None,
+            ca_file: None,
             tls_name: None,
             rejoin_evidence: RejoinEvidence::Peers,
             advertised: Default::default(),

@@ -35,7 +35,7 @@ impl Counter {
     }
 
     /// Validates the model's name, the file paths and the URL.
-    pub(super) fn check(&self, model: &str) -> Result<(), Error> {
+    pub(super) fn validate(&self, model: &str) -> Result<(), Error> {
         let is_inside =
             |path: &String| !path.split('/').any(|part| matches!(part, "" | "." | ".."));
         let why = if !is_model_name(model) {
@@ -43,7 +43,7 @@ impl Counter {
         } else if !self.files.iter().all(is_inside) {
             "needs `files` that are relative paths inside the data directory"
         } else {
-            return self.endpoint().check();
+            return self.endpoint().validate();
         };
         Err(Error::BadSetting {
             setting: "inventory",
@@ -52,7 +52,7 @@ impl Counter {
     }
 
     /// Extracts the count from a response. Returns `None` if `pointer` does not lead to a count.
-    pub(super) fn read(&self, model: &str, response: &Value) -> Option<Count> {
+    pub(super) fn extract_count(&self, model: &str, response: &Value) -> Option<Count> {
         let single = |count| [(model.to_owned(), count)].into();
         Some(Count::Exact(match response.pointer(&self.pointer)? {
             Value::Array(records) => single(records.len() as u64),
@@ -94,7 +94,7 @@ mod tests {
         let total = |pointer| {
             Some(
                 counter(pointer, "f")
-                    .read("keys", &response)?
+                    .extract_count("keys", &response)?
                     .items()?
                     .values()
                     .sum::<u64>(),
@@ -106,9 +106,12 @@ mod tests {
 
     #[test]
     fn files_must_be_inside_the_data_directory() {
-        assert!(counter("/n", "keys/a.db").check("keys").is_ok());
+        assert!(counter("/n", "keys/a.db").validate("keys").is_ok());
         for outside in ["/etc", "../x", "a/../..", "", "."] {
-            assert!(counter("/n", outside).check("keys").is_err(), "{outside}");
+            assert!(
+                counter("/n", outside).validate("keys").is_err(),
+                "{outside}"
+            );
         }
     }
 }

@@ -84,10 +84,10 @@ impl Http {
             &settings.backup,
         ];
         for endpoint in optional.into_iter().flatten().chain([&settings.health]) {
-            endpoint.check()?;
+            endpoint.validate()?;
         }
         for (model, counter) in &settings.inventory {
-            counter.check(model)?;
+            counter.validate(model)?;
         }
         let client = request::client(settings.timeout, TlsTrust::NoCertificates)?;
         Ok(Self { settings, client })
@@ -115,7 +115,7 @@ impl Http {
         for (model, counter) in self.counters() {
             let response = self.call(&counter.endpoint()).await;
             let count = match response.and_then(|response| response.json()) {
-                Ok(body) => counter.read(model, &body),
+                Ok(body) => counter.extract_count(model, &body),
                 Err(error) => Some(Count::Unknown(error.to_string())),
             };
             let missing =
@@ -236,7 +236,7 @@ impl Endpoint {
         })
     }
 
-    fn check(&self) -> Result<(), Error> {
+    fn validate(&self) -> Result<(), Error> {
         self.method()?;
         let url = url::Url::parse(&self.url).ok();
         let http = url.is_some_and(|url| matches!(url.scheme(), "http" | "https"));

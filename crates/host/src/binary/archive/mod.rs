@@ -27,7 +27,7 @@ use super::fetch::source::RELEASE_MAX;
 use super::install::copy::ThrottledWriter;
 use super::{ArchiveFault, Error, elf};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 const EXTENSIONS: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
 /// The magic bytes that identify an uncompressed tar archive.
@@ -65,9 +65,9 @@ pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
         [0x28, 0xb5, 0x2f, 0xfd] => Some(ArchiveFormat::Zstandard),
         [b'P', b'K', 3, 4] => Some(ArchiveFormat::Zip),
         _ => {
-            let mut mark = [0; TAR_MAGIC.len()];
-            file.read_exact_at(&mut mark, TAR_MAGIC_OFFSET).ok()?;
-            (mark == TAR_MAGIC).then_some(ArchiveFormat::Tar)
+            let mut magic = [0; TAR_MAGIC.len()];
+            file.read_exact_at(&mut magic, TAR_MAGIC_OFFSET).ok()?;
+            (magic == TAR_MAGIC).then_some(ArchiveFormat::Tar)
         }
     }
 }
@@ -79,7 +79,7 @@ pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
 /// as `installed` is selected.
 pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Result<Digest, Error> {
     files::run_blocking(move || {
-        let archive = File::open(&file).map_err(at("open", &file));
+        let archive = File::open(&file).map_err(io_context("open", &file));
         let archive = archive.map_err(Error::Staging)?;
         if !is_archive(&archive) {
             return Ok(digest);
@@ -97,7 +97,7 @@ pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Resul
         program
             .file
             .sync_all()
-            .map_err(at("sync", &program.path))
+            .map_err(io_context("sync", &program.path))
             .map_err(Error::Staging)?;
         files::rename_durably(&program.path, &path).map_err(Error::Staging)?;
         Ok(found)
@@ -122,14 +122,14 @@ pub fn extract_by_digest(
     if !is_archive(archive) {
         return Ok(None);
     }
-    let temp_path = files::beside(path, "", ".program");
+    let temp_path = files::sibling_path(path, "", ".program");
     let file = OpenOptions::new()
         .write(true)
         .create(true)
         .truncate(true)
         .mode(0o600)
         .open(&temp_path)
-        .map_err(at("create", &temp_path))
+        .map_err(io_context("create", &temp_path))
         .map_err(Error::Staging)?;
     let size = for_each_file(archive, |_, program| {
         file.set_len(0)?;
@@ -172,7 +172,7 @@ pub(super) fn classify_error(error: &io::Error, doing: &'static str, path: &Path
         let io = cause.downcast_ref::<io::Error>();
         if let Some(number) = io.and_then(io::Error::raw_os_error) {
             let system = io::Error::from_raw_os_error(number);
-            return Error::Staging(at(doing, path)(system));
+            return Error::Staging(io_context(doing, path)(system));
         }
         current = match io.and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
@@ -207,8 +207,8 @@ pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest),
     if let [only] = &programs[..] {
         return Ok(only.clone());
     }
-    let mut same = programs.iter().filter(|(name, _)| name.ends_with(called));
-    match (same.next(), same.next()) {
+    let mut matching = programs.iter().filter(|(name, _)| name.ends_with(called));
+    match (matching.next(), matching.next()) {
         (Some(found), None) => Ok(found.clone()),
         _ if programs.is_empty() => Err(SelectionError::NoBinary),
         _ => {

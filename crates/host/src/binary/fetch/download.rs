@@ -22,7 +22,7 @@ use super::source::{ArtifactSource, Limits, Transfer};
 use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 
 /// Capacity of the channel from the network to the disk: enough to keep both busy with little
 /// memory.
@@ -112,7 +112,7 @@ pub async fn find_local(directory: &Path, expected: &Digest) -> Result<Option<Do
 
 /// Removes the partial download for `path`. It is never reused, and it may have filled the disk.
 async fn remove_partial(path: &Path) {
-    let part = files::beside(path, ".", ".part");
+    let part = files::sibling_path(path, ".", ".part");
     let removed = files::run_blocking(move || files::remove_durably(&part)).await;
     if let Err(error) = removed {
         tracing::warn!(%error, "failed to remove a partial download");
@@ -125,7 +125,7 @@ async fn verified_size(path: &Path, expected: &Digest) -> Result<Option<u64>, Er
     files::run_blocking(move || {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(Error::Staging(at("stat", &path)(error))),
+            Err(error) => return Err(Error::Staging(io_context("stat", &path)(error))),
             Ok(metadata) => match verify::verify(&path, &expected) {
                 Ok(()) => {
                     // The process that renamed the file may have crashed before it synced the
@@ -150,14 +150,16 @@ async fn receive(
     limits: &Limits,
 ) -> Result<PartialFile, Error> {
     let (chunks, inbox) = mpsc::channel(CHUNKS_IN_FLIGHT);
-    let part = files::beside(path, ".", ".part");
+    let part = files::sibling_path(path, ".", ".part");
     let writer = tokio::task::spawn_blocking(move || write(part, inbox));
     let mut transfer = Transfer::new(source, limits, chunks);
     let sent = source.send(&mut transfer).await;
     drop(transfer);
     let written = match writer.await {
         Ok(written) => written,
-        Err(error) => Err(Error::Staging(at("write", path)(io::Error::other(error)))),
+        Err(error) => Err(Error::Staging(io_context("write", path)(io::Error::other(
+            error,
+        )))),
     };
     // A failed writer closes the channel, which stops the source. Report the writer's error first,
     // because it is the cause.
@@ -184,15 +186,17 @@ fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile
         .truncate(false)
         .mode(0o600)
         .open(&path)
-        .map_err(at("create", &path))
+        .map_err(io_context("create", &path))
         .map_err(Error::Staging)?;
     match file.try_lock() {
         Ok(()) => {}
         Err(TryLockError::WouldBlock) => return Err(Error::Busy { path }),
-        Err(TryLockError::Error(error)) => return Err(Error::Staging(at("lock", &path)(error))),
+        Err(TryLockError::Error(error)) => {
+            return Err(Error::Staging(io_context("lock", &path)(error)));
+        }
     }
     file.set_len(0)
-        .map_err(at("empty", &path))
+        .map_err(io_context("empty", &path))
         .map_err(Error::Staging)?;
     fail_point("download.created");
     let mut hasher = Sha256::new();
@@ -202,7 +206,7 @@ fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile
     while let Some(chunk) = chunks.blocking_recv() {
         throttled
             .write_all(&chunk)
-            .map_err(at("write", &path))
+            .map_err(io_context("write", &path))
             .map_err(Error::Staging)?;
         hasher.update(&chunk);
         is_web_page |= size == 0 && chunk.trim_ascii_start().starts_with(b"<");
@@ -249,7 +253,7 @@ impl PartialFile {
         fail_point("download.whole");
         self.file
             .sync_all()
-            .map_err(at("sync", &self.path))
+            .map_err(io_context("sync", &self.path))
             .map_err(Error::Staging)?;
         fail_point("download.synced");
         files::rename_durably(&self.path, &path).map_err(Error::Staging)?;

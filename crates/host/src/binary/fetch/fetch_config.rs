@@ -119,9 +119,9 @@ impl FetchConfig {
 
 impl Proxies {
     pub fn apply(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, Error> {
-        type Make = fn(&str) -> reqwest::Result<Proxy>;
-        let http: Make = |address| Proxy::http(address);
-        let https: Make = |address| Proxy::https(address);
+        type ProxyConstructor = fn(&str) -> reqwest::Result<Proxy>;
+        let http: ProxyConstructor = |address| Proxy::http(address);
+        let https: ProxyConstructor = |address| Proxy::https(address);
         let both = [(http, &self.http), (https, &self.https)];
         for (make, address) in both.into_iter().filter(|(_, address)| !address.is_empty()) {
             let proxy = make(address).map_err(|_| {
@@ -216,23 +216,23 @@ mod tests {
 
     #[test]
     fn configured_proxy_overrides_the_environment() {
-        let none = FetchConfig::default();
+        let unconfigured = FetchConfig::default();
         let own = FetchConfig {
             proxy: Some("http://u:horse@own:3128".to_owned()),
             ..FetchConfig::default()
         };
-        let usual = [
+        let environment = [
             ("https_proxy", "http://usual:8080"),
             ("NO_PROXY", "near.example"),
         ];
         let origin = "https://releases.example/a";
-        assert_eq!(resolve_proxy(&none, &[], origin), None);
+        assert_eq!(resolve_proxy(&unconfigured, &[], origin), None);
         assert_eq!(
-            resolve_proxy(&none, &usual, origin).as_deref(),
+            resolve_proxy(&unconfigured, &environment, origin).as_deref(),
             Some("usual:8080")
         );
         assert_eq!(
-            resolve_proxy(&own, &usual, origin).as_deref(),
+            resolve_proxy(&own, &environment, origin).as_deref(),
             Some("own:3128")
         );
         for direct in [
@@ -240,10 +240,10 @@ mod tests {
             "https://127.0.0.1:1/a",
             "http://localhost/a",
         ] {
-            assert_eq!(resolve_proxy(&own, &usual, direct), None, "{direct}");
+            assert_eq!(resolve_proxy(&own, &environment, direct), None, "{direct}");
         }
         assert_eq!(
-            resolve_proxy(&none, &usual, "http://releases.example/a"),
+            resolve_proxy(&unconfigured, &environment, "http://releases.example/a"),
             None
         );
     }

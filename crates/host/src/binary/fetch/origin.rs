@@ -24,7 +24,7 @@ use super::fetch_config::{FetchConfig, Proxies, ScopedHeader, headers_for};
 use super::fetch_error::{FetchError, endpoint_name};
 use super::source::{ArtifactSource, ByteCounter, FROM_ORIGIN, Transfer};
 use crate::binary::Error;
-use crate::files::at;
+use crate::files::io_context;
 
 /// Enough for a release page, its object store and a load balancer or two. More indicates a loop.
 const REDIRECTS_MAX: usize = 5;
@@ -115,7 +115,7 @@ impl Client {
         if origin.url.scheme() == "file" {
             let path = origin.url.to_file_path().unwrap_or_default();
             let metadata = tokio::fs::metadata(&path).await;
-            let metadata = metadata.map_err(at("stat", &path));
+            let metadata = metadata.map_err(io_context("stat", &path));
             return metadata
                 .map(|file| Some(file.len()))
                 .map_err(Error::Staging);
@@ -246,11 +246,11 @@ impl Origin<'_> {
 
     /// Streams the file over HTTP, and resumes with a range request if the connection breaks.
     async fn fetch(&self, to: &mut Transfer) -> Result<(), Error> {
-        let mut response = to.paced(self.request(Method::GET, 0)).await??;
+        let mut response = to.with_min_rate(self.request(Method::GET, 0)).await??;
         to.check_size(response.content_length())?;
         let mut last_failure_offset = 0;
         loop {
-            let error = match to.paced(response.chunk()).await? {
+            let error = match to.with_min_rate(response.chunk()).await? {
                 Ok(Some(chunk)) => {
                     if to.push(chunk).await? {
                         continue;
@@ -267,7 +267,7 @@ impl Origin<'_> {
             let made_progress = from > last_failure_offset;
             last_failure_offset = from;
             let rest = if made_progress {
-                to.paced(self.resume(from)).await?
+                to.with_min_rate(self.resume(from)).await?
             } else {
                 None
             };
@@ -309,9 +309,9 @@ impl Origin<'_> {
         })?;
         let mut file = tokio::fs::File::open(&source)
             .await
-            .map_err(at("open", &source))
+            .map_err(io_context("open", &source))
             .map_err(Error::Staging)?;
-        let metadata = file.metadata().await.map_err(at("stat", &source));
+        let metadata = file.metadata().await.map_err(io_context("stat", &source));
         let metadata = metadata.map_err(Error::Staging)?;
         // A device or a pipe could produce data forever.
         if !metadata.is_file() {
@@ -326,7 +326,7 @@ impl Origin<'_> {
             let read = file
                 .read(&mut chunk)
                 .await
-                .map_err(at("read", &source))
+                .map_err(io_context("read", &source))
                 .map_err(Error::Staging)?;
             chunk.truncate(read);
             if read == 0 || !to.push(Bytes::from(chunk)).await? {

@@ -63,7 +63,7 @@ pub enum FetchTarget {
 
 impl FetchTarget {
     /// Selects `archive` if the release is unpacked as a whole, and the binary otherwise.
-    pub const fn of(program: Digest, archive: Option<Digest>) -> Self {
+    pub const fn select(program: Digest, archive: Option<Digest>) -> Self {
         match archive {
             Some(archive) => Self::Archive(archive),
             None => Self::Binary(program),
@@ -232,7 +232,7 @@ fn is_local_error(error: &Error) -> bool {
 /// `directories`. Returns `None` if the file is neither present nor being downloaded.
 pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
     let complete = directories.map(|directory| directory.join(digest.to_string()));
-    let part = files::beside(&complete[0], ".", ".part");
+    let part = files::sibling_path(&complete[0], ".", ".part");
     let end = Instant::now() + LONG_POLL_TIMEOUT;
     loop {
         let active = with_active_downloads(|all| all.get(&complete[0]).copied());
@@ -286,7 +286,7 @@ struct MemberSource<'a> {
 impl MemberSource<'_> {
     /// Requests a piece. The first one is retried, because the member may learn of the plan
     /// slightly later than this host.
-    async fn piece(&self, offset: u64) -> Result<Piece, Error> {
+    async fn request_piece(&self, offset: u64) -> Result<Piece, Error> {
         let end = Instant::now() + FIRST_PIECE_TIMEOUT;
         loop {
             match self.link.fetch_piece(self.name, self.digest, offset).await {
@@ -317,7 +317,7 @@ impl ArtifactSource for MemberSource<'_> {
         Box::pin(async move {
             let mut offset = 0;
             loop {
-                let piece = to.paced(self.piece(offset)).await??;
+                let piece = to.with_min_rate(self.request_piece(offset)).await??;
                 offset += piece.bytes.len() as u64;
                 to.check_size(piece.size)?;
                 let is_complete = piece.size.is_some_and(|size| offset >= size);
@@ -332,7 +332,7 @@ impl ArtifactSource for MemberSource<'_> {
 /// Returns the parent of node `own` in the distribution tree, or `None` if it must download from
 /// the origin. Each node has at most two children, so a host normally sends the file at most twice,
 /// whatever the cluster's size.
-pub fn sender<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
+pub fn tree_parent<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
     let position = nodes.iter().position(|name| *name == own)?;
     let parent = position.checked_sub(1)? / 2;
     nodes.get(parent).copied()
@@ -348,10 +348,18 @@ mod tests {
             .map(|number| format!("n{number}").parse().unwrap())
             .collect();
         let nodes: Vec<&NodeName> = names.iter().collect();
-        let senders: Vec<_> = nodes.iter().map(|own| sender(&nodes, own)).collect();
-        assert_eq!(senders.iter().filter(|sender| sender.is_none()).count(), 1);
+        let senders: Vec<_> = nodes.iter().map(|own| tree_parent(&nodes, own)).collect();
+        assert_eq!(
+            senders
+                .iter()
+                .filter(|tree_parent| tree_parent.is_none())
+                .count(),
+            1
+        );
         for name in &nodes {
-            let children = senders.iter().filter(|sender| **sender == Some(name));
+            let children = senders
+                .iter()
+                .filter(|tree_parent| **tree_parent == Some(name));
             assert!(children.count() <= 2);
         }
     }
@@ -364,7 +372,7 @@ mod tests {
         let complete = backups.path().join(digest.to_string());
         assert_eq!(piece(directories, digest, 0).await, None);
         let path = staged.path().join(digest.to_string());
-        std::fs::write(files::beside(&path, ".", ".part"), "wh").unwrap();
+        std::fs::write(files::sibling_path(&path, ".", ".part"), "wh").unwrap();
         assert_eq!(piece(directories, digest, 0).await, None, "left by a crash");
         let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
         let found = piece(directories, digest, 1).await.unwrap();

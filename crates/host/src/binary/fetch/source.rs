@@ -145,7 +145,7 @@ impl Transfer {
     }
 
     /// Awaits `step`, and fails if the transfer falls below the minimum rate in the meantime.
-    pub async fn paced<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Error> {
+    pub async fn with_min_rate<T>(&mut self, step: impl Future<Output = T>) -> Result<T, Error> {
         let mut step = std::pin::pin!(step);
         loop {
             match timeout_at(self.window_end, &mut step).await {

@@ -71,7 +71,7 @@ impl ArtifactSource for Upload {
         Box::pin(async move {
             to.check_size(Some(self.size))?;
             let mut bytes = self.bytes.lock().await;
-            while let Some(chunk) = to.paced(bytes.next()).await? {
+            while let Some(chunk) = to.with_min_rate(bytes.next()).await? {
                 let chunk = chunk.map_err(|why| Error::Origin {
                     url: NAME.to_owned(),
                     doing: "read",

@@ -16,7 +16,7 @@ use rustix::fs::OFlags;
 
 use super::{attributes, copy, start_lock};
 use crate::binary::archive::release_dirs;
-use crate::binary::plain_file::{digest_at, io_at, open_plain, plain_identity};
+use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identity};
 use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
 use crate::install::Install;
@@ -164,13 +164,13 @@ fn remove_prepared_files(install: &Install) -> Result<(), Error> {
 }
 
 fn prepared_path(install: &Install) -> PathBuf {
-    files::beside(install.swap_path(), ".", ".aegis-updates-new")
+    files::sibling_path(install.swap_path(), ".", ".aegis-updates-new")
 }
 
 /// The path of the copy while it is being written. Its content can be complete before its
 /// attributes are set and synced, so it gets its final name only when all of that is done.
 fn partial_path(install: &Install) -> PathBuf {
-    files::beside(install.swap_path(), ".", ".aegis-updates-part")
+    files::sibling_path(install.swap_path(), ".", ".aegis-updates-part")
 }
 
 fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
@@ -181,27 +181,27 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
     if install.link().is_some() {
         return link_prepared(install, installed.as_ref(), expected);
     }
-    let original = File::open(source).map_err(io_at("open", source))?;
+    let original = File::open(source).map_err(apply_error("open", source))?;
     let file = OpenOptions::new()
         .write(true)
         .create_new(true)
         .mode(0o600)
         .custom_flags(OFlags::NOFOLLOW.bits() as i32)
         .open(&path)
-        .map_err(io_at("create", &path))?;
+        .map_err(apply_error("create", &path))?;
     fail_point("prepare.created");
-    copy::copy_contents(&original, &file).map_err(io_at("copy to", &path))?;
+    copy::copy_contents(&original, &file).map_err(apply_error("copy to", &path))?;
     fail_point("prepare.copied");
     match &installed {
         Some(installed) => attributes::preserve(installed, &file, &path)?,
         None => {
-            let wanted = original.metadata().map_err(io_at("stat", source))?;
+            let wanted = original.metadata().map_err(apply_error("stat", source))?;
             file.set_permissions(wanted.permissions())
-                .map_err(io_at("set the mode of", &path))?;
+                .map_err(apply_error("set the mode of", &path))?;
         }
     }
     fail_point("prepare.attributed");
-    file.sync_all().map_err(io_at("sync", &path))?;
+    file.sync_all().map_err(apply_error("sync", &path))?;
     fail_point("prepare.synced");
     files::rename_durably(&path, &prepared_path(install)).map_err(Error::Applying)?;
     fail_point("prepare.ready");
@@ -217,13 +217,13 @@ fn link_prepared(
 ) -> Result<(), Error> {
     let root = release_dirs::release_root(expected, install)?;
     let path = install.program_of(&root);
-    let program = File::open(&path).map_err(io_at("open", &path))?;
+    let program = File::open(&path).map_err(apply_error("open", &path))?;
     if let Some(installed) = installed {
         attributes::preserve(installed, &program, &path)?;
-        program.sync_all().map_err(io_at("sync", &path))?;
+        program.sync_all().map_err(apply_error("sync", &path))?;
     }
     let link_path = prepared_path(install);
-    symlink(&root, &link_path).map_err(io_at("create", &link_path))?;
+    symlink(&root, &link_path).map_err(apply_error("create", &link_path))?;
     files::sync_parent(&link_path).map_err(Error::Applying)
 }
 
@@ -235,7 +235,7 @@ fn open_prepared(install: &Install) -> Result<Option<Prepared>, Error> {
         return Ok(None);
     };
     let (digest, identity) =
-        verify::digest_with_identity(&file).map_err(io_at("read", &program))?;
+        verify::digest_with_identity(&file).map_err(apply_error("read", &program))?;
     let Some(identity) = identity else {
         return Err(Error::ModifiedConcurrently { path });
     };
@@ -282,7 +282,9 @@ impl Prepared {
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let current = self.clone();
         *self = files::run_blocking(move || {
-            if !start_lock::set(&current.install, &current.file, locked).map_err(Error::Applying)? {
+            if !start_lock::set_locked(&current.install, &current.file, locked)
+                .map_err(Error::Applying)?
+            {
                 return Ok(current);
             }
             // The mode change updated `ctime`, which would hide another process's write. Hash the
@@ -348,7 +350,7 @@ impl Prepared {
         self.file
             .metadata()
             .ok()
-            .map(|found| FileIdentity::of(&found))
+            .map(|found| FileIdentity::from_metadata(&found))
     }
 
     /// Caches the digest after the swap, so that the next check of the installed file need not hash

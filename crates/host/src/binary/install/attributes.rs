@@ -9,7 +9,7 @@ use std::path::Path;
 use rustix::fs::{Gid, Uid, XattrFlags};
 
 use crate::binary::Error;
-use crate::files::{at, errno_at};
+use crate::files::{errno_context, io_context};
 
 /// Attributes that are not copied. The kernel assigns them to each file from its own policy.
 const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
@@ -17,8 +17,8 @@ const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
 /// Copies the attributes of `installed` to `new`. The owner is set first, because changing it
 /// clears the set-ID bits and capabilities.
 pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
-    let wanted = installed.metadata().map_err(io_at("stat", path))?;
-    let present = new.metadata().map_err(io_at("stat", path))?;
+    let wanted = installed.metadata().map_err(apply_error("stat", path))?;
+    let present = new.metadata().map_err(apply_error("stat", path))?;
     if (wanted.uid(), wanted.gid()) != (present.uid(), present.gid()) {
         let (owner, group) = (Uid::from_raw(wanted.uid()), Gid::from_raw(wanted.gid()));
         rustix::fs::fchown(new, Some(owner), Some(group)).map_err(|errno| {
@@ -44,9 +44,9 @@ pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> 
 
 /// Whether `new` already has all the attributes of `installed`.
 pub fn are_preserved(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
-    let wanted = installed.metadata().map_err(io_at("stat", path))?;
-    let present = new.metadata().map_err(io_at("stat", path))?;
-    let owner_and_mode = |of: &Metadata| (of.uid(), of.gid(), of.mode());
+    let wanted = installed.metadata().map_err(apply_error("stat", path))?;
+    let present = new.metadata().map_err(apply_error("stat", path))?;
+    let owner_and_mode = |metadata: &Metadata| (metadata.uid(), metadata.gid(), metadata.mode());
     if owner_and_mode(&wanted) != owner_and_mode(&present) {
         return Ok(false);
     }
@@ -66,7 +66,7 @@ fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
         // This file system does not support extended attributes, so there are none to copy.
         Err(rustix::io::Errno::OPNOTSUPP) => return Ok(Vec::new()),
         Err(errno) => {
-            return Err(Error::Applying(errno_at(
+            return Err(Error::Applying(errno_context(
                 "list the extended attributes of",
                 path,
             )(errno)));
@@ -81,7 +81,7 @@ fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
 
 fn value(file: &File, name: &[u8], path: &Path) -> Result<Vec<u8>, Error> {
     read_xattr_buffer(|buffer| rustix::fs::fgetxattr(file, name, buffer))
-        .map_err(errno_at("read an extended attribute of", path))
+        .map_err(errno_context("read an extended attribute of", path))
         .map_err(Error::Applying)
 }
 
@@ -96,8 +96,8 @@ fn read_xattr_buffer(
     Ok(buffer)
 }
 
-fn io_at(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
-    let failed = at(doing, path);
+fn apply_error(doing: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    let failed = io_context(doing, path);
     move |error| Error::Applying(failed(error))
 }
 

@@ -12,7 +12,7 @@ use aegis_updates_fail_point::fail_point;
 use super::copy;
 use crate::binary::{DigestCache, Error, verify};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 use crate::process::proc;
 
 /// Selects the binary that `backup_current_binary` saves.
@@ -66,7 +66,7 @@ pub async fn has_durable_backup(
 /// Whether `path` is an intact copy. If so, also syncs its directory. Uses the digest cache to
 /// avoid hashing the file again, because the node may be out of rotation while this runs.
 fn has_backup(path: &Path, digest: &Digest, digests: &DigestCache) -> Result<bool, Error> {
-    let is_intact = path.exists() && digests.of_path(path).is_ok_and(|found| found == *digest);
+    let is_intact = path.exists() && digests.hash_path(path).is_ok_and(|found| found == *digest);
     if is_intact {
         files::sync_parent(path).map_err(Error::Applying)?;
     }
@@ -82,7 +82,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
         Running::Path(path) => (File::open(path), path.clone()),
     };
     let applying = |doing, path: &Path| {
-        let failed = at(doing, path);
+        let failed = io_context(doing, path);
         move |error| Error::Applying(failed(error))
     };
     let source = source.map_err(applying("open", &name))?;
@@ -99,7 +99,7 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
         return Ok(saved(false));
     }
     // The rename below replaces any corrupt file at `path`.
-    let temp_path = files::beside(&path, ".", ".part");
+    let temp_path = files::sibling_path(&path, ".", ".part");
     let copy = OpenOptions::new()
         .read(true)
         .write(true)

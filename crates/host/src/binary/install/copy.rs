@@ -18,7 +18,7 @@ pub fn copy_contents(from: &File, to: &File) -> io::Result<()> {
 }
 
 /// Like `copy_contents`, but fails as soon as `keep_going` becomes false.
-pub fn copy_cancellable(from: &File, to: &File, is_wanted: &AtomicBool) -> io::Result<()> {
+pub fn copy_cancellable(from: &File, to: &File, keep_going: &AtomicBool) -> io::Result<()> {
     // A reflink is instant and uses no space. Most file systems do not support it, so ignore a
     // failure.
     if rustix::fs::ioctl_ficlone(to, from).is_ok() {
@@ -27,15 +27,15 @@ pub fn copy_cancellable(from: &File, to: &File, is_wanted: &AtomicBool) -> io::R
     let mut throttled = ThrottledWriter::new(to);
     let metadata = from.metadata()?;
     if !metadata.is_file() {
-        return copy_stream(from, &mut throttled, is_wanted);
+        return copy_stream(from, &mut throttled, keep_going);
     }
-    let (length, mut at) = (metadata.len(), 0);
-    while let Some((start, end)) = next_data(from, at, length)? {
+    let (length, mut offset) = (metadata.len(), 0);
+    while let Some((start, end)) = next_data(from, offset, length)? {
         let (mut source, mut target) = (from, to);
         source.seek(SeekFrom::Start(start))?;
         target.seek(SeekFrom::Start(start))?;
-        copy_stream(source.take(end - start), &mut throttled, is_wanted)?;
-        at = end;
+        copy_stream(source.take(end - start), &mut throttled, keep_going)?;
+        offset = end;
     }
     to.set_len(length)
 }
@@ -43,7 +43,7 @@ pub fn copy_cancellable(from: &File, to: &File, is_wanted: &AtomicBool) -> io::R
 fn copy_stream(
     mut from: impl Read,
     to: &mut ThrottledWriter<'_>,
-    is_wanted: &AtomicBool,
+    keep_going: &AtomicBool,
 ) -> io::Result<()> {
     let mut chunk = vec![0; CHUNK];
     loop {
@@ -51,7 +51,7 @@ fn copy_stream(
         let Some(bytes) = chunk.get(..read).filter(|bytes| !bytes.is_empty()) else {
             return Ok(());
         };
-        if !is_wanted.load(Ordering::Relaxed) {
+        if !keep_going.load(Ordering::Relaxed) {
             return Err(io::Error::other("the copy was cancelled"));
         }
         to.write_all(bytes)?;
@@ -59,18 +59,18 @@ fn copy_stream(
 }
 
 /// Returns the start and end of the next data region of a sparse file, at or after `offset`.
-fn next_data(file: &File, at: u64, length: u64) -> io::Result<Option<(u64, u64)>> {
-    if at >= length {
+fn next_data(file: &File, offset: u64, length: u64) -> io::Result<Option<(u64, u64)>> {
+    if offset >= length {
         return Ok(None);
     }
-    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
+    match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(offset)) {
         Ok(start) => {
             let end = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(start))?;
             Ok(Some((start, end)))
         }
         Err(Errno::NXIO) => Ok(None),
         // This file system does not support seeking to holes.
-        Err(Errno::INVAL) => Ok(Some((at, length))),
+        Err(Errno::INVAL) => Ok(Some((offset, length))),
         Err(error) => Err(error.into()),
     }
 }
@@ -122,12 +122,15 @@ mod tests {
         from.write_all_at(b"last", length - 4).unwrap();
         (&from).rewind().unwrap();
         copy_contents(&from, &to).unwrap();
-        let (was, is) = (from.metadata().unwrap(), to.metadata().unwrap());
-        assert_eq!(is.len(), length);
-        assert!(is.blocks() <= was.blocks() + 8, "the holes were filled");
-        let read = |at, count| {
+        let (original, copied) = (from.metadata().unwrap(), to.metadata().unwrap());
+        assert_eq!(copied.len(), length);
+        assert!(
+            copied.blocks() <= original.blocks() + 8,
+            "the holes were filled"
+        );
+        let read = |offset, count| {
             let mut bytes = vec![0; count];
-            to.read_exact_at(&mut bytes, at).unwrap();
+            to.read_exact_at(&mut bytes, offset).unwrap();
             bytes
         };
         assert_eq!(

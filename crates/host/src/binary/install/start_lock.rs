@@ -12,7 +12,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
 
 use crate::files;
-use crate::files::{Error, at};
+use crate::files::{Error, io_context};
 use crate::install::Install;
 
 const EXECUTE: u32 = 0o111;
@@ -25,9 +25,9 @@ pub fn is_locked(install: &Install) -> bool {
 
 /// Locks or unlocks `next`, the file that is about to be installed, and returns whether its mode
 /// changed. `next` inherited the mode of the installed binary, which may itself be locked.
-pub(crate) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
+pub(crate) fn set_locked(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
     let path = install.program();
-    let present = next.metadata().map_err(at("stat", path))?;
+    let present = next.metadata().map_err(io_context("stat", path))?;
     let present = present.permissions().mode() & 0o7777;
     let modes = [Some(present), installed_mode(install)];
     let unlocked_mode = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
@@ -48,7 +48,7 @@ pub(crate) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
         files::write_durably(&lock_file_path(install), text.as_bytes(), 0o644)?;
     }
     if wanted != present {
-        set_mode(next, wanted).map_err(at("set the mode of", path))?;
+        set_mode(next, wanted).map_err(io_context("set the mode of", path))?;
     }
     Ok(wanted != present)
 }
@@ -56,7 +56,12 @@ pub(crate) fn set(install: &Install, next: &File, locked: bool) -> Result<bool, 
 /// Locks the binary that is already installed.
 pub fn lock(install: &Install) -> Result<(), Error> {
     let path = install.program();
-    set(install, &File::open(path).map_err(at("open", path))?, true).map(drop)
+    set_locked(
+        install,
+        &File::open(path).map_err(io_context("open", path))?,
+        true,
+    )
+    .map(drop)
 }
 
 /// Restores the installed binary's execute permission and removes the lock file.
@@ -64,7 +69,7 @@ pub fn unlock(install: &Install) -> Result<(), Error> {
     if let Some(mode) = saved_mode(install)?.filter(|_| is_locked(install)) {
         let path = install.program();
         let unlocked = File::open(path).and_then(|file| set_mode(&file, mode));
-        unlocked.map_err(at("set the mode of", path))?;
+        unlocked.map_err(io_context("set the mode of", path))?;
     }
     remove_stale_lock_file(install)
 }
@@ -89,7 +94,7 @@ fn installed_mode(install: &Install) -> Option<u32> {
 }
 
 fn lock_file_path(install: &Install) -> PathBuf {
-    files::beside(install.swap_path(), "", ".locked-by-aegis-updates")
+    files::sibling_path(install.swap_path(), "", ".locked-by-aegis-updates")
 }
 
 /// Returns the mode to restore. Only the execute bits are taken from the lock file, so write access

@@ -17,7 +17,7 @@ use std::time::Duration;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
-use crate::files::at;
+use crate::files::io_context;
 use crate::protection::describe;
 use crate::{files, json_file};
 
@@ -131,11 +131,11 @@ impl Control {
     }
 
     pub fn is_finished(&self) -> bool {
-        !self.is_running() && !self.is_active() && self.pending() == 0
+        !self.is_running() && !self.is_active() && self.pending_count() == 0
     }
 
     /// Returns the number of stored statements that have not been replayed.
-    pub fn pending(&self) -> usize {
+    pub fn pending_count(&self) -> usize {
         fs::read_dir(self.queue_directory()).map_or(0, Iterator::count)
     }
 
@@ -145,7 +145,7 @@ impl Control {
         self.touch("lock")?;
         let path = self.directory.join("lock");
         let lock = File::open(&path)
-            .map_err(at("open", &path))
+            .map_err(io_context("open", &path))
             .map_err(describe)?;
         for _ in 0..10 {
             if flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok() {
@@ -185,7 +185,7 @@ impl Control {
         let touched = fs::create_dir_all(&self.directory).and_then(|()| File::create(&path));
         touched
             .map(drop)
-            .map_err(at("write", &path))
+            .map_err(io_context("write", &path))
             .map_err(describe)
     }
 

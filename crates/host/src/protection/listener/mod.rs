@@ -124,7 +124,7 @@ async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
             continue;
         }
         let mut guard = shared.queue.lock().await;
-        let next = block_in_place(|| guard.as_mut().map_or(Ok(None), Queue::begin))?;
+        let next = block_in_place(|| guard.as_mut().map_or(Ok(None), Queue::begin_delivery))?;
         let Some(statement) = next else {
             // The daemon may be withdrawing the release right now. This side clears `active` and
             // then reads `release`, while the daemon removes `release` and then reads `active`. At
@@ -141,7 +141,7 @@ async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
         let delivery = shared.upstream.deliver(statement).await;
         is_healthy = matches!(delivery, Delivery::Applied | Delivery::Rejected);
         if let Some(queue) = shared.queue.lock().await.as_mut() {
-            block_in_place(|| queue.finish(delivery))?;
+            block_in_place(|| queue.finish_delivery(delivery))?;
         }
         if !is_healthy {
             sleep(RETRY_PAUSE).await;
@@ -177,11 +177,11 @@ async fn accept(
 }
 
 async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
-    let (head, body) = request.into_parts();
+    let (parts, body) = request.into_parts();
     let mut body = Body::new(body);
-    if head.method == Method::POST
-        && head.uri.path() == QUERY_PATH
-        && head.headers.contains_key(REPLICATED_HEADER)
+    if parts.method == Method::POST
+        && parts.uri.path() == QUERY_PATH
+        && parts.headers.contains_key(REPLICATED_HEADER)
     {
         let Ok(statement) = to_bytes(body, BODY_MAX).await else {
             return reply(StatusCode::PAYLOAD_TOO_LARGE);
@@ -195,7 +195,7 @@ async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> 
         }
         body = Body::from(statement);
     }
-    match shared.upstream.send(Request::from_parts(head, body)).await {
+    match shared.upstream.send(Request::from_parts(parts, body)).await {
         Ok(response) => response.map(Body::new),
         Err(_) => reply(StatusCode::SERVICE_UNAVAILABLE),
     }

@@ -13,7 +13,7 @@ use std::time::SystemTime;
 use super::control::{Control, Report};
 use super::upstream::Delivery;
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 use crate::protection::describe;
 
 /// The file extension of a statement that is waiting to be sent.
@@ -29,7 +29,7 @@ pub struct Queue {
     control: Control,
     /// Sequence number and size on disk, oldest first.
     entries: VecDeque<(u64, u64)>,
-    next: u64,
+    next_sequence: u64,
     bytes: u64,
     bytes_max: u64,
     report: Report,
@@ -40,7 +40,7 @@ impl Queue {
         let directory = control.queue_directory();
         for directory in [&directory, &control.skipped_directory()] {
             fs::create_dir_all(directory)
-                .map_err(at("create", directory))
+                .map_err(io_context("create", directory))
                 .map_err(describe)?;
         }
         let mut report = control.report()?;
@@ -48,7 +48,7 @@ impl Queue {
         let mut queue = Self {
             control,
             entries: VecDeque::new(),
-            next: 0,
+            next_sequence: 0,
             bytes: 0,
             bytes_max,
             report,
@@ -78,8 +78,11 @@ impl Queue {
     pub fn push(&mut self, statement: &[u8]) -> bool {
         let length = statement.len() as u64;
         let fits = self.bytes + length.next_multiple_of(BLOCK_BYTES) <= self.bytes_max;
-        if fits && files::write_durably(&self.path(self.next, STORED), statement, 0o600).is_ok() {
-            self.append(self.next, length);
+        if fits
+            && files::write_durably(&self.path(self.next_sequence, STORED), statement, 0o600)
+                .is_ok()
+        {
+            self.append(self.next_sequence, length);
             return true;
         }
         self.report.dropped += 1;
@@ -90,19 +93,19 @@ impl Queue {
 
     /// Marks the oldest statement as being sent and returns it, or returns `None` if the queue is
     /// empty. Call `finish_delivery` with the outcome.
-    pub fn begin(&mut self) -> Result<Option<Vec<u8>>, String> {
+    pub fn begin_delivery(&mut self) -> Result<Option<Vec<u8>>, String> {
         let Some(&(sequence, _)) = self.entries.front() else {
             return self.control.save_report(&self.report).map(|()| None);
         };
         let path = self.path(sequence, STORED);
         let statement = fs::read(&path)
-            .map_err(at("read", &path))
+            .map_err(io_context("read", &path))
             .map_err(describe)?;
         files::rename_durably(&path, &self.path(sequence, SENDING)).map_err(describe)?;
         Ok(Some(statement))
     }
 
-    pub fn finish(&mut self, delivery: Delivery) -> Result<(), String> {
+    pub fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), String> {
         let Some(&(sequence, size)) = self.entries.front() else {
             return Ok(());
         };
@@ -127,7 +130,7 @@ impl Queue {
         let size = length.next_multiple_of(BLOCK_BYTES);
         self.entries.push_back((sequence, size));
         self.bytes += size;
-        self.next = sequence + 1;
+        self.next_sequence = sequence + 1;
     }
 
     /// Moves a rejected or in-doubt statement to the `skipped` directory. The report is saved
@@ -140,9 +143,9 @@ impl Queue {
         *count += 1;
         self.control.save_report(&self.report)?;
         let directory = self.control.skipped_directory();
-        let mut kept = files::entries(&directory).map_err(describe)?;
-        kept.sort();
-        for outdated in kept.iter().rev().skip(SKIPPED_KEPT - 1) {
+        let mut skipped_files = files::entries(&directory).map_err(describe)?;
+        skipped_files.sort();
+        for outdated in skipped_files.iter().rev().skip(SKIPPED_KEPT - 1) {
             files::remove_durably(outdated).map_err(describe)?;
         }
         let now_ms = SystemTime::UNIX_EPOCH
@@ -175,7 +178,7 @@ mod tests {
                 .iter()
                 .all(|statement| queue.push(*statement))
         );
-        assert_eq!(queue.begin().unwrap().unwrap(), b"a");
+        assert_eq!(queue.begin_delivery().unwrap().unwrap(), b"a");
         drop(queue);
 
         let mut queue = Queue::open(control.clone(), 1 << 20).unwrap();
@@ -187,10 +190,10 @@ mod tests {
             (b"d", Delivery::Applied),
         ];
         for (statement, delivery) in outcomes {
-            assert_eq!(queue.begin().unwrap().unwrap(), statement);
-            queue.finish(delivery).unwrap();
+            assert_eq!(queue.begin_delivery().unwrap().unwrap(), statement);
+            queue.finish_delivery(delivery).unwrap();
         }
-        assert_eq!(queue.begin().unwrap(), None);
+        assert_eq!(queue.begin_delivery().unwrap(), None);
         let report = control.report().unwrap();
         assert_eq!(
             (report.replayed, report.rejected, report.in_doubt),
@@ -212,7 +215,7 @@ mod tests {
             [true, true, false]
         );
         assert_eq!(
-            (control.report().unwrap().dropped, control.pending()),
+            (control.report().unwrap().dropped, control.pending_count()),
             (1, 2)
         );
     }

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Settings;
 use super::upstream::BYPASS_MARK;
-use crate::protection::helper::{failure, succeed, tool};
+use crate::protection::helper::{describe_failure, run_tool, tool_command};
 
 const CHAINS: [&str; 2] = ["prerouting", "output"];
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,8 +34,8 @@ pub async fn probe() -> Result<(), String> {
         bind: Ipv4Addr::LOCALHOST.into(),
         peers: [Ipv4Addr::LOCALHOST.into()].into(),
     };
-    succeed(
-        tool("nft")
+    run_tool(
+        tool_command("nft")
             .arg("--check")
             .arg(ruleset("aegis_updates_probe", &settings, 2)),
     )
@@ -47,7 +47,7 @@ impl Redirect {
     /// active.
     pub async fn install(settings: &Settings, port: u16) -> Result<Self, String> {
         let table = format!("aegis_updates_{}_{port}", settings.database.port());
-        let mut command = tool("nft");
+        let mut command = tool_command("nft");
         // `nft` writes a history file to the home directory.
         command.arg("--interactive").env("HOME", "/nonexistent");
         command
@@ -61,13 +61,13 @@ impl Redirect {
         commands.write_all(line.as_bytes()).await.map_err(failed)?;
         let end = Instant::now() + INSTALL_TIMEOUT;
         // One line is one transaction, so the table appears together with its rules.
-        while succeed(tool("nft").args(["list", "table", "inet", &table]))
+        while run_tool(tool_command("nft").args(["list", "table", "inet", &table]))
             .await
             .is_err()
         {
             if Instant::now() >= end {
                 drop(commands);
-                return Err(failure(
+                return Err(describe_failure(
                     "nft",
                     &nft.wait_with_output().await.map_err(failed)?,
                 ));

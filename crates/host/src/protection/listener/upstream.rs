@@ -16,7 +16,7 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::adapter::aegis::inventory::forwarded_for;
+use crate::adapter::aegis::inventory::next_forwarded_for;
 
 pub const QUERY_PATH: &str = "/api/v1/query";
 /// Tells Aegis not to replicate the statement again.
@@ -63,7 +63,7 @@ impl Upstream {
             .header(header::HOST, self.0.to_string())
             .header(header::CONTENT_TYPE, "application/json")
             .header(REPLICATED_HEADER, "true")
-            .header("x-forwarded-for", forwarded_for());
+            .header("x-forwarded-for", next_forwarded_for());
         let Ok(request) = request.body(Body::from(statement)) else {
             return Delivery::NotApplied;
         };

@@ -54,7 +54,7 @@ struct TermSamples {
 #[derive(Default)]
 struct HostRecord {
     /// The latest sample, and when it arrived.
-    newest: Option<(Instant, Arc<Sample>)>,
+    latest_sample: Option<(Instant, Arc<Sample>)>,
     /// The cluster versions that the daemon supports, from the latest sample.
     supports: Option<version::Supported>,
     /// The last completed CA rotation step, from the latest sample.
@@ -63,9 +63,9 @@ struct HostRecord {
     applied: Option<u64>,
     unhealthy_since: Option<Instant>,
     /// The time and result of the leader's last probe of the database.
-    probed: Option<(Instant, bool)>,
+    last_probe: Option<(Instant, bool)>,
     /// When such a probe last succeeded.
-    served: Option<Instant>,
+    last_probe_success: Option<Instant>,
 }
 
 impl SampleStore {
@@ -98,8 +98,8 @@ impl SampleStore {
         } else {
             known.unhealthy_since.or(Some(now))
         };
-        (known.probed, known.served) = (None, None);
-        known.newest = Some((now, Arc::new(sample)));
+        (known.last_probe, known.last_probe_success) = (None, None);
+        known.latest_sample = Some((now, Arc::new(sample)));
         known.supports = supports;
         drop(samples);
         self.arrived.notify_one();
@@ -131,9 +131,9 @@ impl SampleStore {
             .hosts
             .entry(node)
             .or_default();
-        known.probed = Some((now, serves));
+        known.last_probe = Some((now, serves));
         if serves {
-            (known.served, known.unhealthy_since) = (Some(now), None);
+            (known.last_probe_success, known.unhealthy_since) = (Some(now), None);
         }
     }
 
@@ -148,7 +148,7 @@ impl SampleStore {
         let known = samples.as_ref().filter(|known| known.term == term);
         known
             .and_then(|samples| samples.hosts.get(node))
-            .and_then(|known| known.newest.as_ref())
+            .and_then(|known| known.latest_sample.as_ref())
             .is_some_and(|(at, _)| at.elapsed() <= within)
     }
 
@@ -157,11 +157,11 @@ impl SampleStore {
     pub fn view(&self, state: &State, consensus: &ConsensusView) -> Arc<ClusterView> {
         let leading = consensus.role == Role::Leader;
         let term = &state.head.term;
-        let mut spare = self
+        let mut cached_view = self
             .previous_view
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let mut hosts = Arc::get_mut(&mut spare)
+        let mut hosts = Arc::get_mut(&mut cached_view)
             .map(|before| take(&mut before.hosts))
             .unwrap_or_default();
         if leading {
@@ -171,8 +171,8 @@ impl SampleStore {
         } else {
             hosts.clear()
         }
-        *spare = Arc::new(ClusterView {
-            me: Some(MemberId(consensus.id)),
+        *cached_view = Arc::new(ClusterView {
+            local_member: Some(MemberId(consensus.id)),
             is_leader: leading && term.number == consensus.term && term.opened,
             term: consensus.term,
             quorum_ack_age: consensus.quorum_ack_age.map(|age| Millis(millis(age))),
@@ -180,7 +180,7 @@ impl SampleStore {
             voters: voters(consensus),
             hosts,
         });
-        spare.clone()
+        cached_view.clone()
     }
 
     /// Returns the status of each host for the API.
@@ -238,12 +238,15 @@ impl TermSamples {
     /// unchanged.
     fn host(&self, known: Option<&HostRecord>, before: Liveness, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
-        let nothing = HostRecord::default();
-        let known = known.unwrap_or(&nothing);
+        let empty_record = HostRecord::default();
+        let known = known.unwrap_or(&empty_record);
         let max_age = HEALTH_AGE_MAX.as_duration();
-        let last = known.newest.as_ref().map_or(self.since, |(at, _)| *at);
+        let last = known
+            .latest_sample
+            .as_ref()
+            .map_or(self.since, |(at, _)| *at);
         let age = Millis(millis(since(last)));
-        let heard = match &known.newest {
+        let liveness = match &known.latest_sample {
             None => Liveness::Unknown,
             Some((_, sample)) if age <= HEALTH_AGE_MAX => Liveness::Recent {
                 age,
@@ -255,14 +258,14 @@ impl TermSamples {
             Some(_) => Liveness::Unreachable { age },
         };
         Host {
-            liveness: heard,
+            liveness,
             unreachable_for: age,
             unhealthy_for: known.unhealthy_since.map(|at| Millis(millis(since(at)))),
-            probed: known
-                .probed
+            probe_result: known
+                .last_probe
                 .filter(|(at, _)| since(*at) <= max_age)
                 .map(|(_, serves)| serves),
-            served_ago: known.served.map(|at| Millis(millis(since(at)))),
+            since_last_serving: known.last_probe_success.map(|at| Millis(millis(since(at)))),
             ca_rotation_step: known.rotation_step,
             applied: known.applied,
         }
@@ -340,12 +343,12 @@ mod tests {
         assert_eq!(host(&evidence, 3, start).liveness, Liveness::Unknown);
         evidence.record_sample_at(3, "a".parse().unwrap(), sample(true), None, after(500));
         assert_eq!(host(&evidence, 3, after(1_500)).fresh_health(), Some(true));
-        let silent = host(&evidence, 3, after(4_500));
+        let unreachable = host(&evidence, 3, after(4_500));
         assert_eq!(
-            silent.liveness,
+            unreachable.liveness,
             Liveness::Unreachable { age: Millis(4_000) }
         );
-        assert_eq!(silent.unreachable_for, Millis(4_000));
+        assert_eq!(unreachable.unreachable_for, Millis(4_000));
         let new = host(&evidence, 4, after(4_500));
         assert_eq!(
             (new.liveness, new.unreachable_for),
@@ -395,13 +398,16 @@ mod tests {
         evidence.record_sample_at(3, name(), sample(false), None, start);
         evidence.record_probe_at(3, name(), true, after(4_000));
         evidence.record_probe_at(3, name(), false, after(5_000));
-        let silent = host(&evidence, 3, after(6_000));
-        assert_eq!((silent.probed, silent.unhealthy_for), (Some(false), None));
-        assert_eq!(silent.unreachable_for, Millis(6_000));
-        assert_eq!(silent.served_ago, Some(Millis(2_000)));
+        let unreachable = host(&evidence, 3, after(6_000));
+        assert_eq!(
+            (unreachable.probe_result, unreachable.unhealthy_for),
+            (Some(false), None)
+        );
+        assert_eq!(unreachable.unreachable_for, Millis(6_000));
+        assert_eq!(unreachable.since_last_serving, Some(Millis(2_000)));
         evidence.record_sample_at(3, name(), sample(false), None, after(7_000));
-        let heard = host(&evidence, 3, after(7_500));
-        assert_eq!(heard.served_ago, None);
-        assert_eq!(heard.unhealthy_for, Some(Millis(500)));
+        let liveness = host(&evidence, 3, after(7_500));
+        assert_eq!(liveness.since_last_serving, None);
+        assert_eq!(liveness.unhealthy_for, Some(Millis(500)));
     }
 }

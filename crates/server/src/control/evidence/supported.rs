@@ -19,7 +19,7 @@ impl SampleStore {
         let samples = self.lock();
         let known = samples.as_ref().filter(|known| known.term == term);
         let fresh = |known: &HostRecord| {
-            let (at, _) = known.newest.as_ref()?;
+            let (at, _) = known.latest_sample.as_ref()?;
             let age = now.saturating_duration_since(*at);
             known
                 .supports
@@ -46,9 +46,9 @@ mod tests {
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
         let name: NodeName = "a".parse().unwrap();
-        let reported = Some(Supported::OURS);
+        let reported = Some(Supported::THIS_BUILD);
         evidence.record_sample_at(3, name.clone(), sample(true), reported, start);
-        let known = BTreeMap::from([(name.clone(), Supported::OURS)]);
+        let known = BTreeMap::from([(name.clone(), Supported::THIS_BUILD)]);
         assert_eq!(evidence.supported_at(3, after(2_900)), known);
         assert_eq!(evidence.supported_at(3, after(3_100)), BTreeMap::new());
         assert_eq!(evidence.supported_at(4, start), BTreeMap::new());

@@ -65,9 +65,11 @@ impl Keys {
     }
 
     fn lasts_as_long_as_ca(&self) -> bool {
-        let own = &self.credentials;
-        let authority = own.issuer().and_then(|issuer| own.trusted(issuer));
-        authority.is_none_or(|ca| pki::expiry(&own.certificate_pem) >= pki::expiry(&ca))
+        let credentials = &self.credentials;
+        let authority = credentials
+            .issuer()
+            .and_then(|issuer| credentials.trusted(issuer));
+        authority.is_none_or(|ca| pki::expiry(&credentials.certificate_pem) >= pki::expiry(&ca))
     }
 
     fn authority(&self, wanted: Digest) -> Option<&Authority> {
@@ -105,14 +107,14 @@ impl MemberService {
         let step = step(&self.replica.state());
         let new = step.filter(|step| step.phase != Phase::Trust);
         let held = self.key_store.lock();
-        let signing_ca = new.map(|step| step.authority).or(held.issuer)?;
+        let signing_ca = new.map(|step| step.ca_digest).or(held.issuer)?;
         held.keys.authority(signing_ca).cloned()
     }
 
     /// Returns the newest CA's certificate and key, but only to a voter.
     pub fn handle_authority_request(&self, to: MemberId) -> AuthorityResponse {
-        let votes = self.replica.consensus().voters.contains(&to.0);
-        let newest = self.newest_ca().filter(|_| votes)?;
+        let is_voter = self.replica.consensus().voters.contains(&to.0);
+        let newest = self.newest_ca().filter(|_| is_voter)?;
         let held = self.key_store.lock();
         let held = held.keys.authority(newest)?;
         tracing::info!(%to, "sent the CA key to a voter");
@@ -162,8 +164,8 @@ impl MemberService {
         {
             keys.authorities.push(self.fetch_authority(newest).await?);
         }
-        if let Some(replacement) = &state.head.authority {
-            self.apply_rotation_step(&mut keys, replacement).await?;
+        if let Some(rotation) = &state.head.ca_rotation {
+            self.apply_rotation_step(&mut keys, rotation).await?;
         } else if keys == before && !self.key_store.lock().lasts_as_long_as_ca {
             self.renew_certificate(&mut keys.credentials).await?;
         }
@@ -198,12 +200,12 @@ impl MemberService {
     async fn apply_rotation_step(
         &self,
         keys: &mut Keys,
-        replacement: &CaRotation,
+        rotation: &CaRotation,
     ) -> Result<(), String> {
         let CaRotation {
             certificate_pem,
             step,
-        } = replacement;
+        } = rotation;
         let current_issuer = keys.issuer();
         if step.phase == Phase::Trust {
             // New certificates have the CA's validity period. No member may present one until it is
@@ -217,20 +219,20 @@ impl MemberService {
             keys.credentials.authority_pem = format!("{old}{certificate_pem}");
             return Ok(());
         }
-        if current_issuer != Some(step.authority) {
+        if current_issuer != Some(step.ca_digest) {
             let issued = self
-                .request_certificate(&keys.credentials, step.authority)
+                .request_certificate(&keys.credentials, step.ca_digest)
                 .await?;
             if !pki::is_signed_by(&issued, certificate_pem, self.wall_time()) {
                 return Err("the issued certificate is not valid for the new CA".to_owned());
             }
             keys.credentials.certificate_pem = issued;
         }
-        if step.phase == Phase::Drop {
-            let new = keys.credentials.trusted(*step.authority.as_bytes());
+        if step.phase == Phase::DropOld {
+            let new = keys.credentials.trusted(*step.ca_digest.as_bytes());
             keys.credentials.authority_pem = new.ok_or("this host does not trust the new CA")?;
             keys.authorities
-                .retain(|held| fingerprint(held) == Some(step.authority));
+                .retain(|held| fingerprint(held) == Some(step.ca_digest));
         }
         Ok(())
     }
@@ -260,15 +262,16 @@ impl MemberService {
     async fn fetch_authority(&self, wanted: Digest) -> Result<Authority, String> {
         let accept = |response: AuthorityResponse| {
             let (certificate_pem, key_pem) = response?;
-            let got = Authority {
+            let fetched = Authority {
                 certificate_pem,
                 key_pem,
             };
             // A lagging voter can return the previous CA.
-            (fingerprint(&got) == Some(wanted)).then_some(got)
+            (fingerprint(&fetched) == Some(wanted)).then_some(fetched)
         };
-        let got = self.ask_voters(wire::AUTHORITY, &(), accept);
-        got.await
+        let fetched = self.ask_voters(wire::AUTHORITY, &(), accept);
+        fetched
+            .await
             .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
     }
 
@@ -313,8 +316,8 @@ impl MemberService {
         &self,
         message: RotateCaRequest,
     ) -> Result<Reply, WriteError> {
-        let here = || -> BoxFuture<'_, _> { Box::pin(self.handle_rotate_ca(&message)) };
-        self.call_leader(wire::ROTATE_CA, &message, here, OPERATION_TIMEOUT)
+        let handle_locally = || -> BoxFuture<'_, _> { Box::pin(self.handle_rotate_ca(&message)) };
+        self.call_leader(wire::ROTATE_CA, &message, handle_locally, OPERATION_TIMEOUT)
             .await?
     }
 
@@ -333,7 +336,7 @@ impl MemberService {
             let refusal = Refusal::CaNotReplaced { why };
             LeaderResponse::Known(Err(WriteError::Refused(refusal)))
         };
-        let new = match &message.given {
+        let new = match &message.imported_ca {
             Some((certificate_pem, key_pem)) => {
                 Authority::import(certificate_pem, key_pem, self.wall_time())
             }
@@ -369,7 +372,7 @@ impl MemberService {
     /// Returns the fingerprint of the newest CA, whose key every voter must hold.
     fn newest_ca(&self) -> Option<Digest> {
         let step = step(&self.replica.state());
-        step.map(|step| step.authority).or(self.key_store.issuer())
+        step.map(|step| step.ca_digest).or(self.key_store.issuer())
     }
 
     /// Returns this host's own wall clock, which is the one that TLS validation uses.
@@ -384,7 +387,7 @@ fn system_time(wall_ms: u64) -> SystemTime {
 
 /// Returns the current step of the CA rotation, or `None` if the state records no rotation.
 fn step(state: &State) -> Option<Step> {
-    state.head.authority.as_ref().map(|known| known.step)
+    state.head.ca_rotation.as_ref().map(|known| known.step)
 }
 
 /// Returns the SHA-256 digest of the CA's certificate.

@@ -90,7 +90,7 @@ impl MemberService {
         };
         let mut tasks = JoinSet::new();
         let me = self.replica.me();
-        let own = state.node_of_member(me).map(|node| node.name.clone());
+        let local_node = state.node_of_member(me).map(|node| node.name.clone());
         for node in state.nodes.values().filter(|node| node.member != me) {
             let peers = self.replica.member().peer_client();
             let (name, member) = (node.name.clone(), node.member);
@@ -101,8 +101,8 @@ impl MemberService {
             });
         }
         let mut checks = BTreeMap::new();
-        if let Some(own) = own {
-            checks.insert(own, self.check_release(request).await);
+        if let Some(local_node) = local_node {
+            checks.insert(local_node, self.check_release(request).await);
         }
         while let Some(result) = tasks.join_next().await {
             if let Ok((name, Some(check))) = result {

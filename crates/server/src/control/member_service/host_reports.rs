@@ -70,7 +70,7 @@ impl MemberService {
     /// Invalidations that arrive during the wait are ignored. Otherwise the wait would never end on
     /// a busy cluster.
     async fn cache_barrier(&self, node: &NodeName) -> Result<(), Refusal> {
-        let required_index = self.replica.state().head.invalidated;
+        let required_index = self.replica.state().head.last_invalidation_index;
         let end = Instant::now() + CACHE_BARRIER_TIMEOUT;
         loop {
             let state = self.replica.state();
@@ -121,10 +121,15 @@ impl MemberService {
                 request.sample,
                 request.supports,
             );
-            evidence.record_progress(view.term, &request.node, request.applied, request.replaced);
+            evidence.record_progress(
+                view.term,
+                &request.node,
+                request.applied,
+                request.ca_rotation_step,
+            );
         }
         SampleResponse {
-            leads,
+            is_leader: leads,
             quorum_ack_age_ms: view.quorum_ack_age.map(millis),
         }
     }
@@ -146,9 +151,9 @@ impl MemberService {
         let request = SampleRequest {
             node,
             sample,
-            supports: Some(version::Supported::OURS),
+            supports: Some(version::Supported::THIS_BUILD),
             wall_ms: Some(clock::wall_ms(&self.replica.clock().now())),
-            replaced: self.completed_rotation_step(),
+            ca_rotation_step: self.completed_rotation_step(),
             applied: Some(self.replica.state().head.applied),
         };
         let sent = Instant::now();
@@ -168,7 +173,7 @@ impl MemberService {
             }
         };
         let SampleResponse {
-            leads,
+            is_leader: leads,
             quorum_ack_age_ms,
         } = response;
         if leads && quorum_ack_age_ms.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.0) {

@@ -23,7 +23,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
-use aegis_updates_raft::application::Node as Seat;
+use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::member::{MembershipError, TransferError};
 use aegis_updates_raft::view::ConsensusView;
 use tokio::sync::watch;
@@ -64,7 +64,7 @@ enum MembershipTask {
     /// Adds a node that has joined to the Raft group.
     AddLearner {
         member: MemberId,
-        raft_node: Seat,
+        raft_node: RaftNode,
     },
     Promote {
         node: NodeName,
@@ -73,7 +73,7 @@ enum MembershipTask {
     /// Updates a member's address in the Raft configuration to match the cluster state.
     UpdateAddress {
         member: MemberId,
-        raft_node: Seat,
+        raft_node: RaftNode,
     },
 }
 
@@ -213,7 +213,7 @@ impl MemberService {
         (actor, reason): (Principal, Option<String>),
         change: Change,
         member: MemberId,
-        raft_node: Option<Seat>,
+        raft_node: Option<RaftNode>,
     ) -> Result<Reply, WriteError> {
         let open = WriteRequest {
             actor,
@@ -234,7 +234,7 @@ impl MemberService {
             (Change::Remove { .. }, _) => raft.remove(member.0, CHANGE_TIMEOUT).await,
             (Change::Add { .. }, None) => Ok(()),
         };
-        let ended = match done {
+        let took_place = match done {
             Ok(()) => true,
             // The change can still take effect. The leader closes it later with the actual outcome.
             Err(MembershipError::Unknown) => {
@@ -247,7 +247,9 @@ impl MemberService {
         };
         let close = self
             .replica
-            .member_request(Command::CloseMembership(CloseMembership { done: ended }));
+            .member_request(Command::CloseMembership(CloseMembership {
+                done: took_place,
+            }));
         let reply = self.write_as_leader(close).await?;
         match done {
             Ok(()) => Ok(reply),
@@ -423,10 +425,10 @@ fn check_quorum_after(
     if reachable_voters >= needed || !had_quorum {
         return Ok(());
     }
-    let of = voters.len();
+    let voter_count = voters.len();
     Err(Refusal::WouldLoseQuorum {
         detail: format!(
-            "only {reachable_voters} of {of} voters would be reachable, and a quorum needs {needed}"
+            "only {reachable_voters} of {voter_count} voters would be reachable, and a quorum needs {needed}"
         ),
     })
 }
@@ -440,15 +442,15 @@ fn chore(state: &State, consensus: &ConsensusView) -> Option<MembershipTask> {
             .joint
             .then(|| finish_joint_change(state));
     }
-    if let Some(change) = &state.head.membership.opened {
+    if let Some(change) = &state.head.membership.open_change {
         let done = took_effect(state, consensus, change);
         return Some(MembershipTask::Close { done });
     }
-    let outside = state
+    let missing_from_raft = state
         .nodes
         .values()
         .find(|node| !consensus.nodes.contains_key(&node.member.0));
-    if let Some(node) = outside {
+    if let Some(node) = missing_from_raft {
         return Some(MembershipTask::AddLearner {
             member: node.member,
             raft_node: raft_node_of(node),
@@ -469,9 +471,9 @@ fn address_update(state: &State, consensus: &ConsensusView) -> Option<Membership
     })
 }
 
-/// Builds a node's entry in the Raft configuration. `Seat` is the Raft crate's `Node` type.
-fn raft_node_of(node: &Node) -> Seat {
-    Seat {
+/// Builds a node's entry in the Raft configuration. `RaftNode` is the Raft crate's `Node` type.
+fn raft_node_of(node: &Node) -> RaftNode {
+    RaftNode {
         name: node.name.to_string(),
         peer_addr: node.peer.clone(),
         key: node.key.map(|key| *key.as_bytes()),
@@ -479,7 +481,7 @@ fn raft_node_of(node: &Node) -> Seat {
 }
 
 fn finish_joint_change(state: &State) -> MembershipTask {
-    let change = state.head.membership.opened.as_ref();
+    let change = state.head.membership.open_change.as_ref();
     let leaves = change.and_then(|change| match change {
         Change::Demote { node } | Change::Remove { node, .. } => {
             state.nodes.get(node).map(|node| node.member)

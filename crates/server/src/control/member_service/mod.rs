@@ -219,7 +219,7 @@ impl MemberService {
         &'a self,
         path: &'static str,
         request: &'a A,
-        here: F,
+        handle_locally: F,
         within: Duration,
     ) -> Result<T, WriteError>
     where
@@ -237,7 +237,7 @@ impl MemberService {
             let remaining = deadline.saturating_duration_since(Instant::now());
             let call = async {
                 match view.leader {
-                    Some(leader) if leader == view.id => Ok(here().await),
+                    Some(leader) if leader == view.id => Ok(handle_locally().await),
                     Some(leader) => {
                         let peers = self.replica.member().peer_client();
                         client::request(&peers, MemberId(leader), path, request, remaining).await

@@ -51,10 +51,10 @@ impl MemberService {
         let (mut checks, data) =
             tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
         preview.cautions.extend(data);
-        let stored_bytes = checks.values().find_map(|check| check.has_bytes);
+        let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, check) in &checks {
-            for what in &check.wrong {
+            for what in &check.problems {
                 problems.entry(what).or_default().push(name.as_str());
             }
         }
@@ -117,15 +117,15 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     };
     // A failing opt-in safety check is reported as a caution, and does not count as blocking the
     // plan.
-    let (later, blocked): (Vec<_>, Vec<_>) = blocked
+    let (opt_in_failures, blocked): (Vec<_>, Vec<_>) = blocked
         .into_iter()
         .partition(|blocked| blocked.gate.is_opt_in());
-    cautions.extend(later.into_iter().map(|blocked| blocked.detail));
+    cautions.extend(opt_in_failures.into_iter().map(|blocked| blocked.detail));
     let target = plan
         .filter(|_| needs_handoff)
         .and_then(|plan| handoff::target(state, view, plan));
     let waves = waves(spec, strategy, view, &nodes);
-    let moved = waves.iter().flatten().filter(|node| !node.already_there);
+    let nodes_to_update = waves.iter().flatten().filter(|node| !node.already_there);
     Preview {
         handoff_to: target
             .and_then(|member| state.node_of_member(member))
@@ -133,12 +133,12 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
         min_available: strategy.min_available_of(state.nodes.len()),
         cautions,
         takes_ms: strategy
-            .estimate_duration(moved.count(), &strategy.deadlines)
+            .estimate_duration(nodes_to_update.count(), &strategy.deadlines)
             .0,
         waves,
         blocked,
         refused: attempt.refused,
-        basis: preconditions::basis(state, spec.nodes.as_ref()),
+        basis: preconditions::preview_digest(state, spec.nodes.as_ref()),
     }
 }
 
@@ -153,7 +153,7 @@ fn cautions(
         let what = "all nodes stop before any node restarts, so the database is unavailable during that time";
         cautions.insert(0, what.to_owned());
     }
-    for live in state.live_plans() {
+    for live in state.active_plans() {
         cautions.push(format!(
             "plan {} is also active; the plans will take turns",
             live.id
@@ -196,7 +196,7 @@ fn without_updates_in_progress(state: &State, view: &ClusterView) -> (State, Clu
     let (mut state, mut view) = (state.clone(), view.clone());
     // A node holds a slot, its share of the disruption budget, while it is being updated.
     let in_progress =
-        |node: &&Node| node.slot.is_some() && state.live_plan_of(&node.name).is_some();
+        |node: &&Node| node.slot.is_some() && state.active_plan_of(&node.name).is_some();
     let in_progress = state.nodes.values().filter(in_progress);
     let in_progress: Vec<NodeName> = in_progress.map(|node| node.name.clone()).collect();
     for name in in_progress {
@@ -244,7 +244,7 @@ fn try_plan(state: &mut State, view: &ClusterView, spec: &Spec) -> PlanAttempt {
         let execute = Command::ExecutePlan(ExecutePlan {
             plan,
             revision: None,
-            basis: None,
+            preview_digest: None,
         });
         attempt.refused = apply_to(state, view, execute).err();
     }
@@ -252,7 +252,7 @@ fn try_plan(state: &mut State, view: &ClusterView, spec: &Spec) -> PlanAttempt {
 }
 
 fn apply_to(state: &mut State, view: &ClusterView, command: Command) -> Result<Reply, Refusal> {
-    let member = view.me.ok_or(Refusal::NotTheLeader)?;
+    let member = view.local_member.ok_or(Refusal::NotTheLeader)?;
     let position = Position {
         index: state.head.applied + 1,
         term: state.head.term.number,

@@ -58,10 +58,10 @@ async fn post<A: Serialize>(
     peers: &PeerClient,
     to: MemberId,
     path: &str,
-    ask: &A,
+    message: &A,
     within: Duration,
 ) -> Result<Response<Bytes>, PeerCallError> {
-    let body = wire::encode(ask).map_err(PeerCallError::NotProcessed)?;
+    let body = wire::encode(message).map_err(PeerCallError::NotProcessed)?;
     let request = Request::builder()
         .method(Method::POST)
         .uri(path)

@@ -88,7 +88,8 @@ pub struct SampleRequest {
     pub wall_ms: Option<u64>,
     /// The last step of a CA rotation that this host has completed.
     #[serde(default)]
-    pub replaced: Option<Step>,
+    #[serde(rename = "replaced")]
+    pub ca_rotation_step: Option<Step>,
     /// The index of the last entry that the sender has applied.
     #[serde(default)]
     pub applied: Option<u64>,
@@ -98,7 +99,8 @@ pub struct SampleRequest {
 /// leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SampleResponse {
-    pub leads: bool,
+    #[serde(rename = "leads")]
+    pub is_leader: bool,
     pub quorum_ack_age_ms: Option<u64>,
 }
 
@@ -130,15 +132,18 @@ pub struct HostCheckRequest {
 pub struct HostCheck {
     pub disk_free_bytes: Option<u64>,
     /// Why the release cannot be installed on the host.
-    pub unfit: Option<String>,
+    #[serde(rename = "unfit")]
+    pub install_error: Option<String>,
     /// The release's size if its origin reports one, or the error from asking. `None` if the origin
     /// was not asked.
     pub artifact: Option<Result<Option<u64>, String>>,
     /// The release's size, if the host already has it. Other hosts can then fetch it from this one.
-    pub has_bytes: Option<u64>,
+    #[serde(rename = "has_bytes")]
+    pub stored_bytes: Option<u64>,
     /// The problems that `doctor` finds on the host.
     #[serde(default)]
-    pub wrong: Vec<String>,
+    #[serde(rename = "wrong")]
+    pub problems: Vec<String>,
 }
 
 impl HostCheck {
@@ -150,7 +155,7 @@ impl HostCheck {
             Some(_) => Some(Ok(stored_bytes)),
             None => self.artifact,
         };
-        match self.unfit.map(Err).or(origin) {
+        match self.install_error.map(Err).or(origin) {
             None => {}
             Some(Ok(bytes)) => node.artifact_bytes = bytes,
             Some(Err(why)) => node.artifact_error = Some(why),
@@ -229,7 +234,8 @@ pub struct RotateCaRequest {
     pub actor: Principal,
     pub reason: Option<String>,
     /// The certificate and key of an existing CA to use, in PEM.
-    pub given: Option<(String, String)>,
+    #[serde(rename = "given")]
+    pub imported_ca: Option<(String, String)>,
 }
 
 /// The newest CA's certificate and key. `None` if the sender is not a voter, or the member does not

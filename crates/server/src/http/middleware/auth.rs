@@ -48,7 +48,7 @@ pub fn principal(
         (None, None, ListenerKind::ControlSocket { login_name }) => {
             return Ok(Principal::Host {
                 member,
-                person: login_name,
+                login: login_name,
             });
         }
         (None, None, ListenerKind::Network) => {
@@ -96,7 +96,7 @@ fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Pri
         }
         Some(Token {
             id,
-            grants: Permission::Role(role),
+            permission: Permission::Role(role),
             ..
         }) => Ok(Principal::Token {
             id: id.clone(),

@@ -25,7 +25,7 @@ struct Bucket {
     /// The remaining allowance, in thousandths of a request.
     left: u64,
     /// When the allowance was last refilled.
-    at_ms: u64,
+    refilled_at_ms: u64,
 }
 
 impl Default for Limiter {
@@ -50,17 +50,20 @@ impl Limiter {
         // Requests per second equals thousandths of a request per millisecond.
         let rate = self.rate_per_s.max(1);
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(caller) {
-            let refilled =
-                |bucket: &Bucket| bucket.left + now_ms.saturating_sub(bucket.at_ms) * rate >= full;
+            let refilled = |bucket: &Bucket| {
+                bucket.left + now_ms.saturating_sub(bucket.refilled_at_ms) * rate >= full
+            };
             self.buckets.retain(|_, bucket| !refilled(bucket));
         }
         let bucket = self.buckets.entry(caller.to_owned()).or_insert(Bucket {
             left: full,
-            at_ms: now_ms,
+            refilled_at_ms: now_ms,
         });
-        let gained = now_ms.saturating_sub(bucket.at_ms).saturating_mul(rate);
+        let gained = now_ms
+            .saturating_sub(bucket.refilled_at_ms)
+            .saturating_mul(rate);
         bucket.left = bucket.left.saturating_add(gained).min(full);
-        bucket.at_ms = bucket.at_ms.max(now_ms);
+        bucket.refilled_at_ms = bucket.refilled_at_ms.max(now_ms);
         match bucket.left.checked_sub(REQUEST_COST) {
             Some(left) => {
                 bucket.left = left;

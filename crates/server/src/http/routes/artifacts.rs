@@ -40,7 +40,7 @@ pub struct BinaryFile(Vec<u8>);
 struct UploadBody(Upload);
 
 impl RequestBody for UploadBody {
-    const KIND: &'static str = BYTES;
+    const MEDIA_TYPE: &'static str = BYTES;
 
     fn body_schema() -> SchemaRef {
         SchemaRef::of::<BinaryFile>()

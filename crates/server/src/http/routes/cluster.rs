@@ -34,15 +34,15 @@ async fn show(call: Call) -> Result<Cluster, Problem> {
     let digest: Option<bool> = call.query.parsed("digest", Kind::MalformedParameter)?;
     let reading = call.read().await?;
     let core = &call.api.core;
-    let replacing_ca = match reading.state.head.authority {
+    let replacing_ca = match reading.state.head.ca_rotation {
         Some(_) => replacing_ca(&call).await,
         None => None,
     };
-    let state = (digest == Some(true)).then(|| StateDigest::of(&reading.state));
+    let state = (digest == Some(true)).then(|| StateDigest::from_state(&reading.state));
     Ok(Cluster {
         state,
         replacing_ca,
-        ..Cluster::of(&reading, core.consensus(), core.identity())
+        ..Cluster::new(&reading, core.consensus(), core.identity())
     })
 }
 
@@ -84,7 +84,7 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
         peer_error: consensus.lost,
         wall_ms: core.wall_ms(),
     };
-    Ok(Summary::of(&reading, inputs))
+    Ok(Summary::new(&reading, inputs))
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no

@@ -38,7 +38,9 @@ async fn version(call: Call) -> Result<Versions, Problem> {
     let reading = call.read().await?;
     let hosts = call.hosts().await;
     let nodes = reading.state.nodes.values();
-    let nodes: Vec<_> = nodes.map(|node| NodeVersion::of(node, &hosts)).collect();
+    let nodes: Vec<_> = nodes
+        .map(|node| NodeVersion::from_node(node, &hosts))
+        .collect();
     let different: BTreeSet<_> = nodes
         .iter()
         .map(|node| (&node.version, node.binary_hash))
@@ -86,7 +88,7 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
         .submit(ExecutePlan {
             plan,
             revision,
-            basis: body.basis,
+            preview_digest: body.basis,
         })
         .await?;
     let is_settled = match wait {
@@ -96,7 +98,7 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
     Ok(Created {
         is_new: reply != Reply::Unchanged && !is_settled,
         body: ExecuteResponse {
-            written: read_back_plan(&call, plan).await,
+            write_response: read_back_plan(&call, plan).await,
             has_waited: is_settled,
         },
     })
@@ -107,7 +109,10 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
 pub async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
     let shown = call.read_back().await.ok().and_then(|(reading, _)| {
         let plan = reading.state.plans.get(&id)?;
-        Some(PlanRef::Whole(Box::new(Plan::of(plan, &reading.state))))
+        Some(PlanRef::Whole(Box::new(Plan::from_state(
+            plan,
+            &reading.state,
+        ))))
     });
     let plan = shown.unwrap_or(PlanRef::Named { id });
     PlanWriteResponse { plan }

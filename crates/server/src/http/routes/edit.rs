@@ -90,7 +90,7 @@ async fn resolve_other_file(
         sha256: Some(sha256),
         back_up_data: old.back_up_data,
         irreversible: old.irreversible,
-        ..CreatePlan::of(spec::Kind::Update)
+        ..CreatePlan::new(spec::Kind::Update)
     };
     let (new, metadata) = resolve_release::release(call, &body).await?;
     let as_planned = Release {

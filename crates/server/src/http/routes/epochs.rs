@@ -38,8 +38,9 @@ async fn list(call: Call) -> Result<Epochs, Problem> {
 
 fn administrators(state: &State) -> Vec<String> {
     let now = state.head.clock.wall_ms;
-    let is_admin =
-        |token: &&Token| token.grants == Permission::Role(Role::Admin) && token.is_valid_at(now);
+    let is_admin = |token: &&Token| {
+        token.permission == Permission::Role(Role::Admin) && token.is_valid_at(now)
+    };
     let tokens = state.tokens.values().filter(is_admin);
     tokens.map(|token| token.id.clone()).collect()
 }

@@ -65,7 +65,7 @@ struct EventStream {
     /// Signals when this member applies a log entry.
     applied: Watcher,
     /// The events that are waiting to be sent.
-    ready: VecDeque<Event>,
+    pending: VecDeque<Event>,
     ended: bool,
     /// When anything was last sent to the client.
     last_sent: Instant,
@@ -83,15 +83,15 @@ async fn follow(call: Call) -> Result<Events, Problem> {
 
 async fn follow_journal(call: Call) -> Result<Events, Problem> {
     let family = family(&call)?;
-    from_now(call, family).await
+    stream_from_now(call, family).await
 }
 
 async fn follow_cache(call: Call) -> Result<Events, Problem> {
-    from_now(call, Some(Family::CacheInvalidated)).await
+    stream_from_now(call, Some(Family::CacheInvalidated)).await
 }
 
 /// Streams records from now on, unless the request has `Last-Event-ID`.
-async fn from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
+async fn stream_from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
     let (reading, _) = call.read_back().await?;
     let now = reading.state.head.applied;
     events(call, None, family, Some(now))
@@ -104,7 +104,7 @@ fn events(
     family: Option<Family>,
     before: Option<u64>,
 ) -> Result<Events, Problem> {
-    let last = last_event(&call)?;
+    let last = parse_last_event_id(&call)?;
     let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
     let permit = permit.map_err(|_| {
         Kind::TooManyWatchers
@@ -122,7 +122,7 @@ fn events(
         family,
         // The ordinal `u32::MAX` skips every record of that log entry.
         after: last.or_else(|| Some((before?, u32::MAX))),
-        ready: VecDeque::new(),
+        pending: VecDeque::new(),
         ended: false,
         last_sent: Instant::now(),
         _permit: permit,
@@ -159,14 +159,14 @@ impl EventStream {
     /// session is no longer valid.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if let Some(event) = self.ready.pop_front() {
+            if let Some(event) = self.pending.pop_front() {
                 self.last_sent = Instant::now();
                 return Some(Bytes::from(event.to_string()));
             }
             if self.ended {
                 return None;
             }
-            if self.read_page().await? && self.ready.is_empty() {
+            if self.read_page().await? && self.pending.is_empty() {
                 match timeout_at(self.last_sent + KEEP_ALIVE, self.applied.changed()).await {
                     Ok(Ok(())) => {}
                     // The member is shutting down.
@@ -208,31 +208,31 @@ impl EventStream {
             self.after = Some((last.index, last.ordinal));
             let state = core.read(Consistency::Local).await.ok()?.state;
             let plan = self.plan.and_then(|id| state.plans.get(&id));
-            let sent = records.iter().map(Arc::as_ref);
-            let sent = sent.filter(|record| match plan {
+            let matching = records.iter().map(Arc::as_ref);
+            let matching = matching.filter(|record| match plan {
                 Some(plan) => belongs_to_plan(record, plan),
                 None => self
                     .family
-                    .is_none_or(|family| Family::of(&record.fact) == Some(family)),
+                    .is_none_or(|family| Family::from_fact(&record.fact) == Some(family)),
             });
-            self.ready.extend(sent.map(Event::from));
+            self.pending.extend(matching.map(Event::from));
         }
         let caught_up = records.len() < PAGE;
         if let Some(status) = ended.filter(|_| caught_up) {
             self.ended = true;
-            self.ready.push_back(Event::end(status));
+            self.pending.push_back(Event::end(status));
         }
         Some(caught_up)
     }
 }
 
-fn last_event(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
+fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
     let Some(given) = call.headers.get("last-event-id") else {
         return Ok(None);
     };
-    let place: Result<JournalCursor, String> = given.to_str().unwrap_or_default().parse();
+    let cursor: Result<JournalCursor, String> = given.to_str().unwrap_or_default().parse();
     let JournalCursor(index, ordinal) =
-        place.map_err(|error| Kind::MalformedPlace.problem(error))?;
+        cursor.map_err(|error| Kind::MalformedPlace.problem(error))?;
     Ok(Some((index, ordinal)))
 }
 

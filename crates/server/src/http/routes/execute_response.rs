@@ -11,7 +11,7 @@ use crate::http::call::json;
 use crate::http::route::{Respond, ResponseSpec};
 
 pub struct ExecuteResponse {
-    pub written: PlanWriteResponse,
+    pub write_response: PlanWriteResponse,
     /// Whether the request waited until the plan ended or paused.
     pub has_waited: bool,
 }
@@ -34,7 +34,7 @@ impl Respond for ExecuteResponse {
     }
 
     fn respond(self) -> Response<Body> {
-        let PlanWriteResponse { plan } = self.written;
+        let PlanWriteResponse { plan } = self.write_response;
         let (message, has_failed) = match &plan {
             PlanRef::Whole(plan) => {
                 let detail = plan.detail.as_ref().map(|detail| format!(": {detail}"));

@@ -26,7 +26,7 @@ routes! {
 
 async fn list(call: Call) -> Result<Holds, Problem> {
     let reading = call.read().await?;
-    let holds = hold_gates::holds(&reading.state).map(|(by, hold)| ActiveHold {
+    let holds = hold_gates::active_holds(&reading.state).map(|(by, hold)| ActiveHold {
         id: actor_name(by).to_owned(),
         by: by.clone(),
         reason: hold.reason.clone(),
@@ -45,14 +45,20 @@ async fn hold(call: Call, body: HoldRequest) -> Result<WriteOutcome, Problem> {
 
 async fn release(call: Call, body: ReleaseHoldRequest) -> Result<WriteOutcome, Problem> {
     let (all, of) = (body.all, None);
-    Ok(call.submit(ReleaseHold { all, of }).await?.into())
+    Ok(call.submit(ReleaseHold { all, holder: of }).await?.into())
 }
 
 /// Releases one operator's hold. Succeeds without a change if that hold does not exist, even if
 /// other holds do.
 async fn release_one(call: Call) -> Result<WriteOutcome, Problem> {
     let of = Some(truncate_input(call.param("hold")));
-    match call.submit(ReleaseHold { all: false, of }).await {
+    match call
+        .submit(ReleaseHold {
+            all: false,
+            holder: of,
+        })
+        .await
+    {
         Err(problem) if problem.body.code == "held_by_others" => {
             Ok(WriteOutcome { changed: false })
         }

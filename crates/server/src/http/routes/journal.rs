@@ -128,7 +128,7 @@ impl JournalFilter {
         self.plan.is_none_or(|wanted| plan == Some(wanted))
             && self
                 .family
-                .is_none_or(|wanted| Family::of(&record.fact) == Some(wanted))
+                .is_none_or(|wanted| Family::from_fact(&record.fact) == Some(wanted))
             && self.node.as_ref().is_none_or(|wanted| node == Some(wanted))
             && self
                 .by

@@ -27,7 +27,7 @@ async fn list(call: Call) -> Result<Members, Problem> {
     let nodes = state.nodes.values();
     Ok(Members {
         members: nodes
-            .map(|node| Member::of(node, &hosts, leader, state))
+            .map(|node| Member::from_node(node, &hosts, leader, state))
             .collect(),
         changing: state.head.membership.is_changing(),
         version: state.head.version,

@@ -39,7 +39,7 @@ async fn list(call: Call) -> Result<Nodes, Problem> {
     let nodes = reading.state.nodes.values();
     Ok(Nodes {
         nodes: nodes
-            .map(|node| Node::of(node, &hosts, &reading.state))
+            .map(|node| Node::from_state(node, &hosts, &reading.state))
             .collect(),
         stale_ms: reading.stale_ms,
     })
@@ -51,7 +51,7 @@ async fn show(call: Call) -> Result<NodeResponse, Problem> {
     let node = reading.state.node(&name)?;
     let hosts = call.hosts().await;
     Ok(NodeResponse {
-        node: Node::of(node, &hosts, &reading.state),
+        node: Node::from_state(node, &hosts, &reading.state),
         stale_ms: reading.stale_ms,
     })
 }
@@ -118,7 +118,7 @@ async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Pro
         node,
         host_is_off: body.host_is_off,
         // The leader overwrites this, because only it knows whether the host is reachable.
-        heard: true,
+        is_reachable: true,
     };
     Ok(call.submit(command).await?.into())
 }

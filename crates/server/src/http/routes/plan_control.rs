@@ -59,7 +59,7 @@ async fn approvals(call: Call) -> Result<Approvals, Problem> {
     let StateRead { state, stale_ms } = call.read().await?;
     let plan = state.plan(id)?;
     let signed = state.head.cluster.as_ref().zip(plan.release.as_ref());
-    let api_plan = Plan::of(plan, &state);
+    let api_plan = Plan::from_state(plan, &state);
     Ok(Approvals {
         revision: plan.revision,
         approved_by: api_plan.approved_by,

@@ -135,7 +135,7 @@ async fn select_nodes(
     body: &CreatePlan,
 ) -> Result<Option<BTreeSet<NodeName>>, Problem> {
     let named = match &body.scope {
-        Some(scope) => Some(nodes_of(&call.read().await?.state, scope)?),
+        Some(scope) => Some(scope_nodes(&call.read().await?.state, scope)?),
         None => body.nodes.as_deref().map(parse_node_names).transpose()?,
     };
     if body.labels.is_empty() {
@@ -144,8 +144,8 @@ async fn select_nodes(
     let state = call.read().await?.state;
     let (mut labelled, is_all) = (BTreeSet::new(), named.is_none());
     for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
-        let has = state.node(&name)?.labels();
-        if body.labels.iter().all(|label| has.contains(label)) {
+        let node_labels = state.node(&name)?.labels();
+        if body.labels.iter().all(|label| node_labels.contains(label)) {
             labelled.insert(name);
         }
     }
@@ -162,7 +162,7 @@ async fn select_nodes(
     Ok(Some(labelled))
 }
 
-fn nodes_of(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {
+fn scope_nodes(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {
     let found = state.scopes.get(scope);
     let unknown = || Refusal::UnknownScope {
         scope: scope.clone(),

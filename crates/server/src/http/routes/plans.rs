@@ -40,7 +40,7 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
     let mut preview = call.api.core.preview(spec).await?;
     let refused = preview.refused.take();
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
-    Ok(Preview::of(preview, release.as_ref(), refused))
+    Ok(Preview::new(preview, release.as_ref(), refused))
 }
 
 /// Simulates the plan once per failure scenario. This takes a few seconds of one core, and runs on
@@ -91,7 +91,7 @@ pub async fn list(call: Call) -> Result<Plans, Problem> {
     let page: Vec<_> = plans
         .by_ref()
         .take(limit)
-        .map(|plan| Plan::of(plan, &reading.state))
+        .map(|plan| Plan::from_state(plan, &reading.state))
         .collect();
     let more = plans.next().is_some();
     Ok(Plans {
@@ -114,7 +114,7 @@ pub async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
     let reading = call.read().await?;
     let plan = reading.state.plan(id)?;
     let body = PlanResponse {
-        plan: Plan::of(plan, &reading.state),
+        plan: Plan::from_state(plan, &reading.state),
         stale_ms: reading.stale_ms,
     };
     let revision = plan.revision;

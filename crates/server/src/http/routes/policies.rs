@@ -34,7 +34,7 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
     Ok(PolicyResponse {
         activation: activation.unwrap_or_default(),
         repository: repository.map(|repository| repository.url.clone()),
-        approvals: approvals::needed(state),
+        approvals: approvals::required_count(state),
         url_allow: url_allow.unwrap_or_default(),
         stale_ms: reading.stale_ms,
     })

@@ -25,7 +25,7 @@ async fn list(call: Call) -> Result<Quarantine, Problem> {
     let reading = call.read().await?;
     let releases = reading.state.quarantine.values();
     Ok(Quarantine {
-        releases: releases.map(Quarantined::of).collect(),
+        releases: releases.map(Quarantined::from_row).collect(),
     })
 }
 

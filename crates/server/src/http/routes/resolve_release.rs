@@ -77,11 +77,11 @@ async fn resolve_signed(
     explicit_url: Option<String>,
     explicit_digest: Option<Digest>,
 ) -> Result<(Release, Option<Metadata>), Problem> {
-    let (read, fetch_error) = match (
+    let (verified, fetch_error) = match (
         releases::read_metadata(call, repository.clone()).await,
         &explicit_url,
     ) {
-        (Ok(read), _) => read,
+        (Ok(verified), _) => verified,
         // The repository's metadata cannot be verified, but the request has a URL. Each host
         // decides for itself whether to run the release.
         (Err(_), Some(explicit_url)) => {
@@ -93,18 +93,18 @@ async fn resolve_signed(
     };
     let found = match explicit_digest {
         // Match on the digest alone. Every host checks the version later.
-        Some(explicit_digest) => read
+        Some(explicit_digest) => verified
             .releases
             .iter()
             .find(|listed| listed.sha256 == explicit_digest),
-        None => read.find(&version),
+        None => verified.find(&version),
     };
-    let is_known = read.metadata.versions == repository.metadata.versions;
-    let metadata = Some(read.metadata.clone()).filter(|_| !is_known);
+    let is_metadata_unchanged = verified.metadata.versions == repository.metadata.versions;
+    let metadata = Some(verified.metadata.clone()).filter(|_| !is_metadata_unchanged);
     if let Some(listed) = found {
         // An explicit digest is unambiguous, so only check that the release is allowed to run.
         let allowed = match explicit_digest {
-            None => read.check_can_start(listed, releases::running(state)),
+            None => verified.check_can_start(listed, releases::running(state)),
             Some(_) => listed.check_can_run(),
         };
         allowed?;
@@ -124,13 +124,13 @@ async fn resolve_signed(
     let uploaded =
         known(state, &version, explicit_digest).filter(|known| known.url.starts_with("upload:"));
     match (explicit_url, uploaded) {
-        (Some(explicit_url), _) if read.allows_unsigned => {
+        (Some(explicit_url), _) if verified.allows_unsigned => {
             let release = release_from_url(call, state, version, explicit_url, explicit_digest);
             Ok((release.await?, metadata))
         }
-        (None, Some(uploaded)) if read.allows_unsigned => Ok((uploaded.clone(), metadata)),
-        _ => Err(not_signed(
-            &read,
+        (None, Some(uploaded)) if verified.allows_unsigned => Ok((uploaded.clone(), metadata)),
+        _ => Err(not_signed_error(
+            &verified,
             &version,
             &repository.url,
             fetch_error.is_none(),
@@ -139,20 +139,23 @@ async fn resolve_signed(
 }
 
 /// Builds the error for a release that the repository has not signed.
-fn not_signed(
-    read: &VerifiedRepository,
+fn not_signed_error(
+    verified: &VerifiedRepository,
     version: &Version,
     url: &str,
-    is_reached: bool,
+    is_reachable: bool,
 ) -> Problem {
-    let newest = read.releases.first().map(|listed| &listed.manifest.version);
+    let newest = verified
+        .releases
+        .first()
+        .map(|listed| &listed.manifest.version);
     let newest = newest.map_or_else(String::new, |newest| {
         format!("; the newest release is {newest}")
     });
     let refused = |what| Kind::ReleaseRefused.problem(what);
-    match read.find(version) {
+    match verified.find(version) {
         Some(_) => refused(format!("the file's digest does not match signed release {version}")),
-        None if is_reached => refused(format!(
+        None if is_reachable => refused(format!(
             "the repository at {url} has no signed release {version}{newest}"
         )),
         None => refused(format!(
@@ -204,14 +207,17 @@ fn known<'a>(
         release.has_version(version)
             && explicit_digest.is_none_or(|explicit_digest| explicit_digest == release.sha256)
     };
-    let uploaded = state.uploads.values().find(|one| is_match(&one.release));
+    let uploaded = state
+        .uploads
+        .values()
+        .find(|upload| is_match(&upload.release));
     // A plan takes precedence over the upload only if it was created after the upload.
-    let plans_before = uploaded.map_or(0, |one| one.plans_before);
+    let plans_before = uploaded.map_or(0, |upload| upload.plans_before);
     let later = state.plans.values().rev();
     let later = later.take_while(|plan| plan.id.0 > plans_before);
     let mut rolled = later.filter_map(|plan| plan.release.as_ref());
     let rolled = rolled.find(|release| is_match(release));
-    rolled.or(uploaded.map(|one| &one.release))
+    rolled.or(uploaded.map(|upload| &upload.release))
 }
 
 /// Builds an unsigned release from a URL. If the request has no digest, uses the one published next

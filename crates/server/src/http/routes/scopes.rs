@@ -37,7 +37,9 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
     let state = &reading.state;
     let scopes = state.scopes.values();
     Ok(Scopes {
-        scopes: scopes.map(|scope| Scope::of(scope, state)).collect(),
+        scopes: scopes
+            .map(|scope| Scope::from_state(scope, state))
+            .collect(),
         stale_ms: reading.stale_ms,
     })
 }
@@ -47,7 +49,7 @@ async fn found(call: &Call) -> Result<(Scope, StateRead), Problem> {
     let reading = call.read().await?;
     let found = reading.state.scopes.get(&scope);
     let found = found.ok_or(Refusal::UnknownScope { scope })?;
-    Ok((Scope::of(found, &reading.state), reading))
+    Ok((Scope::from_state(found, &reading.state), reading))
 }
 
 async fn show(call: Call) -> Result<ScopeResponse, Problem> {

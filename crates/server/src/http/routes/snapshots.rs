@@ -31,7 +31,7 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
     let state = &reading.state;
     let rows = state.snapshots.values().rev();
     Ok(Snapshots {
-        snapshots: rows.map(|row| Snapshot::of(row, state)).collect(),
+        snapshots: rows.map(|row| Snapshot::from_state(row, state)).collect(),
         last_epoch: state.head.snapshot_epoch,
         pending: state.snapshots.open().count(),
         fenced: snapshots::fence(state).is_some(),
@@ -70,7 +70,7 @@ async fn propose(
     Ok(Created {
         is_new: true,
         body: StateSnapshotResponse {
-            snapshot: Snapshot::of(known, &reading.state),
+            snapshot: Snapshot::from_state(known, &reading.state),
         },
     })
 }
@@ -80,7 +80,7 @@ async fn show(call: Call) -> Result<StateSnapshotResponse, Problem> {
     let state = call.read().await?.state;
     let known = state.snapshots.get(&snapshot);
     let known = known.ok_or(Refusal::UnknownSnapshot { snapshot })?;
-    let snapshot = Snapshot::of(known, &state);
+    let snapshot = Snapshot::from_state(known, &state);
     Ok(StateSnapshotResponse { snapshot })
 }
 

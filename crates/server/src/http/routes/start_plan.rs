@@ -73,7 +73,7 @@ async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan
         nodes: Some(vec![call.node()?.to_string()]),
         ttl: Some(ttl),
         strategy,
-        ..CreatePlan::of(spec::Kind::Drain)
+        ..CreatePlan::new(spec::Kind::Drain)
     };
     start_plan(&call, body, Origin::New).await
 }
@@ -81,7 +81,7 @@ async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan
 async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
-    let previous = Plan::of(plan, &state);
+    let previous = Plan::from_state(plan, &state);
     if check_can_continue(&previous).is_err() {
         let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
         return Err(wrong_status(plan, "continue").help(help));
@@ -92,7 +92,7 @@ async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
 async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
     let (id, state) = (call.plan()?, call.read().await?.state);
     let plan = state.plan(id)?;
-    let previous = Plan::of(plan, &state);
+    let previous = Plan::from_state(plan, &state);
     // A retry finds the old plan already cancelled by the first attempt.
     if check_can_supersede(&previous).is_err() && !is_repeated(&call, &state) {
         return Err(wrong_status(plan, "be superseded"));
@@ -169,7 +169,7 @@ async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Resul
             // If another operator has edited the plan since its creation, it is no longer what this
             // caller requested.
             revision: Some(1),
-            basis: None,
+            preview_digest: None,
         };
         call.submit_unkeyed(execute).await
     };
@@ -192,7 +192,10 @@ async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Resul
 
 /// Returns true if the cluster has already seen this request's idempotency key.
 fn is_repeated(call: &Call, state: &State) -> bool {
-    let key = call.request.as_ref().map(|request| request.key.clone());
+    let key = call
+        .idempotency_key
+        .as_ref()
+        .map(|request| request.key.clone());
     key.is_some_and(|key| state.requests.contains_key(&(call.principal.clone(), key)))
 }
 

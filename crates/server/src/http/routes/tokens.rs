@@ -43,7 +43,7 @@ async fn list(call: Call) -> Result<Tokens, Problem> {
     // Hide used join tokens, which are valid only for a retry by the host that used them.
     let tokens = state.tokens.values().filter(|token| !token.is_spent());
     Ok(Tokens {
-        tokens: tokens.map(|token| Token::of(token, now)).collect(),
+        tokens: tokens.map(|token| Token::from_state(token, now)).collect(),
         stale_ms: reading.stale_ms,
     })
 }
@@ -93,7 +93,7 @@ async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Proble
     let ticket = JoinTicket {
         secret: Digest::from_bytes(random::bytes()),
         ca_fingerprint: identity.ca_fingerprint,
-        releases,
+        repository_root: releases,
         peer: identity.peer,
     };
     let command = commands::CreateToken {

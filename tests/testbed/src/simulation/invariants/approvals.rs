@@ -36,12 +36,13 @@ pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Re
         return Ok(());
     }
     let author = history.authors.get(&plan.id);
-    let counts = history.tokens.iter().filter(|(id, holder)| {
+    let counted = history.tokens.iter().filter(|(id, holder)| {
         let given = (plan.id, plan.revision, (*id).clone());
         let is_valid = !holder.is_revoked() && wall_ms < holder.until_wall_ms;
         is_valid && author != Some(id) && history.approvals.contains(&given)
     });
-    let (by, keys): (BTreeSet<_>, BTreeSet<_>) = counts.map(|(id, of)| (id, &of.key)).unzip();
+    let (by, keys): (BTreeSet<_>, BTreeSet<_>) =
+        counted.map(|(id, entry)| (id, &entry.key)).unzip();
     let (given, needed) = (keys.len(), history.approvals_needed);
     if given < needed {
         return Err(format!(
@@ -77,7 +78,7 @@ fn participants<'a>(history: &'a CommandHistory, plan: &Plan) -> BTreeSet<&'a St
     let is_selected = |name| {
         plan.requested_nodes
             .as_ref()
-            .is_none_or(|of| of.contains(name))
+            .is_none_or(|entry| entry.contains(name))
     };
     let scopes = history.scopes.values();
     let touched = scopes.filter(|scope| scope.nodes.iter().any(is_selected));

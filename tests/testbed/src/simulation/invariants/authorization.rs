@@ -28,10 +28,10 @@ pub enum AllowedProposer<'a> {
 /// caught.
 pub const fn allowed_proposer(command: &Command) -> Option<AllowedProposer<'_>> {
     Some(match command {
-        Command::Observe(said) => AllowedProposer::Host(&said.node),
-        Command::AcceptPermit(said) => AllowedProposer::Host(&said.node),
-        Command::ApproveSnapshot(said) => AllowedProposer::Host(&said.node),
-        Command::RecordBackup(said) => AllowedProposer::Host(&said.node),
+        Command::Observe(payload) => AllowedProposer::Host(&payload.node),
+        Command::AcceptPermit(payload) => AllowedProposer::Host(&payload.node),
+        Command::ApproveSnapshot(payload) => AllowedProposer::Host(&payload.node),
+        Command::RecordBackup(payload) => AllowedProposer::Host(&payload.node),
         Command::Tick(_)
         | Command::Grant(_)
         | Command::RevertNode(_)
@@ -59,13 +59,15 @@ fn check_proposer(step: &Step<'_>, history: &CommandHistory) -> Result<(), Strin
         (Principal::Member { member }, Some(AllowedProposer::Leader)) => {
             state.head.term.leader == Some(*member)
         }
-        (Principal::Member { member }, Some(AllowedProposer::Host(name))) => {
-            state.nodes.get(name).is_some_and(|of| of.member == *member)
-        }
+        (Principal::Member { member }, Some(AllowedProposer::Host(name))) => state
+            .nodes
+            .get(name)
+            .is_some_and(|entry| entry.member == *member),
         (_, Some(_)) => false,
-        (Principal::Token { id, .. }, None) => {
-            history.tokens.get(id).is_none_or(|of| !of.is_revoked())
-        }
+        (Principal::Token { id, .. }, None) => history
+            .tokens
+            .get(id)
+            .is_none_or(|entry| !entry.is_revoked()),
         (_, None) => true,
     };
     if allowed {
@@ -85,7 +87,7 @@ fn check_proposer(step: &Step<'_>, history: &CommandHistory) -> Result<(), Strin
 fn check_unchanged(step: &Step<'_>) -> Result<(), String> {
     let mut facts = step.facts.iter();
     let has_side_effects =
-        facts.any(|one| matches!(one.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
+        facts.any(|record| matches!(record.fact, Fact::QuorumLost { .. } | Fact::Alarm { .. }));
     let Some(mut before) = step.before.filter(|_| !has_side_effects).cloned() else {
         return Ok(());
     };

@@ -16,10 +16,14 @@ pub fn check_served_value(
     key: &str,
     epoch: u64,
 ) -> Result<(), String> {
-    let mut known = history.invalidations.range(..=applied);
-    let invalidated_by = known.find(|(_, invalidation)| {
+    let mut applied_invalidations = history.invalidations.range(..=applied);
+    let invalidated_by = applied_invalidations.find(|(_, invalidation)| {
         epoch < invalidation.epoch
-            && (invalidation.keys.is_empty() || invalidation.keys.iter().any(|of| of == key))
+            && (invalidation.keys.is_empty()
+                || invalidation
+                    .keys
+                    .iter()
+                    .any(|invalidated_key| invalidated_key == key))
     });
     invalidated_by.map_or(Ok(()), |(index, invalidation)| {
         Err(format!(

@@ -67,7 +67,7 @@ fn catches_ignored_checks_and_hooks() {
     use aegis_updates_core::fleet::observation::Rejoin;
     use aegis_updates_core::plans::progress::Step;
 
-    let rejoin = Rejoin::Own;
+    let rejoin = Rejoin::SelfCheck;
     let failed = IntentResult::Failed {
         step: Step::Soaking,
         class: Class::HealthGateFailed,

@@ -57,7 +57,7 @@ pub struct CommandHistory {
     /// Cache invalidations, by log index.
     pub invalidations: BTreeMap<u64, InvalidateCache>,
     /// State snapshots that an operator aborted.
-    pub aborted: BTreeSet<SnapshotId>,
+    pub aborted_snapshots: BTreeSet<SnapshotId>,
     /// Plans that roll back at an operator's request.
     pub requested_rollbacks: BTreeSet<PlanId>,
 }
@@ -104,14 +104,15 @@ impl CommandHistory {
                 .extend(intent.map(|intent| intent.plan));
         }
         if !step.facts.is_empty() {
-            let shown = step.after.live_plans().filter(canary_nodes::all_updated);
-            self.canaries_updated.extend(shown.map(|plan| plan.id));
+            let with_canaries_done = step.after.active_plans().filter(canary_nodes::all_updated);
+            self.canaries_updated
+                .extend(with_canaries_done.map(|plan| plan.id));
         }
     }
 
     fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, by: &str) {
         let head = &step.after.head;
-        let ends_in = |ms: u64| {
+        let expiry_after = |ms: u64| {
             // A drain expires by run time (the replicated clock for deadlines), or by wall time on
             // a host that is cut off.
             let (run_ms, wall_ms) = (head.clock.run_ms + ms, head.clock.wall_ms + ms);
@@ -124,18 +125,19 @@ impl CommandHistory {
                 self.release_digests
                     .extend(release.map(|release| (*id, release.sha256)));
                 self.drains
-                    .extend(spec.drain_ms.map(|ms| (*id, ends_in(ms))));
+                    .extend(spec.drain_ms.map(|ms| (*id, expiry_after(ms))));
             }
             (Command::EditPlan(edit), _) => {
                 if let Some(source) = &edit.source
-                    && let Some(was) = self.release_digests.insert(edit.plan, source.sha256)
-                    && was != source.sha256
+                    && let Some(previous_digest) =
+                        self.release_digests.insert(edit.plan, source.sha256)
+                    && previous_digest != source.sha256
                 {
                     self.authors.insert(edit.plan, by.to_owned());
                 }
             }
             (Command::UndrainNode(undrain), Reply::Plan { id, .. }) => {
-                self.drains.insert(*id, ends_in(undrain.after_ms));
+                self.drains.insert(*id, expiry_after(undrain.after_ms));
             }
             (Command::ApprovePlan(approve), _) => {
                 self.approvals
@@ -168,7 +170,7 @@ impl CommandHistory {
                 self.holds.insert(by, head.clock.wall_ms + hold.ttl_ms);
             }
             Command::ReleaseHold(release) => {
-                let owner = release.of.clone().unwrap_or(by);
+                let owner = release.holder.clone().unwrap_or(by);
                 self.holds.retain(|of, _| !release.all && *of != owner);
             }
             Command::LabelNode(command) => {
@@ -222,7 +224,7 @@ impl CommandHistory {
                 self.invalidations.insert(head.applied, command.clone());
             }
             Command::AbortSnapshot(abort) => {
-                self.aborted.insert(abort.snapshot);
+                self.aborted_snapshots.insert(abort.snapshot);
             }
             _ => {}
         }

@@ -23,14 +23,14 @@ use crate::simulation::world::member::Member;
 /// Describes a plan that is still running or a node that is still out of rotation. Returns `None`
 /// if the cluster has converged.
 pub fn describe_unconverged(world: &World) -> Option<String> {
-    let moving = world
+    let running_plan = world
         .oracle
         .state
         .plans
         .values()
         .find_map(describe_running_plan);
-    if moving.is_some() {
-        return moving.map(|what| format!("{what}; {}", waits(world)));
+    if running_plan.is_some() {
+        return running_plan.map(|what| format!("{what}; {}", waits(world)));
     }
     world
         .members
@@ -54,7 +54,8 @@ pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> 
     // A node that failed in a hard fork may be the only one on its release, so it stays out of
     // rotation until an operator decides.
     let work = member.agent.disk.work.as_ref();
-    let failed_in_hard_fork = work.is_some_and(|work| work.intent.hard_fork && work.acted);
+    let failed_in_hard_fork =
+        work.is_some_and(|work| work.intent.hard_fork && work.past_commit_point);
     let out_of_rotation = (host.drained || !host.ready) && !failed_in_hard_fork;
     // A flapping database gets no traffic until it has been healthy for a while.
     let flaps = host.process.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
@@ -95,15 +96,18 @@ pub fn check_slot_rejection(step: &Step<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
-    let marked = grant.purpose == Purpose::Rollback { marked: true };
-    fail_if_slot_required(grant.node.as_str(), marked && blocked.gate == Gate::Slot)
+    let is_unhealthy = grant.purpose == Purpose::Rollback { is_unhealthy: true };
+    fail_if_slot_required(
+        grant.node.as_str(),
+        is_unhealthy && blocked.gate == Gate::Slot,
+    )
 }
 
 /// Checks that the leader does not wait for a slot to roll back a node that it sees as unhealthy.
 pub fn check_slot_waits(state: &State, view: &ClusterView, waits: &[Wait]) -> Result<(), String> {
     let code = format!("gate_{}", Gate::Slot);
     let rolling_back = state
-        .live_plans()
+        .active_plans()
         .filter(|plan| plan.status == Status::RollingBack);
     let rolling_back: Vec<_> = rolling_back.flat_map(|plan| plan.nodes.keys()).collect();
     for (name, host) in &view.hosts {

@@ -17,8 +17,10 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
         (Command::EditPlan(edit), Ok(_)) => {
             let plan = &state.plans[&edit.plan];
             let digest = plan.release.as_ref().map(|release| release.sha256);
-            let was = history.release_digests.get(&plan.id);
-            if plan.executed_wall_ms.is_some() && was.is_some_and(|was| Some(*was) != digest) {
+            let original_digest = history.release_digests.get(&plan.id);
+            if plan.executed_wall_ms.is_some()
+                && original_digest.is_some_and(|original_digest| Some(*original_digest) != digest)
+            {
                 Err(format!(
                     "the release file of {} was changed after the plan started",
                     plan.id
@@ -30,7 +32,7 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
         (Command::RotateToken(rotate), Ok(_)) if rotate.id != by() => {
             let now_ms = state.head.clock.wall_ms;
             let holder = history.tokens.get(&rotate.id);
-            if holder.is_some_and(|of| of.key.is_some() && now_ms < of.until_wall_ms) {
+            if holder.is_some_and(|token| token.key.is_some() && now_ms < token.until_wall_ms) {
                 Err(format!(
                     "{} rotated the token of the approver {}",
                     by(),

@@ -30,7 +30,7 @@ pub fn check_state(step: &Step<'_>) -> Result<(), String> {
 /// Checks that a node rolls back to the target that it had reported when this plan first allowed it
 /// to drain, however often it was retried since.
 fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
-    let (plan, name, what, goes_to) = match fact {
+    let (plan, name, action, actual_target) = match fact {
         Fact::Granted {
             plan, node, goal, ..
         } if goal == "rollback" => {
@@ -59,13 +59,13 @@ fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
         return Ok(());
     }
     let from = step.times.rollback_targets.get(&(*plan, name.clone()));
-    if from.is_none() || from == goes_to.as_ref() {
+    if from.is_none() || from == actual_target.as_ref() {
         return Ok(());
     }
     let short = |digest: Option<&Digest>| digest.map(Digest::short);
     Err(format!(
-        "{name} {what} back to {:?}, but previously ran {:?}",
-        short(goes_to.as_ref()),
+        "{name} {action} back to {:?}, but previously ran {:?}",
+        short(actual_target.as_ref()),
         short(from)
     ))
 }
@@ -73,7 +73,7 @@ fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
 /// Checks a plan that has just ended against what the model hosts really run, and reports a
 /// violation to the oracle.
 pub fn check_hosts(world: &mut World, ended: PlanId) {
-    let found = world.oracle.state.plans.get(&ended).and_then(|plan| {
+    let violation = world.oracle.state.plans.get(&ended).and_then(|plan| {
         plan.nodes.keys().find_map(|name| {
             let member = world
                 .members
@@ -91,7 +91,7 @@ pub fn check_hosts(world: &mut World, ended: PlanId) {
             check_node(plan, name.as_str(), &runs, target.digest, &target.version).err()
         })
     });
-    if let Some(detail) = found {
+    if let Some(detail) = violation {
         world.oracle.record_violation("I10", detail);
     }
 }

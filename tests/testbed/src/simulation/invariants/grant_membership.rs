@@ -13,7 +13,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
     let membership = &before.head.membership;
     let node = before.nodes.get(&grant.node);
     let belongs = node.is_some_and(|node| membership.members.contains(&node.member));
-    if belongs && membership.opened.is_none() && !membership.joint {
+    if belongs && membership.open_change.is_none() && !membership.joint {
         return Ok(());
     }
     Err(format!(

@@ -12,8 +12,11 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, _)) = step.forward_grant() else {
         return Ok(());
     };
-    active_owner(history, step.after.head.clock.wall_ms).map_or(Ok(()), |by| {
-        Err(format!("{} was granted during a hold by {by}", grant.node))
+    active_owner(history, step.after.head.clock.wall_ms).map_or(Ok(()), |owner| {
+        Err(format!(
+            "{} was granted during a hold by {owner}",
+            grant.node
+        ))
     })
 }
 
@@ -23,10 +26,10 @@ pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Resul
     let wall_ms = step.after.head.clock.wall_ms;
     match (
         active_owner(history, wall_ms),
-        hold_gates::holds(step.after).next(),
+        hold_gates::active_holds(step.after).next(),
     ) {
-        (Some(by), None) => Err(format!("the hold of {by} has ended too soon")),
-        (None, Some((by, _))) => Err(format!("the hold of {by} does not end")),
+        (Some(owner), None) => Err(format!("the hold of {owner} has ended too soon")),
+        (None, Some((owner, _))) => Err(format!("the hold of {owner} does not end")),
         _ => Ok(()),
     }
 }
@@ -34,5 +37,5 @@ pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Resul
 /// Returns the owner of a hold that is active at `wall_ms`, if there is one.
 pub fn active_owner(history: &CommandHistory, wall_ms: u64) -> Option<&String> {
     let mut holds = history.holds.iter();
-    holds.find_map(|(by, until_ms)| (wall_ms < *until_ms).then_some(by))
+    holds.find_map(|(owner, until_ms)| (wall_ms < *until_ms).then_some(owner))
 }

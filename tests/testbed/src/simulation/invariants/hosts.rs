@@ -38,7 +38,7 @@ pub fn check_still_unhealthy(probe_age_ms: Option<u64>) -> Result<(), String> {
     }
 }
 
-/// Checks that a host ends a timed drain promptly. `overdue_ms` is how long the host has been able
+/// Checks that a host ends a timed drain promptly. `overdue_since_ms` is how long the host has been able
 /// to know that the drain expired.
 pub fn check_drain_expiry(overdue_ms: u64) -> Result<(), String> {
     // Allows for a few iterations of the daemon's loop.

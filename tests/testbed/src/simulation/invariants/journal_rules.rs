@@ -26,11 +26,11 @@ use crate::simulation::oracle::Step;
 /// Returns the name and the description of the first rule that the entry violates. Entries whose
 /// previous state was not captured are not checked.
 pub fn check(step: &Step<'_>) -> Option<(&'static str, String)> {
-    let before = standing(step.before?, step.command);
+    let before = to_journal_state(step.before?, step.command);
     let mut facts = step.facts.iter();
     facts
         .find_map(|record| rules::first_violation(&before, record.term, &record.fact))
-        .or_else(|| Some(("I1", check_unmarked_rollback(step, &before).err()?)))
+        .or_else(|| Some(("I1", check_ordinary_rollback(step, &before).err()?)))
         .or_else(|| Some(("facts", check_fact_written(step).err()?)))
         .or_else(|| Some(("facts", check_freed_slots(step).err()?)))
 }
@@ -43,11 +43,10 @@ fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
         .into_iter()
         .flat_map(|state| state.nodes.values());
     for node in held.filter(|node| node.slot.is_some()) {
-        let holds = |now: &Node| now.slot.is_some();
-        let is_slot_freed =
-            |fact: &Fact| matches!(fact, Fact::SlotFreed { node: of, .. } if *of == node.name);
-        let stays = step.after.nodes.get(&node.name).is_none_or(holds);
-        if !stays && !step.facts.iter().any(|record| is_slot_freed(&record.fact)) {
+        let holds_slot = |now: &Node| now.slot.is_some();
+        let is_slot_freed = |fact: &Fact| matches!(fact, Fact::SlotFreed { node: freed_node, .. } if *freed_node == node.name);
+        let keeps_slot = step.after.nodes.get(&node.name).is_none_or(holds_slot);
+        if !keeps_slot && !step.facts.iter().any(|record| is_slot_freed(&record.fact)) {
             return Err(format!(
                 "{} lost its slot without a SlotFreed fact",
                 node.name
@@ -63,7 +62,7 @@ fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
 ///
 /// The shared rule cannot check this, because the journal does not record why a rollback was
 /// granted.
-fn check_unmarked_rollback(step: &Step<'_>, before: &JournalState) -> Result<(), String> {
+fn check_ordinary_rollback(step: &Step<'_>, before: &JournalState) -> Result<(), String> {
     let (Command::Grant(grant), Ok(_)) = (step.command, step.result) else {
         return Ok(());
     };
@@ -74,8 +73,13 @@ fn check_unmarked_rollback(step: &Step<'_>, before: &JournalState) -> Result<(),
         ..
     } = grant;
     let node_status = before.nodes.get(node);
-    let holds = node_status.is_some_and(|node| node.slot.is_some());
-    if holds || *purpose != (Purpose::Rollback { marked: false }) {
+    let holds_slot = node_status.is_some_and(|node| node.slot.is_some());
+    if holds_slot
+        || *purpose
+            != (Purpose::Rollback {
+                is_unhealthy: false,
+            })
+    {
         return Ok(());
     }
     min_available::check_min_available(before, node, evidence)
@@ -107,8 +111,8 @@ fn check_fact_written(step: &Step<'_>) -> Result<(), String> {
 /// Active plans share the strictest plan's `max_unavailable`. A node that already holds a slot may
 /// have received it before that plan started, so its grant is checked against the most permissive
 /// plan.
-fn standing(state: &State, command: &Command) -> JournalState {
-    let holds = |grant: &Grant| {
+fn to_journal_state(state: &State, command: &Command) -> JournalState {
+    let holds_slot = |grant: &Grant| {
         state
             .nodes
             .get(&grant.node)
@@ -116,20 +120,20 @@ fn standing(state: &State, command: &Command) -> JournalState {
     };
     let budget = |plan: &&Plan| plan.strategy.max_unavailable;
     let plan = match command {
-        Command::Grant(grant) if holds(grant) => state.live_plans().max_by_key(budget),
-        _ => state.live_plans().min_by_key(budget),
+        Command::Grant(grant) if holds_slot(grant) => state.active_plans().max_by_key(budget),
+        _ => state.active_plans().min_by_key(budget),
     };
     let overrides_outsiders = |plan: &&Plan| plan.overridden.contains(&Gate::Outsiders);
     let term = &state.head.term;
-    let part = |node: &Node| {
-        let plan = state.live_plan_of(&node.name)?;
+    let plan_membership_of = |node: &Node| {
+        let plan = state.active_plan_of(&node.name)?;
         let progress = plan.nodes.get(&node.name)?;
         let is_skipped = matches!(progress.status, progress::Status::Skipped { .. });
         Some((plan.id, is_skipped))
     };
     let nodes = state.nodes.iter().map(|(name, node)| {
         let node_status = journal_state::Node {
-            plan_membership: part(node),
+            plan_membership: plan_membership_of(node),
             ..node_status(node)
         };
         (name.clone(), node_status)
@@ -140,7 +144,7 @@ fn standing(state: &State, command: &Command) -> JournalState {
         handoff_failed_in: term.handoff_failed.then_some(term.number),
         voters: Some(state.head.membership.voters.len()),
         outsiders_overridden: state
-            .live_plans()
+            .active_plans()
             .filter(overrides_outsiders)
             .map(|plan| plan.id)
             .collect(),
@@ -161,14 +165,14 @@ fn node_status(node: &Node) -> journal_state::Node {
         *newest = open.attempt.max(*newest);
     }
     let granted = node.intent.as_ref().and_then(|intent| {
-        let granted = intent.granted.as_ref()?;
+        let granted = intent.grant.as_ref()?;
         Some((intent.generation, granted.term))
     });
     journal_state::Node {
         member: Some(node.member),
         slot: node.slot.as_ref().map(|slot| slot.was_healthy),
         plan_membership: None,
-        newest: node.generation,
+        newest_generation: node.generation,
         has_result: node.result.is_some(),
         granted,
         attempts,

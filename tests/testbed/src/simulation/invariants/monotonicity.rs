@@ -21,11 +21,13 @@ pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> 
         let repository = state.repositories.get(&());
         repository.map(|repository| repository.metadata.versions)
     };
-    let (was, is) = (versions(before), versions(after));
-    if let Some(was) = was
-        && !is.is_some_and(|is| is.may_replace(&was))
+    let (old_versions, new_versions) = (versions(before), versions(after));
+    if let Some(old_versions) = old_versions
+        && !new_versions.is_some_and(|new_versions| new_versions.may_replace(&old_versions))
     {
-        return Err(format!("metadata went from {was:?} to {is:?}"));
+        return Err(format!(
+            "metadata went from {old_versions:?} to {new_versions:?}"
+        ));
     }
     let mut floors = before.floors.values();
     if let Some(floor) = floors.find(|floor| after.cache_floor(&floor.key) < floor.epoch) {
@@ -37,12 +39,12 @@ pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> 
     let mut revoked = before
         .quarantine
         .values()
-        .filter(|known| known.is_revoked());
-    match revoked.find(|known| after.quarantine.get(&known.sha256) != Some(*known)) {
+        .filter(|revocation| revocation.is_revoked());
+    match revoked.find(|revocation| after.quarantine.get(&revocation.sha256) != Some(*revocation)) {
         None => Ok(()),
-        Some(known) => Err(format!(
+        Some(revocation) => Err(format!(
             "the revocation of {} was removed or changed",
-            known.version
+            revocation.version
         )),
     }
 }

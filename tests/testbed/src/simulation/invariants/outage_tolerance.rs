@@ -37,7 +37,12 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
                 detail: Some(detail),
                 ..
             } if detail.contains("progress_deadline") => {
-                let (since_ms, _) = step.times.progressed.get(plan).copied().unwrap_or_default();
+                let (since_ms, _) = step
+                    .times
+                    .plan_progressed
+                    .get(plan)
+                    .copied()
+                    .unwrap_or_default();
                 let allowed = step
                     .after
                     .plans
@@ -78,10 +83,10 @@ fn check_quorum_loss(step: &Step<'_>) -> Result<(), String> {
     if real.into_iter().any(|real_ms| real_ms + SLACK_MS > grace) {
         return Ok(());
     }
-    let [_, late_and_slow, gap, silence] = real;
+    let [_, late_and_slow, gap, commit_gap_ms] = real;
     Err(format!(
         "quorum reported lost {idle} ms after the newest entry, with a grace period of {grace} ms; \
-         late and slow tick {late_and_slow} ms, no quorum for {gap} ms, no commit for {silence} ms"
+         late and slow tick {late_and_slow} ms, no quorum for {gap} ms, no commit for {commit_gap_ms} ms"
     ))
 }
 
@@ -96,7 +101,7 @@ fn check_host_timeout(step: &Step<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
-    let Some((since_ms, _)) = step.times.since.get(&(*plan, node.clone())) else {
+    let Some((since_ms, _)) = step.times.node_status_since.get(&(*plan, node.clone())) else {
         return Ok(());
     };
     let waited_ms = step.appended_ms.saturating_sub(*since_ms);

@@ -32,7 +32,10 @@ pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Resul
         return Err(format!("the gate {} was overridden", command.gate));
     }
     for plan in step.after.plans.values() {
-        let requested = history.overridden.iter().filter(|(of, _)| *of == plan.id);
+        let requested = history
+            .overridden
+            .iter()
+            .filter(|(plan_id, _)| *plan_id == plan.id);
         if !requested.map(|(_, gate)| gate).eq(&plan.overridden) {
             return Err(format!(
                 "{} overrides {:?}, but the requested overrides are {:?}",
@@ -51,7 +54,7 @@ pub fn check_zone_order(step: &Step<'_>, history: &CommandHistory) -> Result<(),
     };
     let mut evidence = grant.evidence.iter();
     if plan.strategy.order != Order::Zone
-        || evidence.any(|seen| seen.node == grant.node && !seen.healthy)
+        || evidence.any(|sample| sample.node == grant.node && !sample.healthy)
         || history.overridden.contains(&(plan.id, Gate::PreviousWave))
     {
         return Ok(());

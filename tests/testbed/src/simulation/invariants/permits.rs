@@ -112,7 +112,7 @@ fn plan_requires(plan: &Plan, name: &NodeName, goal: &Goal) -> bool {
         plan.status,
         Status::RollingBack
             | Status::Paused {
-                of: Direction::Back,
+                direction: Direction::Back,
                 ..
             }
     );

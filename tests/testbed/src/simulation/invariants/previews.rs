@@ -30,13 +30,20 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
         return Ok(());
     };
     let plan = execute.plan;
-    let seen = execute.basis.and_then(|basis| history.previews.get(&basis));
-    let is_outdated = || seen.is_some_and(|seen| *seen != capture_basis(step.after, plan));
+    let previewed = execute
+        .preview_digest
+        .and_then(|basis| history.previews.get(&basis));
+    let is_outdated =
+        || previewed.is_some_and(|previewed| *previewed != capture_basis(step.after, plan));
     match step.result {
         Ok(Reply::Plan { .. }) if is_outdated() => {
             Err(format!("{plan} started with an outdated preview"))
         }
-        Ok(Reply::Plan { revision, .. }) if execute.revision.is_some_and(|of| of != *revision) => {
+        Ok(Reply::Plan { revision, .. })
+            if execute
+                .revision
+                .is_some_and(|previewed_revision| previewed_revision != *revision) =>
+        {
             Err(format!("{plan} started, but was edited after its preview"))
         }
         Err(Refusal::PreviewOutdated) if !is_outdated() => Err(format!(

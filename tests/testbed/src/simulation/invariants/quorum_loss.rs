@@ -33,42 +33,50 @@ pub fn check_decision(
     let plan = match decision {
         Some(Command::Grant(grant)) => state.plans.get(&grant.plan),
         Some(Command::RecordQuorumLoss(lost)) => state.plans.get(&lost.plan),
-        _ => state.live_plan(),
+        _ => state.active_plan(),
     };
     let (Some(plan), Some(cluster)) = (plan, &state.head.cluster) else {
         return Ok(());
     };
     let nodes = state.nodes.len();
-    let serve = majority(nodes).min(plan.strategy.min_available_of(nodes));
+    let required_serving = majority(nodes).min(plan.strategy.min_available_of(nodes));
     let grace_ms = cluster.settings.quorum_loss_grace_ms;
     let too_few = |lost: &dyn Fn(&HealthReport) -> bool| {
-        nodes - reports.iter().filter(|report| lost(report)).count() < serve
+        nodes - reports.iter().filter(|report| lost(report)).count() < required_serving
     };
-    let now = too_few(&|report| report.lost_for_ms.is_some());
+    let is_lost_now = too_few(&|report| report.lost_for_ms.is_some());
     // A database stopped serving somewhere between its last healthy report and its first unhealthy
     // one. A loss may be reported by the first measure, and must be reported by the second.
-    let perhaps =
+    let maybe_past_grace =
         too_few(&|report| report.lost_for_ms.is_some() && report.healthy_ago_ms > grace_ms);
-    let surely = too_few(&|report| report.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));
+    let surely_past_grace =
+        too_few(&|report| report.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));
     // Only plans that a loss would roll back need a report. A rollback is already the response to a
     // loss, and a plan that installs nothing has nothing to undo.
     let must_report = plan.status == Status::InProgress
         && plan.can_roll_back()
-        && plan.notice_until_run_ms.is_none();
-    let context =
-        || format!("{serve} must serve, the grace period is {grace_ms} ms, reports: {reports:?}");
+        && plan.rollback_notice_until_run_ms.is_none();
+    let context = || {
+        format!(
+            "{required_serving} must serve, the grace period is {grace_ms} ms, reports: {reports:?}"
+        )
+    };
     match decision {
-        Some(Command::RecordQuorumLoss(_)) if !perhaps => {
+        Some(Command::RecordQuorumLoss(_)) if !maybe_past_grace => {
             Err(format!("quorum loss reported too early: {}", context()))
         }
-        Some(Command::Grant(grant)) if now && grant.purpose == Purpose::Update => Err(format!(
-            "{} was granted during a quorum loss: {}",
-            grant.node,
-            context()
-        )),
+        Some(Command::Grant(grant)) if is_lost_now && grant.purpose == Purpose::Update => {
+            Err(format!(
+                "{} was granted during a quorum loss: {}",
+                grant.node,
+                context()
+            ))
+        }
         // Reverting a node that no plan needs any longer takes priority over reporting the loss.
         Some(Command::RecordQuorumLoss(_) | Command::RevertNode(_)) => Ok(()),
-        _ if surely && must_report => Err(format!("a quorum loss was not reported: {}", context())),
+        _ if surely_past_grace && must_report => {
+            Err(format!("a quorum loss was not reported: {}", context()))
+        }
         _ => Ok(()),
     }
 }
@@ -82,7 +90,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         };
         let found = step.after.plans.get(plan);
         let ignored = found.is_some_and(|plan| match plan.status {
-            Status::InProgress => plan.notice_until_run_ms.is_none(),
+            Status::InProgress => plan.rollback_notice_until_run_ms.is_none(),
             Status::Paused { quorum_lost, .. } => !quorum_lost,
             _ => false,
         });
@@ -96,13 +104,13 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         }
     }
     let run_ms = step.after.head.clock.run_ms;
-    let over = step.after.live_plans().find(|plan| {
-        let over = plan
-            .notice_until_run_ms
+    let notice_expired = step.after.active_plans().find(|plan| {
+        let notice_expired = plan
+            .rollback_notice_until_run_ms
             .is_some_and(|until| until <= run_ms);
-        over && plan.status == Status::InProgress
+        notice_expired && plan.status == Status::InProgress
     });
-    match (step.command, step.result, over) {
+    match (step.command, step.result, notice_expired) {
         (Command::Tick(_), Ok(_), Some(plan)) => Err(format!(
             "the notice period of {} is over, but it is not rolling back",
             plan.id

@@ -60,8 +60,10 @@ fn check_backups_complete(state: &State, grant: &Grant) -> Result<(), String> {
         return Ok(());
     };
     let is_complete = |id| {
-        let known = state.snapshots.get(&id);
-        known.is_none_or(|known| !known.is_open() && known.backups.values().all(Option::is_some))
+        let snapshot = state.snapshots.get(&id);
+        snapshot.is_none_or(|snapshot| {
+            !snapshot.is_open() && snapshot.backups.values().all(Option::is_some)
+        })
     };
     if plan.strategy.snapshot
         && !plan.overridden.contains(&Gate::Snapshot)

@@ -33,20 +33,20 @@ pub struct ScopeSample {
 }
 
 impl ScopeSample {
-    pub fn at(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
+    pub fn capture(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
         let (plan, update) = relevant_plans(state, nodes);
         let update = update.map(|update| update.id);
-        let is_about_it = plan.is_some_and(|plan| plan.rolls_back.or(Some(plan.id)) == update);
+        let concerns_update = plan.is_some_and(|plan| plan.rolls_back.or(Some(plan.id)) == update);
         let update_plan = plan.filter(|plan| plan.is_update());
         let completed = |plan: &Plan| {
-            let mut there = nodes.iter().filter_map(|name| state.nodes.get(name));
+            let mut present_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
             plan.status == Status::Completed
                 && nodes.iter().all(|name| plan.nodes.contains_key(name))
-                && there.any(|node| node.database.digest.is_some())
+                && present_nodes.any(|node| node.database.digest.is_some())
         };
         Self {
-            status: ScopeStatus::of(state, nodes),
-            update: update.filter(|_| is_about_it),
+            status: ScopeStatus::compute(state, nodes),
+            update: update.filter(|_| concerns_update),
             plan: plan.map(|plan| plan.id),
             // A hard fork that is rolling back is exempt. Its nodes do not wait long for each
             // other, because no other node can serve the clients.
@@ -67,23 +67,30 @@ pub fn transition(before: &ScopeSample, now: &ScopeSample) -> Result<Option<Edge
 /// Checks the change of residency and transition together, and returns the edges that were taken.
 /// One entry can take two edges: one for a host's report and one for its consequence.
 pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge>, String> {
-    let (was, is) = (before.status, now.status);
-    let starts_coexisting = is.residency == Residency::Coexisting && was.residency != is.residency;
+    let (old_status, new_status) = (before.status, now.status);
+    let starts_coexisting = new_status.residency == Residency::Coexisting
+        && old_status.residency != new_status.residency;
     if now.is_hard_fork && starts_coexisting {
         return Err("old and new run at once in a hard fork".to_owned());
     }
     let ends = now.plan == before.plan && now.is_completed && !before.is_completed;
-    if ends && was.transition != is.transition && is.residency != Residency::TargetOnly {
-        return Err(format!("an update is completed at {:?}", is.residency));
+    if ends
+        && old_status.transition != new_status.transition
+        && new_status.residency != Residency::TargetOnly
+    {
+        return Err(format!(
+            "an update is completed at {:?}",
+            new_status.residency
+        ));
     }
     if now.update.is_none() || now.update != before.update {
         return Ok(Vec::new());
     }
     let between = ScopeStatus {
-        residency: is.residency,
-        ..was
+        residency: new_status.residency,
+        ..old_status
     };
-    let legs = [(was, between), (between, is)];
+    let legs = [(old_status, between), (between, new_status)];
     let legs = legs.map(|(from, to)| find_edge(scope_status::PRODUCT, from.name(), to.name()));
     legs.into_iter().filter_map(Result::transpose).collect()
 }
@@ -120,24 +127,28 @@ fn catches_unlisted_edges_and_illegal_combinations() {
         is_hard_fork: false,
         is_completed: false,
     };
-    let rolls = sample(Coexisting, CuttingOver);
+    let updating = sample(Coexisting, CuttingOver);
     let completed = |residency| ScopeSample {
         is_completed: true,
         ..sample(residency, Idle)
     };
     assert_eq!(
-        check_product(&rolls, &completed(TargetOnly)).unwrap().len(),
+        check_product(&updating, &completed(TargetOnly))
+            .unwrap()
+            .len(),
         2
     );
-    assert!(check_product(&rolls, &completed(Coexisting)).is_err());
-    assert!(check_product(&sample(Coexisting, RollingBack), &rolls).is_err());
+    assert!(check_product(&updating, &completed(Coexisting)).is_err());
+    assert!(check_product(&sample(Coexisting, RollingBack), &updating).is_err());
     let (old, is_hard_fork) = (sample(LegacyOnly, CuttingOver), true);
-    assert!(check_product(&old, &rolls).is_ok());
-    let forks = ScopeSample {
+    assert!(check_product(&old, &updating).is_ok());
+    let hard_fork_sample = ScopeSample {
         is_hard_fork,
-        ..rolls
+        ..updating
     };
-    assert!(check_product(&old, &forks).is_err());
-    let waits = sample(LegacyOnly, scope_status::Transition::AwaitingCutover);
-    assert!(check_product(&rolls, &waits).is_err() && transition(&rolls, &waits).is_ok());
+    assert!(check_product(&old, &hard_fork_sample).is_err());
+    let awaiting = sample(LegacyOnly, scope_status::Transition::AwaitingCutover);
+    assert!(
+        check_product(&updating, &awaiting).is_err() && transition(&updating, &awaiting).is_ok()
+    );
 }

@@ -30,16 +30,17 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
             grant.node
         ));
     }
-    let waits = &plan.strategy.deadlines;
-    let one_ms = RESTART_MS + waits.drain_grace.0 + waits.ready_settle.0 + waits.soak.0;
+    let deadlines = &plan.strategy.deadlines;
+    let per_node_ms =
+        RESTART_MS + deadlines.drain_grace.0 + deadlines.ready_settle.0 + deadlines.soak.0;
     let staged = plan.nodes.values();
     let staged = staged.filter(|node| node.status == Status::Staged).count() as u64;
-    let all_ms = one_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
+    let all_ms = per_node_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
     let is_first = !history.granted.contains(&plan.id);
     let needed_ms = if is_first && all_ms <= ends_ms - begins_ms {
         all_ms
     } else {
-        one_ms
+        per_node_ms
     };
     match ends_ms - now_ms {
         left_ms if left_ms >= needed_ms => Ok(()),
@@ -55,6 +56,6 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
 fn parse_window(window: &str) -> (u64, u64) {
     let numbers = window.split([' ', ':', '-']).skip(1);
     let numbers: Vec<u64> = numbers.map(|number| number.parse().unwrap()).collect();
-    let at = |first: usize| (numbers[first] * 60 + numbers[first + 1]) * MINUTE_MS;
-    (at(0), at(2))
+    let parse_time_at = |first: usize| (numbers[first] * 60 + numbers[first + 1]) * MINUTE_MS;
+    (parse_time_at(0), parse_time_at(2))
 }

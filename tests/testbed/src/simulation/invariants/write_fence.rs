@@ -21,14 +21,14 @@ const LATE_MAX_MS: u64 = 3 * RUN_STEP_MAX.0;
 /// `history` must include this entry.
 pub fn check_stays_aborted(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let mut aborted = history
-        .aborted
+        .aborted_snapshots
         .iter()
         .filter_map(|id| step.after.snapshots.get(id));
-    let still_active = aborted.find(|known| !matches!(known.status, Status::Aborted { .. }));
-    still_active.map_or(Ok(()), |known| {
+    let still_active = aborted.find(|snapshot| !matches!(snapshot.status, Status::Aborted { .. }));
+    still_active.map_or(Ok(()), |snapshot| {
         Err(format!(
             "{} was aborted, but is not marked as aborted",
-            known.id
+            snapshot.id
         ))
     })
 }
@@ -45,8 +45,8 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
     else {
         return Ok(());
     };
-    let was_up = index < step.after.head.applied;
-    if was_up && step.result.is_ok() && step.command.class() == Class::Record {
+    let was_already_raised = index < step.after.head.applied;
+    if was_already_raised && step.result.is_ok() && step.command.class() == Class::ManagedState {
         return Err(format!(
             "{} was accepted behind the fence of {}",
             step.command.name(),

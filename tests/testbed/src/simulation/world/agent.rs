@@ -82,9 +82,9 @@ impl Agent {
 fn is_unchanged(known: &AppliedState, node: &Node, live: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
-        && known.live == live
-        && known.open == node.open_permits
-        && known.answered == node.result
+        && known.is_plan_active == live
+        && known.open_permits == node.open_permits
+        && known.result == node.result
         && known.intent == node.intent
 }
 
@@ -94,7 +94,7 @@ impl World {
         let now = self.now;
         let member = self.member_mut(id);
         member.daemon = Daemon::Up;
-        member.lead = None;
+        member.leader_state = None;
         (member.applied_ms, member.stamped_ms) = (now, now);
         member.agent.incarnation += 1;
         member.agent.contact_ms = now;
@@ -133,12 +133,12 @@ impl World {
     /// in progress.
     pub fn step_interval_ms(&mut self, id: MemberId) -> u64 {
         let member = self.member(id);
-        let works = member.agent.machine.as_ref().is_some_and(|machine| {
+        let is_busy = member.agent.machine.as_ref().is_some_and(|machine| {
             let ledger = &machine.ledger;
             ledger.in_flight.is_some()
                 || ledger.work.as_ref().is_some_and(|work| !work.is_answered())
         });
-        if works || member.lead.is_some() {
+        if is_busy || member.leader_state.is_some() {
             self.random.between(100, 250)
         } else {
             self.random.between(250, 600)
@@ -160,7 +160,7 @@ impl World {
         let known = machine.memory.applied.as_ref();
         // A hard fork also depends on other nodes and a drain on the time, so always resend those.
         let is_self_contained =
-            plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.until.is_none());
+            plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.drain_expiry.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
         // A timed drain expires by the replicated run time, or by the local wall clock if the host
         // is cut off.
@@ -171,7 +171,7 @@ impl World {
                 until.wall_ms <= member.wall_ms(self.now)
             }
         };
-        let until = plan.and_then(|plan| plan.until);
+        let until = plan.and_then(|plan| plan.drain_expiry);
         let is_over = until.is_some_and(is_over);
         if !(is_self_contained && known.is_some_and(|known| is_unchanged(known, node, live))) {
             self.send_input(
@@ -193,12 +193,12 @@ impl World {
             database,
             process: member.host.process.as_ref().map(|process| Seen {
                 pid: process.run as u32,
-                started: process.started_ms,
+                start_time: process.started_ms,
                 supervised: true,
             }),
             detail: None,
             serves_alone: self.config.serves_alone,
-            managed: Default::default(),
+            manager: Default::default(),
         };
         if member.agent.machine.is_some() {
             let serves = health_probe.database.healthy && !member.host.is_crash_looping(now);
@@ -310,17 +310,17 @@ impl World {
                 self.send(id, Message::Permit(name, permit, None));
             }
             Action::Run {
-                id: act,
+                id: running_id,
                 effect: what,
-            } => self.start_effect(id, act, what),
-            Action::Cancel { id: act } => {
+            } => self.start_effect(id, running_id, what),
+            Action::Cancel { id: running_id } => {
                 let at = now + self.random.between(5, 60);
                 let incarnation = self.member(id).agent.incarnation;
                 self.schedule(
                     at,
                     Event::FinishEffect {
                         member: id,
-                        effect_id: act,
+                        effect_id: running_id,
                         incarnation,
                         cancelled: true,
                     },
@@ -369,13 +369,13 @@ impl World {
     /// member's own state.
     fn known_leader(&self, from: MemberId) -> Option<MemberId> {
         let member = self.member(from);
-        if member.lead.is_some() {
+        if member.leader_state.is_some() {
             return Some(from);
         }
         let leader = self.log.leader?;
-        let heard = self.links.is_connected(leader, from);
+        let hears_leader = self.links.is_connected(leader, from);
         let known = member.state.head.term.leader;
-        if heard { Some(leader) } else { known }
+        if hears_leader { Some(leader) } else { known }
     }
 
     /// Delivers a message. The recipient drops it unless it believes that it is the leader.
@@ -384,7 +384,7 @@ impl World {
             return;
         }
         let (now, name) = (self.now, self.member(from).name.clone());
-        let Some(lead) = &mut self.member_mut(to).lead else {
+        let Some(lead) = &mut self.member_mut(to).leader_state else {
             return;
         };
         let actor = Principal::Member { member: from };
@@ -463,7 +463,7 @@ impl World {
             drained: database.drained,
             safe_to_stop: Ok(()),
             disk_free_bytes: 1 << 40,
-            generation: machine.ledger.newest,
+            generation: machine.ledger.newest_generation,
             step: machine.ledger.step(),
             remarks: Default::default(),
         };

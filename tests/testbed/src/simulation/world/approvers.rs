@@ -33,8 +33,8 @@ impl World {
         if !state.tokens.contains_key(&NEW_ADMIN.to_owned()) {
             return self.create_users();
         }
-        let waits = |plan: &&Plan| plan.status == Status::Pending;
-        let pending = state.plans.open().rfind(waits).cloned();
+        let is_pending = |plan: &&Plan| plan.status == Status::Pending;
+        let pending = state.plans.open().rfind(is_pending).cloned();
         if let Some(plan) = pending {
             if self.actor_random.percent(10) {
                 return self.change_digest_and_approve(&plan);

@@ -38,13 +38,13 @@ impl World {
             .plans
             .open()
             .find(|plan| plan.status == Status::Pending);
-        let approvals_needed = approvals::needed(state);
+        let approvals_needed = approvals::required_count(state);
         let known = state.repositories.get(&());
         let targets = known.map(|known| known.metadata.versions.targets);
-        if let Some(command) = self.second_team() {
+        if let Some(command) = self.second_team_command() {
             return self.submit("a second team", command);
         }
-        match (state.live_plan().cloned(), pending.cloned(), targets) {
+        match (state.active_plan().cloned(), pending.cloned(), targets) {
             (None, Some(plan), _) if approvals_needed > 0 && random.percent(60) => {
                 self.approve(APPROVER, &plan)
             }
@@ -81,23 +81,24 @@ impl World {
 
     /// Sometimes returns a command from a second team that shares the cluster. Each team updates
     /// its own nodes, possibly at the same time.
-    fn second_team(&self) -> Option<Command> {
+    fn second_team_command(&self) -> Option<Command> {
         let mut random = Random::new(self.now + 1);
         let state = &self.oracle.state;
         let strategy = &self.config.strategy;
         if strategy.hard_fork || state.nodes.len() < 3 || !random.percent(12) {
             return None;
         }
-        let waits = |plan: &&Plan| plan.status == Status::Pending && plan.requested_nodes.is_some();
-        if let Some(pending) = state.plans.open().find(waits) {
+        let is_pending =
+            |plan: &&Plan| plan.status == Status::Pending && plan.requested_nodes.is_some();
+        if let Some(pending) = state.plans.open().find(is_pending) {
             let (plan, revision) = (pending.id, None);
             return Some(Command::ExecutePlan(ExecutePlan {
                 plan,
                 revision,
-                basis: None,
+                preview_digest: None,
             }));
         }
-        let others = state.live_plans().flat_map(|plan| plan.nodes.keys());
+        let others = state.active_plans().flat_map(|plan| plan.nodes.keys());
         let others: Vec<&NodeName> = others.collect();
         let free = state.nodes.keys().filter(|name| !others.contains(name));
         let free: BTreeSet<NodeName> = free.cloned().collect();
@@ -129,7 +130,7 @@ impl World {
         let command = Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,
             node,
-            found,
+            digest: found,
             signed: None,
         });
         self.append(leader, Principal::Member { member: id }, None, command);
@@ -161,7 +162,7 @@ impl World {
             let command = RecordBackup {
                 snapshot,
                 node,
-                made,
+                result: made,
             }
             .into();
             self.append(leader, Principal::Member { member: id }, None, command);
@@ -170,8 +171,8 @@ impl World {
 
     /// Prunes the journal as if it had been exported up to the newest state snapshot.
     fn prune_journal(&mut self) {
-        let taken = self.oracle.state.snapshots.values().rev();
-        let mut chains = taken.filter_map(|snapshot| match snapshot.status {
+        let snapshots_newest_first = self.oracle.state.snapshots.values().rev();
+        let mut chains = snapshots_newest_first.filter_map(|snapshot| match snapshot.status {
             snapshots::Status::Committed { chain, .. } => Some(chain),
             _ => None,
         });

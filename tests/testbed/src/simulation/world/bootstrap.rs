@@ -45,7 +45,7 @@ impl World {
         payloads.push(self.submission(
             Principal::Host {
                 member: first,
-                person: None,
+                login: None,
             },
             founder,
         ));
@@ -59,7 +59,7 @@ impl World {
                 leader: first,
                 appended_ms: self.now,
                 payload,
-                ticket: None,
+                proposal_id: None,
             };
             self.log.append(entry, self.now);
         }
@@ -67,7 +67,7 @@ impl World {
     }
 
     fn start_everything(&mut self, first: MemberId) {
-        self.members[0].lead = Some(LeaderState::new(1, self.now));
+        self.members[0].leader_state = Some(LeaderState::new(1, self.now));
         for id in self.member_ids() {
             self.members[(id.0 - 1) as usize].agent.incarnation = 1;
             self.start_database(id);
@@ -77,7 +77,7 @@ impl World {
             let offset = self.random.between(1, 1_000);
             self.schedule(self.now + offset, Event::Sample(id));
         }
-        self.members[0].lead = Some(LeaderState::new(1, self.now));
+        self.members[0].leader_state = Some(LeaderState::new(1, self.now));
         let _ = first;
         self.schedule(self.now, Event::Raft);
         self.schedule(self.now + 3_000, Event::Operator);
@@ -114,7 +114,7 @@ impl World {
             peer: "n1:3".to_owned(),
             zone: self.zone(0),
             key: None,
-            watched: false,
+            observe_only: false,
             settings: Settings {
                 quorum_loss_grace_ms: self.config.grace_ms,
                 url_allow: vec!["http://origin/".to_owned()],
@@ -147,7 +147,7 @@ impl World {
             peer: format!("{node}:3"),
             zone: self.zone(number),
             key: None,
-            watched: false,
+            observe_only: false,
             node,
         });
         let admin = Principal::Token {
@@ -205,12 +205,12 @@ fn member(number: usize, first: Digest) -> Member {
         elected: None,
         elected_before: None,
         lags_until_ms: 0,
-        lead: None,
+        leader_state: None,
         removed: false,
         host: Host::new(number, first),
         agent: Agent::new(name(number)),
         cache: Default::default(),
-        tickets: 0,
+        proposal_count: 0,
         crash_restarts: 0,
     }
 }

@@ -21,7 +21,7 @@ pub struct Arrival {
     pub at_ms: u64,
     pub applied: u64,
     /// The index of the newest cache invalidation, or 0 if there has been none.
-    pub invalidated: u64,
+    pub invalidation_index: u64,
 }
 
 /// The cache barrier's decision on a permit request.
@@ -38,17 +38,17 @@ impl World {
         // The cache epoch is the current second, so a value read now is up to date.
         let epoch = self.now / 1_000;
         for member in self.members.iter().filter(|member| member.is_awake()) {
-            let floor = member.state.cache_floor(&key);
-            let Some((_, of)) = member.cache.get(&key, floor) else {
+            let min_epoch = member.state.cache_floor(&key);
+            let Some((_, cached_epoch)) = member.cache.get(&key, min_epoch) else {
                 member.cache.set(key.clone(), Vec::new(), epoch);
                 continue;
             };
             self.coverage.record_situation("a cached value is served");
             let result = cache_freshness::check_served_value(
-                &self.oracle.orders,
+                &self.oracle.history,
                 member.applied as u64,
                 &key,
-                of,
+                cached_epoch,
             );
             self.truth.record_check("I20", member.id, result);
         }
@@ -77,7 +77,7 @@ impl World {
         Arrival {
             at_ms: self.now,
             applied: head.applied,
-            invalidated: head.invalidated,
+            invalidation_index: head.last_invalidation_index,
         }
     }
 
@@ -87,11 +87,11 @@ impl World {
         (node, permit): (&NodeName, &Permit),
         arrival: Arrival,
     ) -> Barrier {
-        if permit.kind != PermitKind::Restart || arrival.invalidated == 0 {
+        if permit.kind != PermitKind::Restart || arrival.invalidation_index == 0 {
             return Barrier::Open;
         }
         let (state, view) = (&self.member(leader).state, self.view(leader));
-        match cache_barrier(state, &view, node, arrival.invalidated) {
+        match cache_barrier(state, &view, node, arrival.invalidation_index) {
             Ok(()) => Barrier::Open,
             Err(_) if self.now < arrival.at_ms + NEXT_SAMPLES_MS => Barrier::Waits,
             Err(refusal) => {
@@ -113,14 +113,23 @@ impl World {
         let requester = &member.state.nodes[node];
         let forward = requester.intent.as_ref().filter(|intent| {
             permit.kind == PermitKind::Restart
-                && matches!(intent.goal, Goal::Update { returns: false, .. })
+                && matches!(
+                    intent.goal,
+                    Goal::Update {
+                        is_rollback_plan: false,
+                        ..
+                    }
+                )
         });
-        let lead = member.lead.as_ref().filter(|_| self.leads(leader));
+        let lead = member.leader_state.as_ref().filter(|_| self.leads(leader));
         let (Some(intent), Some(lead)) = (forward, lead) else {
             return;
         };
         let is_reachable = |name: &NodeName| {
-            let newest = lead.known.get(name).and_then(|known| known.newest.as_ref());
+            let newest = lead
+                .host_evidence
+                .get(name)
+                .and_then(|known| known.newest.as_ref());
             newest.is_some_and(|(at_ms, _)| self.now - at_ms <= HEALTH_AGE_MAX.0)
         };
         let others = self.members.iter();
@@ -129,10 +138,14 @@ impl World {
             .filter(|other| other.name != *node && is_reachable(&other.name))
             .map(|other| (other.name.clone(), other.applied as u64))
             .collect();
-        let since = self.oracle.times.since.get(&(intent.plan, node.clone()));
+        let since = self
+            .oracle
+            .times
+            .node_status_since
+            .get(&(intent.plan, node.clone()));
         let waited_ms = since.map_or(0, |(since_ms, _)| self.now - since_ms);
         let result = cache_freshness::check_barrier(
-            &self.oracle.orders,
+            &self.oracle.history,
             arrival.applied,
             waited_ms,
             &reachable,

@@ -27,10 +27,10 @@ impl World {
     /// knew it, checks that the balancer has had time to stop sending requests.
     pub fn check_clients_drained(&mut self, id: MemberId) {
         let is_healthy = self.member(id).host.is_healthy(self.now);
-        let seen = self.truth.host(id);
-        if is_healthy && seen.healthy_at_effect_start {
+        let history = self.truth.host(id);
+        if is_healthy && history.healthy_at_effect_start {
             let grace = self.config.strategy.deadlines.drain_grace;
-            let result = client_safety::check_drain_grace(self.now - seen.served_ms, grace);
+            let result = client_safety::check_drain_grace(self.now - history.served_ms, grace);
             self.truth.record_check("I18", id, result);
         }
     }
@@ -39,8 +39,8 @@ impl World {
     /// rollback that an operator requested.
     pub fn check_lost_writes(&mut self, id: MemberId, lost: u64) {
         let work = self.member(id).agent.disk.work.as_ref();
-        let ways_back = &self.oracle.orders.requested_rollbacks;
-        let is_requested = work.is_some_and(|work| ways_back.contains(&work.intent.plan));
+        let requested_rollbacks = &self.oracle.history.requested_rollbacks;
+        let is_requested = work.is_some_and(|work| requested_rollbacks.contains(&work.intent.plan));
         if lost > 0 {
             self.coverage.record_situation("writes are given up");
         }
@@ -54,12 +54,12 @@ impl World {
     /// Checks how long each host has stayed drained since it could have known that its drain
     /// expired.
     fn check_drains(&mut self) {
-        if self.oracle.orders.drains.is_empty() {
+        if self.oracle.history.drains.is_empty() {
             return;
         }
         for id in self.member_ids() {
             let is_overdue = self.is_overdue(self.member(id));
-            let since_ms = &mut self.truth.host(id).overdue_ms;
+            let since_ms = &mut self.truth.host(id).overdue_since_ms;
             *since_ms = is_overdue.then(|| since_ms.unwrap_or(self.now));
             let result =
                 hosts::check_drain_expiry(since_ms.map_or(0, |since_ms| self.now - since_ms));
@@ -73,7 +73,7 @@ impl World {
     fn is_overdue(&self, member: &Member) -> bool {
         let agent = &member.agent;
         let work = agent.disk.work.as_ref().filter(|work| work.is_drained());
-        let drain = work.and_then(|work| self.oracle.orders.drains.get(&work.intent.plan));
+        let drain = work.and_then(|work| self.oracle.history.drains.get(&work.intent.plan));
         let Some((until, entry_index)) = drain.filter(|_| member.is_awake()) else {
             return false;
         };
@@ -92,12 +92,12 @@ impl World {
     /// Rollbacks are exempt. In a rollback, nodes wait for each other only briefly, because clients
     /// have no other node to use.
     fn check_hard_fork(&mut self) {
-        let plan = self.oracle.state.live_plan();
-        let moves = |plan: &&Plan| {
+        let plan = self.oracle.state.active_plan();
+        let is_running_hard_fork = |plan: &&Plan| {
             let is_updating = plan.kind == Kind::Update && plan.status == Status::InProgress;
             plan.strategy.hard_fork && is_updating
         };
-        let Some(plan) = plan.filter(moves) else {
+        let Some(plan) = plan.filter(is_running_hard_fork) else {
             return;
         };
         let serving = self

@@ -37,17 +37,17 @@ impl World {
     /// latest time that a majority of the voters' clocks have reached.
     pub fn cluster_wall_ms(&self, id: MemberId) -> u64 {
         let member = self.member(id);
-        let reads = |voter: &MemberId| {
+        let clock_of = |voter: &MemberId| {
             if *voter == id {
                 return Some(member.wall_ms(self.now));
             }
-            let (at_ms, wall_ms) = member.lead.as_ref()?.clocks.get(voter)?;
+            let (at_ms, wall_ms) = member.leader_state.as_ref()?.clocks.get(voter)?;
             let age_ms = self.now - at_ms;
             (age_ms <= HEALTH_AGE_MAX.0).then_some(wall_ms + age_ms)
         };
         let head = &member.state.head;
         let voters = &head.membership.voters;
-        reached_by_majority(voters.iter().filter_map(reads), voters.len())
+        reached_by_majority(voters.iter().filter_map(clock_of), voters.len())
             .unwrap_or(head.clock.wall_ms)
     }
 
@@ -55,13 +55,15 @@ impl World {
     /// majority of the voters' clocks actually showed.
     pub fn update_wall_bound(&mut self, leader: MemberId) {
         let voters = &self.member(leader).state.head.membership.voters;
-        let shows = |voter: &MemberId| {
+        let max_reading_of = |voter: &MemberId| {
             let ahead_ms = self.member(*voter).max_recent_offset_ms(self.now);
             Member::true_wall_ms(self.now).saturating_add_signed(ahead_ms)
         };
-        let mut shown: Vec<u64> = voters.iter().map(shows).collect();
-        shown.sort_unstable_by_key(|wall_ms| Reverse(*wall_ms));
-        let reached = (1..).zip(shown).find(|(count, _)| 2 * count > voters.len());
+        let mut readings: Vec<u64> = voters.iter().map(max_reading_of).collect();
+        readings.sort_unstable_by_key(|wall_ms| Reverse(*wall_ms));
+        let reached = (1..)
+            .zip(readings)
+            .find(|(count, _)| 2 * count > voters.len());
         let reached_ms = reached.map_or(0, |(_, wall_ms)| wall_ms);
         let bound_ms = &mut self.oracle.times.wall_bound_ms;
         *bound_ms = reached_ms.max(*bound_ms);

@@ -11,7 +11,7 @@ use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, Command, DropScope, HoldRolls, LabelNode, OverrideGate, ProposeSnapshot,
     ReleaseHold,
 };
-use aegis_updates_core::state_machine::preconditions::basis;
+use aegis_updates_core::state_machine::preconditions::preview_digest;
 
 use super::{Event, World};
 use crate::simulation::config::Colleague;
@@ -45,19 +45,19 @@ impl World {
     fn unblock_plans(&mut self) {
         let state = &self.oracle.state;
         let mut commands: Vec<Command> = Vec::new();
-        if holds::active_owner(&self.oracle.orders, state.head.clock.wall_ms).is_some() {
+        if holds::active_owner(&self.oracle.history, state.head.clock.wall_ms).is_some() {
             commands.push(
                 ReleaseHold {
                     all: true,
-                    of: None,
+                    holder: None,
                 }
                 .into(),
             );
         }
-        let waits = |plan: &&Plan| {
+        let is_waiting = |plan: &&Plan| {
             plan.strategy.window.is_some() && !plan.overridden.contains(&Gate::Window)
         };
-        let waiting = state.live_plans().filter(waits);
+        let waiting = state.active_plans().filter(is_waiting);
         commands.extend(waiting.map(|plan| override_command(plan.id, Gate::Window, false)));
         let scopes = state.scopes.keys().cloned();
         commands.extend(scopes.map(|name| DropScope { name }.into()));
@@ -81,7 +81,7 @@ impl World {
                     who,
                     Role::Operator,
                     "let go",
-                    ReleaseHold { all, of }.into(),
+                    ReleaseHold { all, holder: of }.into(),
                 );
             }
             25..=39 => self.label(who),
@@ -123,13 +123,13 @@ impl World {
     /// later.
     fn preview(&mut self) {
         let state = &self.oracle.state;
-        let waits = |plan: &&Plan| plan.status == Status::Pending;
-        for plan in state.plans.open().filter(waits) {
-            let digest = basis(state, plan.requested_nodes.as_ref());
+        let is_waiting = |plan: &&Plan| plan.status == Status::Pending;
+        for plan in state.plans.open().filter(is_waiting) {
+            let digest = preview_digest(state, plan.requested_nodes.as_ref());
             if let Some(digest) = digest.filter(|_| !self.previewed.contains_key(&plan.id)) {
                 self.previewed.insert(plan.id, (plan.revision, digest));
-                let seen = previews::capture_basis(state, plan.id);
-                self.oracle.orders.previews.insert(digest, seen);
+                let captured = previews::capture_basis(state, plan.id);
+                self.oracle.history.previews.insert(digest, captured);
             }
         }
         if state.plans.open().count() == 1
@@ -146,7 +146,7 @@ impl World {
         let state = &self.oracle.state;
         let mut open = state.snapshots.open().next().map(|snapshot| snapshot.id);
         if open.is_none() && self.actor_random.percent(15) {
-            let next = SnapshotId(state.head.next_snapshot + 1);
+            let next = SnapshotId(state.head.snapshots_proposed + 1);
             open = Some(next);
             self.submit("propose a snapshot", ProposeSnapshot::default().into());
         }

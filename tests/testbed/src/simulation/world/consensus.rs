@@ -34,7 +34,7 @@ impl World {
                 self.log.acknowledged_ms = self.now;
                 self.oracle.times.gap_ms = self.truth.record_quorum(self.now);
                 let now = self.now;
-                if let Some(lead) = &mut self.member_mut(leader).lead {
+                if let Some(lead) = &mut self.member_mut(leader).leader_state {
                     lead.acknowledged_ms = now;
                     lead.last_response_ms
                         .extend(reached.iter().map(|member| (*member, now)));
@@ -73,12 +73,15 @@ impl World {
         let (term, leader) = (self.log.term, self.log.leader);
         for at in 0..self.members.len() {
             let member = &self.members[at];
-            let old = member.lead.as_ref().is_some_and(|lead| lead.term < term);
+            let old = member
+                .leader_state
+                .as_ref()
+                .is_some_and(|lead| lead.term < term);
             if old
                 && member.is_awake()
                 && leader.is_some_and(|leader| self.reached_by(member.id).contains(&leader))
             {
-                self.members[at].lead = None;
+                self.members[at].leader_state = None;
             }
         }
     }
@@ -111,7 +114,7 @@ impl World {
         );
         self.coverage.leader_changes += 1;
         self.coverage.proposals_lost += lost.len() as u64;
-        self.member_mut(candidate).lead = Some(LeaderState::new(term, now));
+        self.member_mut(candidate).leader_state = Some(LeaderState::new(term, now));
         true
     }
 
@@ -135,13 +138,13 @@ impl World {
 
     /// Returns whether this member believes that it leads the current term.
     pub fn leads(&self, id: MemberId) -> bool {
-        let lead = self.member(id).lead.as_ref();
+        let lead = self.member(id).leader_state.as_ref();
         lead.is_some_and(|lead| lead.term == self.log.term)
     }
 
     /// Returns when this voter last responded to this leader.
     pub fn last_response_ms(&self, leader: MemberId, voter: MemberId) -> u64 {
-        let lead = self.member(leader).lead.as_ref();
+        let lead = self.member(leader).leader_state.as_ref();
         lead.and_then(|lead| lead.last_response_ms.get(&voter))
             .copied()
             .unwrap_or(0)
@@ -159,7 +162,7 @@ impl World {
         let now = self.now;
         let at = self.index_of(id);
         let mut tick_ms = None;
-        let mut found = Vec::new();
+        let mut snapshot_digests = Vec::new();
         while self.members[at].applied < length {
             let (position, entry) = self.log.entry(self.members[at].applied);
             let member = &mut self.members[at];
@@ -168,8 +171,8 @@ impl World {
                     apply_first_of_term(&mut member.state, position);
                     // A member receives the blank entry at about its append time, but applies it
                     // only with the next commit.
-                    let got_ms = entry.appended_ms.max(member.booted_ms);
-                    let elected = Some(member.moment(got_ms));
+                    let received_ms = entry.appended_ms.max(member.booted_ms);
+                    let elected = Some(member.moment(received_ms));
                     member.elected_before = std::mem::replace(&mut member.elected, elected);
                 }
                 Payload::Membership {
@@ -185,16 +188,17 @@ impl World {
                     (member.elected, member.elected_before) = (None, None);
                 }
             }
-            if let Some(id) = snapshots::begun_at(&member.state, position.index) {
-                found.extend(managed_state::digest(&member.state).map(|digest| (id, digest)));
+            if let Some(id) = snapshots::fenced_at(&member.state, position.index) {
+                snapshot_digests
+                    .extend(managed_state::digest(&member.state).map(|digest| (id, digest)));
             }
             member.applied += 1;
             (member.applied_ms, member.stamped_ms) = (now, now);
             // If this is the leader's own clock tick, record its delay. The next tick reports that
             // delay unless this one already did.
-            if let (Some(ticket), Some(lead)) = (entry.ticket, &mut member.lead) {
+            if let (Some(ticket), Some(lead)) = (entry.proposal_id, &mut member.leader_state) {
                 lead.in_flight.remove(&ticket);
-                if let Some(tick) = lead.tick.take_if(|tick| tick.ticket == ticket) {
+                if let Some(tick) = lead.tick.take_if(|tick| tick.proposal_id == ticket) {
                     let total_ms = now - tick.due_ms;
                     // The leader sees the commit only when it applies it, so apply lag counts too.
                     tick_ms = Some(now - entry.appended_ms);
@@ -215,7 +219,7 @@ impl World {
         }
         self.send_applied_state(id);
         self.back_up_database(id);
-        for (snapshot, digest) in found {
+        for (snapshot, digest) in snapshot_digests {
             self.approve_snapshot(id, snapshot, digest);
         }
     }
@@ -231,7 +235,10 @@ impl World {
     ) -> Option<ProposalId> {
         let now = self.now;
         let at = self.index_of(id);
-        let term = self.members[at].lead.as_ref().map(|lead| lead.term)?;
+        let term = self.members[at]
+            .leader_state
+            .as_ref()
+            .map(|lead| lead.term)?;
         let opening = matches!(command, Command::OpenTerm(_));
         let member = &mut self.members[at];
         let applied = &member.state.head.term;
@@ -240,10 +247,10 @@ impl World {
             // The leader accepts no other writes until it has applied its `OpenTerm`.
             return None;
         }
-        member.tickets += 1;
+        member.proposal_count += 1;
         let ticket = ProposalId {
             member: id,
-            number: member.tickets,
+            number: member.proposal_count,
         };
         let elapsed_ms = now - member.stamped_ms;
         // How far the entry may advance run time, the replicated clock for deadlines.
@@ -273,9 +280,9 @@ impl World {
             leader: id,
             appended_ms: now,
             payload: Payload::Submission(Box::new(submission)),
-            ticket: Some(ticket),
+            proposal_id: Some(ticket),
         };
-        let slow = self.now < self.slow_until_ms;
+        let slow = self.now < self.slow_commits_until_ms;
         let delay = if slow {
             self.random.between(200, 2_500)
         } else {

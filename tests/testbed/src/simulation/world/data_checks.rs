@@ -29,7 +29,7 @@ impl World {
                     is_unverified: true,
                 };
                 outcome.protection = Protection {
-                    compares: true,
+                    comparison_due: true,
                     stays_down: false,
                     holds_writes: true,
                 };
@@ -52,7 +52,7 @@ impl World {
         let is_checked = ledger
             .work
             .as_ref()
-            .is_some_and(|work| work.intent.data.is_some());
+            .is_some_and(|work| work.intent.data_policy.is_some());
         let checks = &member.host.data_checks;
         let violation = match ledger
             .step()

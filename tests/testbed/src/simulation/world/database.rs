@@ -18,11 +18,11 @@ impl World {
     pub fn start_database(&mut self, id: MemberId) {
         let now = self.now;
         let at = self.index_of(id);
-        let form = self.members[at].host.data_format;
+        let format_before = self.members[at].host.data_format;
         let Some(process) = self.members[at].host.start(&self.config.catalog, now) else {
             return;
         };
-        let (run, digest, dies) = (process.run, process.digest, process.dies_at_ms());
+        let (run, digest, exit_ms) = (process.run, process.digest, process.dies_at_ms());
         let name = self.members[at].name.clone();
         self.trace.record(
             now,
@@ -37,8 +37,8 @@ impl World {
             &host.backups,
         );
         self.truth.record_check("I5", id, result);
-        self.check_data_before_start(id, digest, form);
-        if let Some(at) = dies {
+        self.check_data_before_start(id, digest, format_before);
+        if let Some(at) = exit_ms {
             self.schedule(at, Event::DatabaseExits { member: id, run });
         }
     }
@@ -47,18 +47,25 @@ impl World {
     /// already happened. Otherwise a rollback would be impossible (invariant I21).
     fn check_data_before_start(&mut self, id: MemberId, digest: Digest, format_before: u8) {
         let member = self.member(id);
-        let Some(work) = member.agent.disk.work.as_ref().filter(|work| work.acted) else {
+        let Some(work) = member
+            .agent
+            .disk
+            .work
+            .as_ref()
+            .filter(|work| work.past_commit_point)
+        else {
             return;
         };
         let (host, intent) = (&member.host, &work.intent);
-        let mut copies = host.copies.iter().map(|copy| copy.of);
+        let mut copies = host.copies.iter().map(|copy| copy.binary);
         // After a failed rollback the release is still the last binary that served, but the data
         // belongs to another binary.
-        let mut has_copy = |back: Digest| {
-            if back == digest {
-                format_before == host.data_format || copies.any(|of| of != digest)
+        let mut has_copy = |previous_binary: Digest| {
+            if previous_binary == digest {
+                format_before == host.data_format
+                    || copies.any(|copied_binary| copied_binary != digest)
             } else {
-                copies.any(|of| of == back)
+                copies.any(|copied_binary| copied_binary == previous_binary)
             }
         };
         let result = match &intent.goal {
@@ -68,7 +75,7 @@ impl World {
             {
                 Ok(())
             }
-            _ if intent.restore.is_some() => reversibility::check_data_format(
+            _ if intent.backup_to_restore.is_some() => reversibility::check_data_format(
                 self.config.catalog[&digest].data_format,
                 host.data_format,
             ),
@@ -96,13 +103,13 @@ impl World {
         {
             return;
         }
-        let lived = host.end_process(now);
+        let uptime_ms = host.end_process(now);
         let name = self.members[at].name.clone();
         self.trace
             .record(now, format_args!("{name} run {run} ends"));
         let restarts = &mut self.members[at].crash_restarts;
         // A process that ran for more than 10 s resets the backoff.
-        *restarts = if lived > 10_000 { 0 } else { *restarts + 1 };
+        *restarts = if uptime_ms > 10_000 { 0 } else { *restarts + 1 };
         let wait = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
         self.schedule(now + wait, Event::SupervisorRestart { member: id });
     }

@@ -30,7 +30,7 @@ impl World {
         self.trace
             .record(now, format_args!("{name} runs {act} {}", what.name()));
         self.check_still_unhealthy(id, &what);
-        let generation = self.member(id).agent.disk.newest;
+        let generation = self.member(id).agent.disk.newest_generation;
         self.truth.record_effect_start(
             id,
             generation,
@@ -69,7 +69,13 @@ impl World {
         let disk = &member.agent.disk;
         let goal = disk.work.as_ref().map(|work| &work.intent.goal);
         if !matches!(act, Effect::Drain { .. })
-            || !matches!(goal, Some(Goal::Rollback { marked: true, .. }))
+            || !matches!(
+                goal,
+                Some(Goal::Rollback {
+                    is_unhealthy: true,
+                    ..
+                })
+            )
             || disk.recovery.is_some()
         {
             return;
@@ -93,14 +99,14 @@ impl World {
             low *= 4;
             high *= 4;
         }
-        let mut ends = self.now + self.random.between(low, high);
-        let result = self.execute_effect(id, &what, &mut ends);
+        let mut ends_ms = self.now + self.random.between(low, high);
+        let result = self.execute_effect(id, &what, &mut ends_ms);
         if let Some(running) = &mut self.member_mut(id).agent.running {
             running.effect_done = true;
         }
         self.results.insert((id, act, incarnation), result);
         self.schedule(
-            ends,
+            ends_ms,
             Event::FinishEffect {
                 member: id,
                 effect_id: act,
@@ -163,23 +169,23 @@ impl World {
         &mut self,
         id: MemberId,
         act: &Effect,
-        ends: &mut u64,
+        ends_ms: &mut u64,
     ) -> Result<EffectOutput, Failure> {
         let now = self.now;
         match act {
             Effect::Stage {
                 target, timeout, ..
-            } => self.stage(id, target.digest, timeout.0, ends),
+            } => self.stage(id, target.digest, timeout.0, ends_ms),
             Effect::CheckBackup { digest, .. } => require(
                 self.member(id).host.backups.contains(digest),
                 "no such backup",
             ),
             Effect::Drain { hooks, .. } => {
                 self.check_clients_drained(id);
-                let away = self.member(id).host.ready && !self.member(id).host.drained;
+                let was_in_rotation = self.member(id).host.ready && !self.member(id).host.drained;
                 self.member_mut(id).host.drained = true;
                 self.truth
-                    .record_effect_traffic(id, &self.members, now, away);
+                    .record_effect_traffic(id, &self.members, now, was_in_rotation);
                 self.run_pre_stop_hooks(id, hooks)
             }
             Effect::Undrain => {
@@ -191,7 +197,7 @@ impl World {
             }
             Effect::WaitDrained { timeout } => {
                 if self.random.percent(10) {
-                    *ends = now + timeout.0;
+                    *ends_ms = now + timeout.0;
                     return Err(Failure::new(FailureKind::TimedOut, "connections are left"));
                 }
                 Ok(EffectOutput::Nothing)
@@ -221,7 +227,7 @@ impl World {
             Effect::Stop { timeout, .. } => {
                 // `true`: this is a stop.
                 self.check_data_invariant(id, true);
-                self.stop(id, timeout.0, ends)
+                self.stop(id, timeout.0, ends_ms)
             }
             Effect::Start { .. } => self.start(id, act),
             Effect::Check { hooks, .. } => self.run_host_checks(id, hooks),
@@ -238,17 +244,20 @@ impl World {
     ) -> Result<EffectOutput, Failure> {
         let host = &mut self.member_mut(id).host;
         let runs = host.process.as_ref().map(|process| process.digest);
-        let there = match from {
+        let is_available = match from {
             // A rollback plan stages nothing, because its target is a saved binary.
             BinarySource::Staged => host.staged.contains(&digest) || host.backups.contains(&digest),
             BinarySource::Backup => host.backups.contains(&digest),
             BinarySource::Running => runs == Some(digest),
         };
-        host.prepared = there.then_some(digest).or(host.prepared);
-        let is_sound = there || !host.corrupt_downloads.contains(&digest);
-        self.truth
-            .record_check("I6", id, hosts::check_download_verified(is_sound, digest));
-        require(there, "nothing to prepare from")
+        host.prepared = is_available.then_some(digest).or(host.prepared);
+        let is_verified = is_available || !host.corrupt_downloads.contains(&digest);
+        self.truth.record_check(
+            "I6",
+            id,
+            hosts::check_download_verified(is_verified, digest),
+        );
+        require(is_available, "nothing to prepare from")
     }
 
     fn stage(
@@ -256,13 +265,13 @@ impl World {
         id: MemberId,
         digest: Digest,
         timeout_ms: u64,
-        ends: &mut u64,
+        ends_ms: &mut u64,
     ) -> Result<EffectOutput, Failure> {
         if self.member(id).host.staged.contains(&digest) {
             return Ok(EffectOutput::Nothing);
         }
         if self.now < self.origin_down_until_ms {
-            *ends = self.now + self.random.between(1, timeout_ms.clamp(1, 1_000));
+            *ends_ms = self.now + self.random.between(1, timeout_ms.clamp(1, 1_000));
             return Err(Failure::new(
                 FailureKind::Transient,
                 "the origin does not answer",
@@ -290,7 +299,7 @@ impl World {
     ) -> Result<EffectOutput, Failure> {
         let (now, name) = (self.now, self.member(id).name.clone());
         let clock = self.member(id).boot_ms(now);
-        let generation = self.member(id).agent.disk.newest;
+        let generation = self.member(id).agent.disk.newest_generation;
         let host = &mut self.member_mut(id).host;
         if host.installed == Some(digest) {
             return Ok(EffectOutput::Nothing);
@@ -308,7 +317,7 @@ impl World {
             ));
         }
         host.installed = Some(digest);
-        let awaits_data = host.copies.iter().any(|copy| copy.of == digest);
+        let awaits_data = host.copies.iter().any(|copy| copy.binary == digest);
         host.locked = locked || (awaits_data && not_after_ms.is_some());
         host.prepared = None;
         self.check_swap_permitted(id, digest);
@@ -318,20 +327,18 @@ impl World {
         let isolated = self.member(id).agent.disk.recovery.is_some();
         self.truth.record_swap(id, generation, digest, isolated);
         let member = self.member(id);
-        let is_rollback = isolated
-            || member
-                .agent
-                .disk
-                .work
-                .as_ref()
-                .is_some_and(|work| work.is_rollback() && work.intent.restore.is_none());
+        let is_rollback =
+            isolated
+                || member.agent.disk.work.as_ref().is_some_and(|work| {
+                    work.is_rollback() && work.intent.backup_to_restore.is_none()
+                });
         if is_rollback && self.config.releases.iter().any(|asked| asked.irreversible) {
-            let reads = self
+            let max_format = self
                 .config
                 .catalog
                 .get(&digest)
                 .map_or(0, |release| release.data_format);
-            let result = reversibility::check_data_format(reads, member.host.data_format);
+            let result = reversibility::check_data_format(max_format, member.host.data_format);
             self.truth.record_check("I21", id, result);
         }
         Ok(EffectOutput::Nothing)
@@ -353,7 +360,12 @@ impl World {
             return;
         }
         let state = &self.oracle.state;
-        let used = permits::check_swap(state, &member.name, intent.generation, disk.attempts);
+        let permit_valid = permits::check_swap(
+            state,
+            &member.name,
+            intent.generation,
+            disk.last_permit_attempt,
+        );
         let target_saved = match &intent.goal {
             Goal::Update {
                 rollback_target, ..
@@ -363,35 +375,39 @@ impl World {
             ),
             _ => Ok(()),
         };
-        let asked_ms = self
+        let requested_ms = self
             .truth
             .hosts
             .get(&id)
             .map_or(0, |host| host.restart_requested_ms);
-        let permit_fresh = hosts::check_permit_lease(self.now - asked_ms);
+        let permit_fresh = hosts::check_permit_lease(self.now - requested_ms);
         self.truth
-            .record_check("begins", id, used.and(permit_fresh));
+            .record_check("begins", id, permit_valid.and(permit_fresh));
         self.truth.record_check("I21", id, target_saved);
     }
 
     /// Checks a host's first reported result for a generation against what actually happened. Later
     /// results are not checked, because the database may have become unhealthy and recovered since.
     pub fn check_reported_result(&mut self, id: MemberId, report: &Report) {
-        let Report::Answered { answer, acted } = report else {
+        let Report::Finished {
+            outcome: answer,
+            used_restart_permit: acted,
+        } = report
+        else {
             return;
         };
-        let generation = self.member(id).agent.disk.newest;
-        let seen = self.truth.hosts.entry(id).or_default();
-        if std::mem::replace(&mut seen.answered, generation) == generation {
+        let generation = self.member(id).agent.disk.newest_generation;
+        let history = self.truth.hosts.entry(id).or_default();
+        if std::mem::replace(&mut history.reported_generation, generation) == generation {
             return;
         }
-        let (ready_ms, soak) = (seen.ready_ms, seen.soak);
+        let (ready_ms, soak) = (history.ready_ms, history.soak);
         let member = self.member(id);
         let host = &member.host;
         let runs = host.process.as_ref().map(|process| process.digest);
         let result = match answer {
             IntentResult::Updated { .. } => hosts::check_soaked(self.now - ready_ms, soak),
-            IntentResult::Returned { .. }
+            IntentResult::GrantReturned { .. }
             | IntentResult::Reverted
             | IntentResult::Failed { .. }
                 if !acted =>
@@ -407,10 +423,10 @@ impl World {
         &mut self,
         id: MemberId,
         timeout_ms: u64,
-        ends: &mut u64,
+        ends_ms: &mut u64,
     ) -> Result<EffectOutput, Failure> {
         let now = self.now;
-        let generation = self.member(id).agent.disk.newest;
+        let generation = self.member(id).agent.disk.newest_generation;
         self.check_clients_drained(id);
         let ignores_stop = self.in_fault_phase() && self.random.percent(4);
         let duration_ms = self.random.between(100, 900);
@@ -428,7 +444,7 @@ impl World {
             return Ok(EffectOutput::Nothing);
         };
         if ignores_stop {
-            *ends = now + timeout_ms;
+            *ends_ms = now + timeout_ms;
             self.coverage.ignored_stops += 1;
             return Err(Failure::new(FailureKind::TimedOut, "it ignores SIGTERM"));
         }
@@ -442,14 +458,14 @@ impl World {
         self.truth
             .record_effect_traffic(id, &self.members, now, true);
         self.schedule(now + duration_ms, Event::DatabaseExits { member: id, run });
-        *ends = now + duration_ms + 5;
+        *ends_ms = now + duration_ms + 5;
         Ok(EffectOutput::Nothing)
     }
 
     fn start(&mut self, id: MemberId, act: &Effect) -> Result<EffectOutput, Failure> {
         let Effect::Start {
             digest,
-            with,
+            launch_config: with,
             copy,
             restore,
             ..
@@ -485,7 +501,7 @@ impl World {
             Some(process) if process.digest == digest => Ok(EffectOutput::Started {
                 process: Seen {
                     pid: process.run as u32,
-                    started: process.started_ms,
+                    start_time: process.started_ms,
                     supervised: true,
                 },
                 digest,

@@ -36,9 +36,9 @@ pub struct HostHistory {
     /// When the database last served clients.
     pub served_ms: u64,
     /// Since when the host could have known that its drain expired.
-    pub overdue_ms: Option<u64>,
+    pub overdue_since_ms: Option<u64>,
     /// The generation and verdict of the last post-soak checks.
-    pub checked: Option<(Generation, CheckOutcome)>,
+    pub last_check: Option<(Generation, CheckOutcome)>,
     /// The generation in which a hook failed, if every probe since then was healthy.
     pub hook_failed: Option<Generation>,
     /// When the host last requested a restart permit (the leader's lease to restart the database).
@@ -46,9 +46,9 @@ pub struct HostHistory {
     /// When the host last returned to rotation.
     pub ready_ms: u64,
     /// The newest generation whose result the host has reported.
-    pub answered: Generation,
+    pub reported_generation: Generation,
     /// The newest generation whose result the host has persisted.
-    decided: Generation,
+    persisted_generation: Generation,
     /// The soak time in force when that result was persisted. An operator may extend it before the
     /// result is reported.
     pub soak: Millis,
@@ -139,11 +139,14 @@ impl GroundTruth {
     /// Records a newly persisted result, and checks it against the verdict of the post-soak checks.
     pub fn record_result(&mut self, id: MemberId, work: &Work) {
         let (host, intent) = (self.host(id), &work.intent);
-        if std::mem::replace(&mut host.decided, intent.generation) == intent.generation {
+        if std::mem::replace(&mut host.persisted_generation, intent.generation) == intent.generation
+        {
             return;
         }
         host.soak = intent.deadlines.soak;
-        let checked = host.checked.filter(|(of, _)| *of == intent.generation);
+        let checked = host
+            .last_check
+            .filter(|(checked_generation, _)| *checked_generation == intent.generation);
         if let Phase::Answered { answer, .. } = &work.phase {
             let result =
                 checks_and_hooks::check_result(answer, checked.map(|(_, verdict)| verdict));
@@ -284,7 +287,7 @@ impl GroundTruth {
         }
     }
 
-    pub fn record_start(&mut self, id: MemberId, now_ms: u64, what: Digest) {
-        self.host(id).starts.push((now_ms, what));
+    pub fn record_start(&mut self, id: MemberId, now_ms: u64, digest: Digest) {
+        self.host(id).starts.push((now_ms, digest));
     }
 }

@@ -20,11 +20,11 @@ impl World {
     /// Returns what this leader has received about the health of each database.
     pub fn health_evidence(&self, id: MemberId) -> Vec<HealthReport> {
         let member = self.member(id);
-        let heard = member.lead.iter().flat_map(|lead| {
+        let observed = member.leader_state.iter().flat_map(|lead| {
             let names = member.state.nodes.keys();
             names.map(|name| lead.evidence(name, self.now))
         });
-        heard.collect()
+        observed.collect()
     }
 
     /// Checks that the leader has evidence when it fails a node for being unhealthy.
@@ -38,7 +38,7 @@ impl World {
         else {
             return;
         };
-        let lead = self.member(id).lead.as_ref();
+        let lead = self.member(id).leader_state.as_ref();
         if let (true, Some(lead)) = (detail.starts_with("unhealthy for"), lead)
             && let Err(detail) =
                 health_reports::check_reported_unhealthy(&lead.evidence(node, self.now))
@@ -51,7 +51,7 @@ impl World {
     /// Returns when each reachable, healthy peer last saw this host's database, rounded down to a
     /// heartbeat.
     pub fn peer_reports(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
-        let heard = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
+        let observed = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
         self.members
             .iter()
             .filter(|other| other.id != id && !other.removed && other.has_power())
@@ -59,7 +59,7 @@ impl World {
                 self.links.is_connected(other.id, id) && self.links.is_connected(id, other.id)
             })
             .filter(|other| other.host.is_healthy(self.now))
-            .map(|other| (other.name.to_string(), Some(heard)))
+            .map(|other| (other.name.to_string(), Some(observed)))
             .collect()
     }
 
@@ -73,8 +73,8 @@ impl World {
     /// Called when a host accepts its peers' reports. Checks that they saw its database after it
     /// was stopped.
     pub fn check_rejoin_evidence(&mut self, id: MemberId) {
-        let (stopped_ms, heard_ms) = self.truth.stopped_and_seen_ms(id);
-        let result = health_reports::check_seen_after_restart(stopped_ms, heard_ms);
+        let (stopped_ms, seen_ms) = self.truth.stopped_and_seen_ms(id);
+        let result = health_reports::check_seen_after_restart(stopped_ms, seen_ms);
         self.truth.record_check("hearsay", id, result);
     }
 }

@@ -18,7 +18,7 @@ impl World {
     ) -> Result<EffectOutput, Failure> {
         self.check_hook_list(id, hooks);
         let fails = !hooks.is_empty() && self.in_fault_phase() && self.actor_random.percent(4);
-        let generation = self.member(id).agent.disk.newest;
+        let generation = self.member(id).agent.disk.newest_generation;
         let is_healthy = self.member(id).host.is_healthy(self.now);
         self.truth.host(id).hook_failed = (fails && is_healthy).then_some(generation);
         if !fails {
@@ -47,8 +47,8 @@ impl World {
             .failing_check
             .filter(|(host, _, until_ms)| *host == self.index_of(id) && self.now < *until_ms);
         let verdict = persistent.map_or(transient, |(_, verdict, _)| verdict);
-        let generation = self.member(id).agent.disk.newest;
-        self.truth.host(id).checked = Some((generation, verdict));
+        let generation = self.member(id).agent.disk.newest_generation;
+        self.truth.host(id).last_check = Some((generation, verdict));
         let (situation, kind) = match verdict {
             CheckOutcome::Passed => return Ok(EffectOutput::Nothing),
             CheckOutcome::Failed => ("a check says no", FailureKind::Permanent),
@@ -65,7 +65,11 @@ impl World {
         };
         let is_rollback = matches!(
             work.intent.goal,
-            Goal::Rollback { .. } | Goal::Update { returns: true, .. }
+            Goal::Rollback { .. }
+                | Goal::Update {
+                    is_rollback_plan: true,
+                    ..
+                }
         );
         let result = checks_and_hooks::check_hooks(hooks, &self.config.strategy.hooks, is_rollback);
         self.truth.record_check("hooks", id, result);

@@ -120,7 +120,7 @@ impl Process {
 #[derive(Debug, Clone)]
 pub struct DataDirCopy {
     plan: PlanId,
-    pub of: Digest,
+    pub binary: Digest,
     data_format: u8,
     writes: u64,
 }
@@ -155,7 +155,7 @@ pub struct Host {
     /// The supervisor restarts the database if it exits.
     pub supervised: bool,
     /// How often a database process has started.
-    pub runs: u64,
+    pub start_count: u64,
     /// The time and binary of each unexpected exit.
     pub crashes: Vec<(u64, Digest)>,
 }
@@ -187,7 +187,7 @@ impl Host {
             ready: true,
             drained: false,
             supervised: true,
-            runs: 0,
+            start_count: 0,
             crashes: Vec::new(),
         }
     }
@@ -211,9 +211,9 @@ impl Host {
         let Some(process) = &self.process else {
             return false;
         };
-        let own = self.crashes.iter().rev();
-        let mut own = own.filter(|(_, digest)| *digest == process.digest);
-        match (own.next(), own.next()) {
+        let crashes = self.crashes.iter().rev();
+        let mut crashes = crashes.filter(|(_, digest)| *digest == process.digest);
+        match (crashes.next(), crashes.next()) {
             (Some((last, _)), Some((before, _))) => {
                 last - before <= CRASH_LOOP_WINDOW_MS && now_ms - last < CRASH_LOOP_WINDOW_MS
             }
@@ -228,7 +228,7 @@ impl Host {
             return None;
         }
         let release = catalog.get(&self.installed?)?;
-        self.runs += 1;
+        self.start_count += 1;
         self.supervised = true;
         let behaviour = if release.data_format < self.data_format {
             Behaviour::CrashesAtStart
@@ -237,7 +237,7 @@ impl Host {
         };
         self.data_format = self.data_format.max(release.data_format);
         let process = Process {
-            run: self.runs,
+            run: self.start_count,
             digest: release.binary.digest,
             version: release.binary.version.clone(),
             behaviour,
@@ -261,27 +261,29 @@ impl Host {
             return 0;
         }
         match copy {
-            Some(&DataCopy { of, plan, .. }) => {
-                let is_known = |saved: &DataDirCopy| saved.plan == plan && saved.of == of;
+            Some(&DataCopy {
+                binary: of, plan, ..
+            }) => {
+                let is_known = |saved: &DataDirCopy| saved.plan == plan && saved.binary == of;
                 if !self.copies.iter().any(is_known) {
-                    self.copies.retain(|saved| saved.of != of);
+                    self.copies.retain(|saved| saved.binary != of);
                     let surplus = self.copies.len().saturating_sub(1);
                     self.copies.drain(..surplus);
                     let (data_format, writes) = (self.data_format, self.writes);
                     self.copies.push(DataDirCopy {
                         plan,
-                        of,
+                        binary: of,
                         data_format,
                         writes,
                     });
                 }
             }
-            None if matches!(with, LaunchConfig::Before { .. }) => {
-                if let Some(at) = self.copies.iter().position(|saved| saved.of == digest) {
+            None if matches!(with, LaunchConfig::Previous { .. }) => {
+                if let Some(at) = self.copies.iter().position(|saved| saved.binary == digest) {
                     let saved = self.copies.remove(at);
                     self.data_format = saved.data_format;
-                    let had = std::mem::replace(&mut self.writes, saved.writes);
-                    return had.saturating_sub(saved.writes);
+                    let writes_before = std::mem::replace(&mut self.writes, saved.writes);
+                    return writes_before.saturating_sub(saved.writes);
                 }
             }
             None => {}
@@ -297,10 +299,10 @@ impl Host {
 
     /// Returns whether the database is healthy and visible to its peers.
     pub fn is_seen_by_peers(&self, now_ms: u64) -> bool {
-        let heard = |process: &Process| {
+        let is_visible = |process: &Process| {
             process.is_healthy(now_ms) && now_ms >= process.started_ms + process.peer_delay_ms()
         };
-        self.process.as_ref().is_some_and(heard)
+        self.process.as_ref().is_some_and(is_visible)
     }
 
     /// Returns whether the database takes client traffic: it is healthy, ready and not drained.

@@ -34,7 +34,7 @@ impl World {
         let now = self.now;
         let at = self.index_of(id);
         let member = &mut self.members[at];
-        let Some(lead) = member.lead.as_mut() else {
+        let Some(lead) = member.leader_state.as_mut() else {
             return;
         };
         lead.in_flight
@@ -63,7 +63,7 @@ impl World {
             return;
         }
         let in_flight = self.members[at]
-            .lead
+            .leader_state
             .as_ref()
             .is_some_and(|lead| !lead.in_flight.is_empty());
         if in_flight {
@@ -71,8 +71,8 @@ impl World {
         }
         let view = self.view(id);
         let decision = decide(&self.members[at].state, &view);
-        let are_several = self.members[at].state.live_plans().count() > 1;
-        self.coverage.concurrent_plan_steps += u64::from(are_several);
+        let has_several_plans = self.members[at].state.active_plans().count() > 1;
+        self.coverage.concurrent_plan_steps += u64::from(has_several_plans);
         let result = convergence::check_slot_waits(&self.members[at].state, &view, &decision.waits);
         if let Err(detail) = result {
             self.oracle.record_violation("I11", detail);
@@ -85,7 +85,7 @@ impl World {
             self.oracle.record_violation("losses", detail);
         }
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
-        self.coverage.record_blocked_gates(gates, are_several);
+        self.coverage.record_blocked_gates(gates, has_several_plans);
         self.waits = decision.waits;
         if let Some(command) = decision.proposal {
             if let Command::Grant(grant) = &command
@@ -107,10 +107,10 @@ impl World {
     fn check_remaining_voters(&mut self, id: MemberId, candidate: &NodeName) {
         let state = &self.member(id).state;
         // A hard fork stops all databases together, while the daemons keep running.
-        if state.live_plans().any(|plan| plan.strategy.hard_fork) {
+        if state.active_plans().any(|plan| plan.strategy.hard_fork) {
             return;
         }
-        let free = |voter: &&MemberId| {
+        let is_unaffected = |voter: &&MemberId| {
             let node = state.node_of_member(**voter);
             node.is_none_or(|node| node.name != *candidate && node.slot.is_none())
         };
@@ -119,12 +119,12 @@ impl World {
                 || self.now - self.last_response_ms(id, **voter) <= QUORUM_ACK_AGE_MAX.0 + 200
         };
         let configured = &state.head.membership.voters;
-        let answering = configured
+        let reachable_count = configured
             .iter()
-            .filter(free)
+            .filter(is_unaffected)
             .filter(responded_recently)
             .count();
-        if let Err(detail) = voter_majority::check(answering, configured.len()) {
+        if let Err(detail) = voter_majority::check(reachable_count, configured.len()) {
             self.oracle.record_violation("I3", detail);
         }
     }
@@ -135,7 +135,7 @@ impl World {
         let late = self.in_fault_phase() && self.random.percent(4);
         let now = self.now;
         let at = self.index_of(id);
-        let Some(lead) = self.members[at].lead.as_mut() else {
+        let Some(lead) = self.members[at].leader_state.as_mut() else {
             return;
         };
         if late {
@@ -155,7 +155,7 @@ impl World {
         }
         let actor = Principal::Member { member: id };
         if let Some(ticket) = self.append(id, actor, None, command)
-            && let Some(lead) = self.members[at].lead.as_mut()
+            && let Some(lead) = self.members[at].leader_state.as_mut()
         {
             lead.in_flight.insert(ticket, now);
         }
@@ -165,7 +165,7 @@ impl World {
     pub fn append_late(&mut self, id: MemberId, term: u64, command: Command) {
         if self
             .member(id)
-            .lead
+            .leader_state
             .as_ref()
             .is_some_and(|lead| lead.term == term)
         {
@@ -176,7 +176,7 @@ impl World {
     /// Builds the input to `decide` from this leader's health samples and replication state.
     pub fn view(&self, id: MemberId) -> ClusterView {
         let member = self.member(id);
-        let Some(lead) = &member.lead else {
+        let Some(lead) = &member.leader_state else {
             return ClusterView::default();
         };
         let head = &member.state.head;
@@ -189,18 +189,19 @@ impl World {
         let deposed = lead.term != self.log.term;
         let voter = |voter: &MemberId| {
             // A voter may be up to 128 entries behind and still count as caught up.
-            let near = self.log.len() - self.member(*voter).applied.min(self.log.len()) <= 128;
+            let is_close_to_head =
+                self.log.len() - self.member(*voter).applied.min(self.log.len()) <= 128;
             let responded_recently =
                 self.now - self.last_response_ms(id, *voter) <= QUORUM_ACK_AGE_MAX.0;
             (
                 *voter,
                 Voter {
-                    caught_up: *voter == id || (near && !deposed && responded_recently),
+                    caught_up: *voter == id || (is_close_to_head && !deposed && responded_recently),
                 },
             )
         };
         ClusterView {
-            me: Some(id),
+            local_member: Some(id),
             is_leader: head.term.number == lead.term && head.term.opened,
             term: lead.term,
             quorum_ack_age: Some(Millis(self.now - lead.acknowledged_ms)),
@@ -239,10 +240,10 @@ impl World {
         for (name, host) in names {
             let reachable = self.links.is_connected(id, host) && self.links.is_connected(host, id);
             let serves = reachable && self.member(host).host.is_healthy(now);
-            let Some(lead) = self.member_mut(id).lead.as_mut() else {
+            let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
                 return;
             };
-            let known = lead.known.entry(name).or_default();
+            let known = lead.host_evidence.entry(name).or_default();
             let is_unreachable = known
                 .newest
                 .as_ref()
@@ -264,11 +265,11 @@ impl World {
     /// tick reports how long it took to commit. No delay is reported twice.
     fn tick(&mut self, id: MemberId) {
         let now = self.now;
-        let runs = self.member(id).state.has_pending_deadline();
-        let Some(lead) = self.member_mut(id).lead.as_mut() else {
+        let has_deadline = self.member(id).state.has_pending_deadline();
+        let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
             return;
         };
-        if !runs {
+        if !has_deadline {
             (lead.tick_due_ms, lead.unreported_ms) = (Some(now + TICK_INTERVAL.0), 0);
             return;
         }
@@ -284,10 +285,10 @@ impl World {
             None,
             Command::Tick(Tick { previous_ms }),
         );
-        if let Some(lead) = self.member_mut(id).lead.as_mut() {
+        if let Some(lead) = self.member_mut(id).leader_state.as_mut() {
             lead.tick_due_ms = Some(now + TICK_INTERVAL.0);
             lead.tick = ticket.map(|ticket| PendingTick {
-                ticket,
+                proposal_id: ticket,
                 due_ms,
                 reported_ms: late_ms,
             });
@@ -298,7 +299,7 @@ impl World {
         let now = self.now;
         self.trace
             .record(now, format_args!("member {id} hands over to {target}"));
-        if let Some(lead) = self.member_mut(id).lead.as_mut() {
+        if let Some(lead) = self.member_mut(id).leader_state.as_mut() {
             lead.handoff = Some((target, now));
         }
         let at = now + self.random.between(5, 300);
@@ -316,13 +317,13 @@ impl World {
         let leads = self.log.leader == Some(from)
             && self
                 .member(from)
-                .lead
+                .leader_state
                 .as_ref()
                 .is_some_and(|lead| lead.term == self.log.term);
         let fails = self.in_fault_phase() && self.random.percent(30);
         if leads && !fails && self.reached_by(from).contains(&to) && self.elect(to) {
             self.coverage.handoffs += 1;
-            self.member_mut(from).lead = None;
+            self.member_mut(from).leader_state = None;
         } else if fails {
             self.coverage.handoffs_failed += 1;
         }
@@ -331,7 +332,7 @@ impl World {
     /// Returns true while a handoff is in progress. Proposes `RecordHandoffFailure` if it has timed out.
     fn poll_handoff(&mut self, id: MemberId) -> bool {
         let now = self.now;
-        let Some(lead) = self.member_mut(id).lead.as_mut() else {
+        let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
             return false;
         };
         let Some((target, since_ms)) = lead.handoff else {
@@ -356,13 +357,15 @@ impl World {
     fn change_membership(&mut self, id: MemberId) {
         let member = self.member(id);
         let membership = &member.state.head.membership;
-        let Some(Change::Remove { node, .. }) = membership.opened.clone() else {
+        let Some(Change::Remove { node, .. }) = membership.open_change.clone() else {
             return;
         };
-        let Some(gone) = member.state.nodes.get(&node).map(|node| node.member) else {
+        let Some(removed_member) = member.state.nodes.get(&node).map(|node| node.member) else {
             return;
         };
-        let Some(lead) = &member.lead else { return };
+        let Some(lead) = &member.leader_state else {
+            return;
+        };
         if lead.term != self.log.term
             || self
                 .log
@@ -371,11 +374,11 @@ impl World {
         {
             return;
         }
-        if membership.members.contains(&gone) {
+        if membership.members.contains(&removed_member) {
             let without = |set: &std::collections::BTreeSet<MemberId>| {
                 set.iter()
                     .copied()
-                    .filter(|member| *member != gone)
+                    .filter(|member| *member != removed_member)
                     .collect()
             };
             let payload = Payload::Membership {
@@ -388,7 +391,7 @@ impl World {
                 leader: id,
                 appended_ms: self.now,
                 payload,
-                ticket: None,
+                proposal_id: None,
             };
             let ready = self.now + self.random.between(5, 60);
             self.log.append(entry, ready);

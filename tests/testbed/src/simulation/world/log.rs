@@ -29,7 +29,7 @@ pub struct Entry {
     pub appended_ms: u64,
     pub payload: Payload,
     /// Identifies the proposal to the member that waits for its result.
-    pub ticket: Option<ProposalId>,
+    pub proposal_id: Option<ProposalId>,
 }
 
 /// A proposal ID, with which the proposer recognizes its entry when it is applied.
@@ -94,8 +94,8 @@ impl Log {
     }
 
     pub fn mark_stored(&mut self, member: MemberId, up_to: usize) {
-        let held = self.stored.entry(member).or_default();
-        *held = (*held).max(up_to);
+        let stored_count = self.stored.entry(member).or_default();
+        *stored_count = (*stored_count).max(up_to);
     }
 
     /// Appends an entry on the leader. It commits no earlier than `ready_ms`, and possibly never.
@@ -184,7 +184,7 @@ impl Log {
             leader,
             appended_ms: now_ms,
             payload: Payload::Blank,
-            ticket: None,
+            proposal_id: None,
         };
         self.append(blank, now_ms + random.between(1, 30));
         lost

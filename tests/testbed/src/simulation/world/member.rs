@@ -61,13 +61,13 @@ pub struct Member {
     /// As a follower, it applies no entries until this time.
     pub lags_until_ms: u64,
     /// Set while it believes that it is the leader.
-    pub lead: Option<LeaderState>,
+    pub leader_state: Option<LeaderState>,
     pub removed: bool,
     pub host: Host,
     pub agent: Agent,
     pub cache: Cache,
     /// Number of proposal IDs issued.
-    pub tickets: u64,
+    pub proposal_count: u64,
     /// Consecutive database crashes, for the supervisor's backoff.
     pub crash_restarts: u32,
 }
@@ -78,7 +78,7 @@ pub struct LeaderState {
     pub since_ms: u64,
     /// When a majority of the voters last responded.
     pub acknowledged_ms: u64,
-    pub known: BTreeMap<NodeName, HostEvidence>,
+    pub host_evidence: BTreeMap<NodeName, HostEvidence>,
     /// Its proposed decisions that it has not applied yet, with the time of each proposal.
     pub in_flight: BTreeMap<ProposalId, u64>,
     pub tick: Option<PendingTick>,
@@ -96,7 +96,7 @@ pub struct LeaderState {
 
 /// The tick in flight, with its due time and the delay that it reported.
 pub struct PendingTick {
-    pub ticket: ProposalId,
+    pub proposal_id: ProposalId,
     pub due_ms: u64,
     pub reported_ms: u64,
 }
@@ -156,7 +156,7 @@ impl LeaderState {
             term,
             since_ms: now_ms,
             acknowledged_ms: now_ms,
-            known: BTreeMap::new(),
+            host_evidence: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             tick: None,
             tick_due_ms: None,
@@ -168,7 +168,7 @@ impl LeaderState {
     }
 
     pub fn record_sample(&mut self, node: NodeName, sample: Sample, applied: u64, now_ms: u64) {
-        let known = self.known.entry(node).or_default();
+        let known = self.host_evidence.entry(node).or_default();
         known.applied = Some(applied);
         known.unhealthy_since_ms = if sample.healthy {
             None
@@ -184,8 +184,8 @@ impl LeaderState {
 
     /// Summarizes the health information received about one database, for the invariant checks.
     pub fn evidence(&self, name: &NodeName, now_ms: u64) -> HealthReport {
-        let nothing = HostEvidence::default();
-        let known = self.known.get(name).unwrap_or(&nothing);
+        let empty = HostEvidence::default();
+        let known = self.host_evidence.get(name).unwrap_or(&empty);
         let is_fresh = |at_ms: u64| now_ms - at_ms <= HEALTH_AGE_MAX.0;
         let last_ms = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
         let lost_since_ms = match &known.newest {
@@ -206,10 +206,10 @@ impl LeaderState {
 
     /// Builds the view of one host that `decide` receives.
     pub fn host_view(&self, name: &NodeName, now_ms: u64) -> HostView {
-        let nothing = HostEvidence::default();
-        let known = self.known.get(name).unwrap_or(&nothing);
+        let empty = HostEvidence::default();
+        let known = self.host_evidence.get(name).unwrap_or(&empty);
         let since = |at: u64| Millis(now_ms.saturating_sub(at));
-        let heard = match &known.newest {
+        let host_liveness = match &known.newest {
             None => Liveness::Unknown,
             Some((at, _)) if since(*at) > HEALTH_AGE_MAX => {
                 Liveness::Unreachable { age: since(*at) }
@@ -221,14 +221,14 @@ impl LeaderState {
         };
         let last = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
         HostView {
-            liveness: heard,
+            liveness: host_liveness,
             unreachable_for: since(last),
             unhealthy_for: known.unhealthy_since_ms.map(since),
-            probed: known
+            probe_result: known
                 .probed
                 .filter(|(at, _)| since(*at) <= HEALTH_AGE_MAX)
                 .map(|(_, serves)| serves),
-            served_ago: known.served_ms.map(since),
+            since_last_serving: known.served_ms.map(since),
             ca_rotation_step: None,
             applied: known.applied,
         }

@@ -145,7 +145,7 @@ pub struct World {
     /// What the leader was waiting for at its last step.
     pub waits: Vec<Wait>,
     /// Commits are slow until this time.
-    pub slow_until_ms: u64,
+    pub slow_commits_until_ms: u64,
     pub slow_disk_until_ms: u64,
     /// The server that hosts the releases is unreachable until this time.
     pub origin_down_until_ms: u64,
@@ -182,7 +182,7 @@ impl World {
             coverage: Coverage::default(),
             trace: Trace::new(keep_trace),
             waits: Vec::new(),
-            slow_until_ms: 0,
+            slow_commits_until_ms: 0,
             slow_disk_until_ms: 0,
             origin_down_until_ms: 0,
             results: BTreeMap::new(),
@@ -237,8 +237,8 @@ impl World {
                 }
             }
         }
-        if let Some(unrest) = convergence::describe_unconverged(self) {
-            self.oracle.record_violation("I11", unrest);
+        if let Some(problem) = convergence::describe_unconverged(self) {
+            self.oracle.record_violation("I11", problem);
         }
     }
 
@@ -271,8 +271,8 @@ impl World {
                 let strategy = self.config.strategy.clone().normalized();
                 self.oracle
                     .check_disruption_budget(&self.truth, strategy.max_unavailable as usize);
-                let beat = self.random.between(20, 60);
-                self.schedule(self.now + beat, Event::Raft);
+                let gap_ms = self.random.between(20, 60);
+                self.schedule(self.now + gap_ms, Event::Raft);
             }
             Event::DaemonStep(id) => {
                 self.step_agent(id);
@@ -361,7 +361,7 @@ impl World {
             self.members[(member.0 - 1) as usize].removed = true;
             self.truth.write_off(member);
         }
-        if let Some(written_off) = self.oracle.take_written_off() {
+        if let Some(written_off) = self.oracle.take_slot_released() {
             self.truth.write_off(written_off);
         }
         if let Some(plan) = self.oracle.plan_ended() {
@@ -376,7 +376,8 @@ impl World {
     /// Checks I11: a rollback must not run into its deadline long after the faults ended, unless
     /// something still blocks it.
     fn check_rollback_deadline(&mut self, plan: PlanId) {
-        let quiet = self.now > self.config.faults_end_ms + self.config.strategy.rollback_deadline.0;
+        let long_after_faults =
+            self.now > self.config.faults_end_ms + self.config.strategy.rollback_deadline.0;
         let all_powered = self
             .members
             .iter()
@@ -395,7 +396,7 @@ impl World {
         let detail = detail.unwrap_or_default();
         if let Err(detail) = convergence::check_rollback_deadline(
             &detail,
-            quiet && all_powered && all_stable && !skipped,
+            long_after_faults && all_powered && all_stable && !skipped,
         ) {
             self.oracle.record_violation("I11", detail);
         }
@@ -422,20 +423,20 @@ impl World {
     /// Occasionally crashes the daemon between two actions during the fault phase. Returns true if
     /// it did.
     fn maybe_crash(&mut self, id: MemberId) -> bool {
-        let dies = self.in_fault_phase()
+        let crashes = self.in_fault_phase()
             && self.config.fault_rate > 0
             // The probability is 1 in 800 at the normal fault rate of 100.
             && self.random.next() % 4_000 < self.config.fault_rate / 20;
-        if dies {
+        if crashes {
             self.coverage.crashes_between_actions += 1;
-            let (now, back) = (self.now, self.random.between(100, 5_000));
+            let (now, downtime_ms) = (self.now, self.random.between(100, 5_000));
             self.trace.record(
                 now,
                 format_args!("FAULT crash between actions (member {id})"),
             );
-            self.crash_daemon(id, now + back);
+            self.crash_daemon(id, now + downtime_ms);
         }
-        dies
+        crashes
     }
 
     /// Returns whether random faults are enabled and the fault phase has not ended.

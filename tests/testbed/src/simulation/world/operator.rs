@@ -33,7 +33,7 @@ impl World {
     /// Intervenes in the active plan, executes a pending one, or starts something new.
     fn act_as_operator(&mut self) {
         let state = &self.oracle.state;
-        if let Some(plan) = state.live_plan().cloned() {
+        if let Some(plan) = state.active_plan().cloned() {
             return self.intervene(&plan);
         }
         if let Some(pending) = state
@@ -52,7 +52,7 @@ impl World {
                 Command::ExecutePlan(ExecutePlan {
                     plan,
                     revision,
-                    basis,
+                    preview_digest: basis,
                 }),
             );
         }
@@ -88,9 +88,16 @@ impl World {
         }
         if plan_count < self.config.releases.len() {
             // Sometimes repeat the previous release, which some nodes may already run.
-            let same = plan_count > 0 && self.random.percent(15);
+            let repeats_release = plan_count > 0 && self.random.percent(15);
             self.coverage.releases += 1;
-            self.create_plan("create", if same { plan_count - 1 } else { plan_count });
+            self.create_plan(
+                "create",
+                if repeats_release {
+                    plan_count - 1
+                } else {
+                    plan_count
+                },
+            );
         } else if self.config.operator_intervenes && self.random.percent(8) {
             self.create_plan("create an older one", 0);
         } else if self.config.operator_intervenes && self.random.percent(15) {
@@ -103,16 +110,20 @@ impl World {
     /// Issues a random command for an active plan.
     fn intervene(&mut self, plan: &Plan) {
         let id = plan.id;
-        if let Status::Paused { of, quorum_lost } = plan.status {
+        if let Status::Paused {
+            direction: of,
+            quorum_lost,
+        } = plan.status
+        {
             match self.random.between(0, 99) {
                 0..=44 => {
                     let back = of == Direction::Back || self.random.percent(20);
-                    let asked = if back {
+                    let chosen = if back {
                         Direction::Back
                     } else {
                         Direction::Forward
                     };
-                    let direction = (quorum_lost || self.random.percent(50)).then_some(asked);
+                    let direction = (quorum_lost || self.random.percent(50)).then_some(chosen);
                     self.submit(
                         "resume",
                         Command::ResumePlan(ResumePlan {
@@ -181,14 +192,14 @@ impl World {
                 _ => release.sha256,
             },
         });
-        let what = source.as_ref().map_or("edit", |_| "edit the source");
+        let label = source.as_ref().map_or("edit", |_| "edit the source");
         let edit = EditPlan {
             plan: plan.id,
             deadlines,
             source,
             revision: Some(plan.revision),
         };
-        self.submit(what, Command::EditPlan(edit));
+        self.submit(label, Command::EditPlan(edit));
     }
 
     /// Creates a plan that restarts all databases, or one that drains a node for a while.
@@ -209,11 +220,11 @@ impl World {
             },
             data: Default::default(),
         };
-        let what = match spec.drain_ms {
+        let label = match spec.drain_ms {
             Some(_) => "create a drain",
             None => "create a restart",
         };
-        self.submit(what, Command::CreatePlan(spec));
+        self.submit(label, Command::CreatePlan(spec));
     }
 
     /// Quarantines the release that the plan is rolling out.
@@ -245,9 +256,9 @@ impl World {
 
     /// Creates a plan for the release at index `chosen` in the configuration. `label` names the
     /// command in the trace.
-    pub fn create_plan(&mut self, what: &'static str, asked: usize) {
+    pub fn create_plan(&mut self, label: &'static str, chosen: usize) {
         let (release, strategy) = (
-            self.config.releases[asked].clone(),
+            self.config.releases[chosen].clone(),
             self.config.strategy.clone(),
         );
         let spec = Spec {
@@ -257,7 +268,7 @@ impl World {
             strategy,
             data: Default::default(),
         };
-        self.submit(what, Command::CreatePlan(spec));
+        self.submit(label, Command::CreatePlan(spec));
     }
 
     pub fn roll_back(&mut self, plan: PlanId) {
@@ -328,7 +339,7 @@ impl World {
     /// Tries to release a random node's slot (its right to be down). The operator declares the host
     /// off only if it is permanently lost.
     fn release_slots(&mut self) {
-        let held: Vec<(NodeName, MemberId)> = self
+        let slot_holders: Vec<(NodeName, MemberId)> = self
             .oracle
             .state
             .nodes
@@ -336,7 +347,7 @@ impl World {
             .filter(|node| node.slot.is_some())
             .map(|node| (node.name.clone(), node.member))
             .collect();
-        if let Some((node, member)) = self.random.pick(&held).cloned() {
+        if let Some((node, member)) = self.random.pick(&slot_holders).cloned() {
             let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
             let heard = self.is_reachable_from_leader(&node);
             self.submit(
@@ -344,7 +355,7 @@ impl World {
                 Command::ReleaseSlot(ReleaseSlot {
                     node,
                     host_is_off,
-                    heard,
+                    is_reachable: heard,
                 }),
             );
         }
@@ -352,11 +363,11 @@ impl World {
 
     /// Removes a node whose host is permanently lost, if enough members remain.
     fn remove_lost_member(&mut self) {
-        let gone = self
+        let lost_host = self
             .members
             .iter()
             .find(|member| member.off_until_ms == Some(u64::MAX) && !member.removed);
-        if let Some(node) = gone.map(|member| member.name.clone())
+        if let Some(node) = lost_host.map(|member| member.name.clone())
             && self.log.members.len() > 2
             && self.oracle.state.nodes.contains_key(&node)
         {
@@ -374,27 +385,27 @@ impl World {
         let lead = self
             .log
             .leader
-            .and_then(|leader| self.member(leader).lead.as_ref());
-        lead.and_then(|lead| lead.known.get(node))
+            .and_then(|leader| self.member(leader).leader_state.as_ref());
+        lead.and_then(|lead| lead.host_evidence.get(node))
             .and_then(|known| known.newest.as_ref())
             .is_some_and(|(at, _)| self.now - at <= RECONNECT_GRACE.0)
     }
 
     /// Submits a command as the operator, as if any member had forwarded it to the leader. `label`
     /// names it in the trace and the coverage. The command is dropped if no leader is available.
-    pub fn submit(&mut self, what: &'static str, command: Command) {
-        self.submit_as("operator", Role::Operator, what, command);
+    pub fn submit(&mut self, label: &'static str, command: Command) {
+        self.submit_as("operator", Role::Operator, label, command);
     }
 
-    pub fn submit_as(&mut self, who: &str, role: Role, what: &'static str, command: Command) {
+    pub fn submit_as(&mut self, who: &str, role: Role, label: &'static str, command: Command) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
         let opened = self.member(leader).state.head.term.opened;
-        if opened && self.member(leader).lead.is_some() {
+        if opened && self.member(leader).leader_state.is_some() {
             let now = self.now;
-            self.trace.record(now, format_args!("{who}: {what}"));
-            *self.coverage.operator.entry(what).or_default() += 1;
+            self.trace.record(now, format_args!("{who}: {label}"));
+            *self.coverage.user_commands.entry(label).or_default() += 1;
             let actor = Principal::Token {
                 id: who.to_owned(),
                 role,

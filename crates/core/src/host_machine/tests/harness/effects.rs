@@ -6,8 +6,8 @@ use crate::host_machine::{
 };
 
 impl Harness {
-    pub(super) fn apply_effect(&mut self, act: Effect) -> Result<EffectOutput, Failure> {
-        match act {
+    pub(super) fn apply_effect(&mut self, effect: Effect) -> Result<EffectOutput, Failure> {
+        match effect {
             Effect::Drain { .. } => {
                 assert!(!self.ready, "readiness is off before the drain");
                 self.drained = true;
@@ -47,12 +47,15 @@ impl Harness {
                 self.drained = false;
             }
             Effect::Start {
-                digest, copy, with, ..
+                digest,
+                copy,
+                launch_config: with,
+                ..
             } => {
                 self.launch_config = Some(with);
                 // The stop must keep the database down exactly if a data copy follows.
                 assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
-                self.data_copies.extend(copy.map(|copy| copy.of));
+                self.data_copies.extend(copy.map(|copy| copy.binary));
                 if self.running.is_none() {
                     self.pid += 1;
                     self.starts += 1;
@@ -69,7 +72,7 @@ impl Harness {
             Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(self.peers.clone())),
             Effect::Data(DataEffect::Protect(_)) => {
                 let protection = Protection {
-                    compares: true,
+                    comparison_due: true,
                     stays_down: false,
                     holds_writes: true,
                 };

@@ -49,7 +49,7 @@ pub fn update() -> Goal {
         target: new(),
         rollback_target: old(),
         back_up_data: false,
-        returns: false,
+        is_rollback_plan: false,
         irreversible: false,
     }
 }
@@ -66,11 +66,11 @@ pub fn stage(url: Option<&str>) -> Goal {
 
 /// Rolls back to the old binary. `is_unhealthy` means that the leader granted the rollback because
 /// the node was unhealthy.
-pub fn rollback(marked: bool) -> Goal {
+pub fn rollback(is_unhealthy: bool) -> Goal {
     Goal::Rollback {
         target: old(),
-        marked,
-        keeps_writes: false,
+        is_unhealthy,
+        must_keep_writes: false,
     }
 }
 
@@ -97,7 +97,7 @@ pub struct Harness {
     pub unanswered: Option<PermitKind>,
     pub running: Option<Digest>,
     pub serves_alone: bool,
-    pub managed: ManagerStatus,
+    pub manager: ManagerStatus,
     pub installed: Digest,
     /// The file beside the install path.
     pub prepared: Option<Digest>,
@@ -161,13 +161,13 @@ impl Harness {
             applied: AppliedState {
                 generation: Generation::default(),
                 intent: None,
-                live: true,
-                open: Vec::new(),
-                answered: None,
+                is_plan_active: true,
+                open_permits: Vec::new(),
+                result: None,
                 sequence: 0,
                 accepted: None,
-                watched: false,
-                others_behind: false,
+                observe_only: false,
+                others_unverified: false,
                 drain_over: false,
             },
             contact: true,
@@ -175,7 +175,7 @@ impl Harness {
             unanswered: None,
             running: Some(old().digest),
             serves_alone: false,
-            managed: ManagerStatus::default(),
+            manager: ManagerStatus::default(),
             installed: old().digest,
             prepared: None,
             verified: false,
@@ -233,19 +233,19 @@ impl Harness {
     /// Commits a new generation without delivering it yet.
     pub fn commit_intent(&mut self, goal: Goal) {
         self.applied.generation = self.applied.generation.next();
-        self.applied.answered = None;
-        self.applied.open.clear();
+        self.applied.result = None;
+        self.applied.open_permits.clear();
         self.applied.intent = Some(Intent {
             generation: self.applied.generation,
             plan: PlanId(1),
             goal,
             deadlines: Self::deadlines(),
-            granted: None,
+            grant: None,
             hard_fork: false,
             hooks: Vec::new(),
             restart: self.restart,
-            restore: None,
-            data: Default::default(),
+            backup_to_restore: None,
+            data_policy: Default::default(),
         });
     }
 
@@ -269,12 +269,12 @@ impl Harness {
             process_error: None,
             process: digest.map(|_| Process {
                 pid: self.pid,
-                started: u64::from(self.pid),
+                start_time: u64::from(self.pid),
                 supervised: self.supervised,
             }),
             detail: None,
             serves_alone: self.serves_alone,
-            managed: self.managed.clone(),
+            manager: self.manager.clone(),
         }
     }
 
@@ -298,8 +298,8 @@ impl Harness {
     /// Runs until the log has the answer to the newest generation, and returns it.
     pub fn finish(&mut self) -> IntentResult {
         for _ in 0..2_000 {
-            if let Some(answered) = &self.applied.answered {
-                return answered.answer.clone();
+            if let Some(answered) = &self.applied.result {
+                return answered.outcome.clone();
             }
             self.run_for(250);
         }
@@ -308,11 +308,11 @@ impl Harness {
 
     /// Whether the reported answer says that the work passed its commit point, the swap of the
     /// binary.
-    pub fn acted(&self) -> bool {
+    pub fn passed_commit_point(&self) -> bool {
         self.applied
-            .answered
+            .result
             .as_ref()
-            .is_some_and(|answered| answered.acted)
+            .is_some_and(|answered| answered.used_restart_permit)
     }
 
     /// Kills and restarts the daemon. Only the persisted ledger survives.
@@ -328,14 +328,17 @@ impl Harness {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         let mut changed = self.host.ledger.clone();
-        let arrived = before.outbox.ends_with(&changed.outbox);
+        let only_acknowledged = before.outbox.ends_with(&changed.outbox);
         changed.outbox.clone_from(&before.outbox);
         // `Persist` must appear once and first, unless the only change is that reports were
         // acknowledged.
         let persists = actions
             .iter()
             .rposition(|action| *action == Action::Persist);
-        assert_eq!(persists, (changed != before || !arrived).then_some(0));
+        assert_eq!(
+            persists,
+            (changed != before || !only_acknowledged).then_some(0)
+        );
         for action in actions {
             match action {
                 Action::Persist => self.disk = self.host.ledger.clone(),
@@ -363,16 +366,20 @@ impl Harness {
             return;
         }
         self.applied.sequence = observation.sequence;
-        if let Report::Answered { answer, acted } = &observation.report {
+        if let Report::Finished {
+            outcome: answer,
+            used_restart_permit: acted,
+        } = &observation.report
+        {
             let lacks_data = self.host.ledger.missing_data.is_some();
             assert!(
                 self.ready || *acted || lacks_data,
                 "the node must be ready before an uncommitted result is reported"
             );
-            self.applied.open.clear();
-            self.applied.answered = Some(ReportedResult {
-                answer: answer.clone(),
-                acted: *acted,
+            self.applied.open_permits.clear();
+            self.applied.result = Some(ReportedResult {
+                outcome: answer.clone(),
+                used_restart_permit: *acted,
             });
         }
         self.reports.push(observation.report);
@@ -386,7 +393,7 @@ impl Harness {
         if self.allowed_permits.contains(&permit.kind)
             && permit.generation == self.applied.generation
         {
-            self.applied.open.push(permit);
+            self.applied.open_permits.push(permit);
             self.send(Input::AppliedState(self.applied.clone()));
         } else {
             let reason = "gates are shut".to_owned();

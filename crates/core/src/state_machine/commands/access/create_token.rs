@@ -34,7 +34,7 @@ impl Apply for CreateToken {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -54,22 +54,22 @@ impl Apply for CreateToken {
         existing.map_or(Ok(()), |existing| {
             check_no_takeover(state, context, existing)
         })?;
-        let dead = tokens_to_evict(state, now)?;
-        for id in dead {
+        let invalid_ids = tokens_to_evict(state, now)?;
+        for id in invalid_ids {
             state.tokens.remove(&id);
         }
         let expires_wall_ms = now.saturating_add(*ttl_ms);
         state.tokens.insert(Token {
             id: id.clone(),
             hash: *hash,
-            grants: *grants,
+            permission: *grants,
             expires_wall_ms,
             revoked: false,
-            made: Some(TokenEvent {
+            created: Some(TokenEvent {
                 by: state.name_of(context.actor),
                 wall_ms: now,
             }),
-            ended: None,
+            revocation: None,
             key: key.clone(),
         });
         state.head.identity_epoch += u64::from(*grants == Permission::Role(Role::Admin));
@@ -97,11 +97,12 @@ pub fn check_no_takeover(
     token: &Token,
 ) -> Result<(), Refusal> {
     let now = state.head.clock.wall_ms;
-    let is_privileged = token.key.is_some() || token.grants == Permission::Role(Role::Admin);
-    let is_over = |ended: &TokenEvent| ended.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
+    let is_privileged = token.key.is_some() || token.permission == Permission::Role(Role::Admin);
+    let is_past_undo_window =
+        |ended: &TokenEvent| ended.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
     // A token that is revoked but has no `ended` record was revoked by `ReplaceAdmin`.
-    let is_gone =
-        token.expires_wall_ms <= now || (token.revoked && token.ended.as_ref().is_none_or(is_over));
+    let is_gone = token.expires_wall_ms <= now
+        || (token.revoked && token.revocation.as_ref().is_none_or(is_past_undo_window));
     match context.actor {
         Principal::Token { id, .. } if *id != token.id && is_privileged && !is_gone => {
             let id = token.id.clone();
@@ -116,16 +117,17 @@ pub fn check_no_takeover(
 /// Invalid join tokens are always deleted. Other revoked or expired tokens stay listed until the
 /// table is full.
 fn tokens_to_evict(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
-    let dead = |which: fn(&Token) -> bool| -> Vec<String> {
+    let invalid_ids = |is_candidate: fn(&Token) -> bool| -> Vec<String> {
         let found = state.tokens.values();
-        let found = found.filter(|token| which(token) && !token.is_valid_at(now));
+        let found = found.filter(|token| is_candidate(token) && !token.is_valid_at(now));
         found.map(|token| token.id.clone()).collect()
     };
-    let enough = |dead: &Vec<String>| state.tokens.len() - dead.len() < TOKENS_MAX;
-    let kinds: [fn(&Token) -> bool; 2] = [|token| token.grants == Permission::Join, |_| true];
+    let makes_room =
+        |invalid_ids: &Vec<String>| state.tokens.len() - invalid_ids.len() < TOKENS_MAX;
+    let kinds: [fn(&Token) -> bool; 2] = [|token| token.permission == Permission::Join, |_| true];
     kinds
         .into_iter()
-        .map(dead)
-        .find(enough)
+        .map(invalid_ids)
+        .find(makes_room)
         .ok_or(Refusal::TooManyTokens { limit: TOKENS_MAX })
 }

@@ -51,7 +51,7 @@ struct TokenLineage {
 impl TokenLineage {
     /// `now` is the wall time at which the replacement was submitted. Every change after that also
     /// counts as recent.
-    fn of(state: &State, old: &str, now: u64) -> Self {
+    fn collect(state: &State, old: &str, now: u64) -> Self {
         let mut lineage = Self {
             ids: BTreeSet::from([old.to_owned()]),
             now,
@@ -60,7 +60,7 @@ impl TokenLineage {
             let created = state
                 .tokens
                 .values()
-                .filter(|token| lineage.made_change(&token.made));
+                .filter(|token| lineage.made_change(&token.created));
             let ids: BTreeSet<String> = created.map(|token| token.id.clone()).collect();
             let before = lineage.ids.len();
             lineage.ids.extend(ids);
@@ -71,8 +71,8 @@ impl TokenLineage {
     }
 
     /// Returns whether a token of this lineage made the change recently.
-    fn made_change(&self, act: &Option<TokenEvent>) -> bool {
-        let Some(TokenEvent { by, wall_ms }) = act else {
+    fn made_change(&self, change: &Option<TokenEvent>) -> bool {
+        let Some(TokenEvent { by, wall_ms }) = change else {
             return false;
         };
         let is_in_lineage = by
@@ -83,7 +83,7 @@ impl TokenLineage {
 
     /// Returns whether the token would be valid without this lineage's recent changes.
     fn is_valid_without_changes(&self, token: &Token) -> bool {
-        let is_ended = token.revoked && !self.made_change(&token.ended);
+        let is_ended = token.revoked && !self.made_change(&token.revocation);
         !self.ids.contains(&token.id) && !is_ended && self.now < token.expires_wall_ms
     }
 }
@@ -99,10 +99,10 @@ impl Apply for ReplaceAdmin {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { old, new, .. } = self;
-        let lineage = TokenLineage::of(state, old, state.head.clock.wall_ms);
+        let lineage = TokenLineage::collect(state, old, state.head.clock.wall_ms);
         let admin = |id: &String| {
             let token = state.tokens.get(id);
-            token.filter(|token| token.grants == Permission::Role(Role::Admin))
+            token.filter(|token| token.permission == Permission::Role(Role::Admin))
         };
         let outgoing = admin(old).filter(|token| token.is_valid_at(lineage.now));
         let outgoing = outgoing.ok_or_else(|| Refusal::NoAdmin { id: old.clone() })?;
@@ -159,7 +159,7 @@ impl Apply for ReplaceAdmin {
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
     let now = state.head.identity_epoch;
     let waiting = &mut state.head.replacements;
-    let due: Vec<Replacement> = waiting.extract_if(.., |one| one.epoch <= now).collect();
+    let due: Vec<Replacement> = waiting.extract_if(.., |item| item.epoch <= now).collect();
     for Replacement {
         old,
         new,
@@ -167,15 +167,15 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         wall_ms,
     } in due
     {
-        let lineage = TokenLineage::of(state, &old, wall_ms);
+        let lineage = TokenLineage::collect(state, &old, wall_ms);
         let mut undone = Vec::new();
         for token in state.tokens.values_mut() {
             let id = token.id.clone();
             if lineage.ids.contains(&id) {
                 token.revoked = true;
                 undone.extend((id != old).then_some(Fact::TokenRevoked { id }));
-            } else if token.revoked && lineage.made_change(&token.ended) {
-                (token.revoked, token.ended) = (false, None);
+            } else if token.revoked && lineage.made_change(&token.revocation) {
+                (token.revoked, token.revocation) = (false, None);
                 undone.push(Fact::TokenRestored { id });
             }
         }
@@ -197,7 +197,7 @@ impl ReplaceAdmin {
         let signed = |key: &&&Base64| {
             let mut signatures = self.signatures.iter();
             signatures
-                .any(|one| verify_signature(key.as_bytes(), message.as_bytes(), one.as_bytes()))
+                .any(|item| verify_signature(key.as_bytes(), message.as_bytes(), item.as_bytes()))
         };
         Ok(keys.iter().filter(signed).copied().collect())
     }

@@ -38,8 +38,8 @@ impl Apply for RevokeToken {
         if token.revoked {
             return Ok(Reply::Unchanged);
         }
-        (token.revoked, token.ended) = (true, Some(ended));
-        let was_admin = token.grants == Permission::Role(Role::Admin);
+        (token.revoked, token.revocation) = (true, Some(ended));
+        let was_admin = token.permission == Permission::Role(Role::Admin);
         state.head.identity_epoch += u64::from(was_admin);
         context.facts.push(Fact::TokenRevoked { id: id.clone() });
         Ok(Reply::Done)

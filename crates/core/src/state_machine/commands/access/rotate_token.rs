@@ -25,7 +25,7 @@ impl Apply for RotateToken {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -34,7 +34,7 @@ impl Apply for RotateToken {
         let Some(token) = state.tokens.get(&id) else {
             return Err(Refusal::UnknownToken { id });
         };
-        if token.revoked || token.grants == Permission::Join {
+        if token.revoked || token.permission == Permission::Join {
             return Err(Refusal::NotRotated { id });
         }
         check_no_takeover(state, context, token)?;
@@ -44,7 +44,7 @@ impl Apply for RotateToken {
         // so `ReplaceAdmin` must treat that actor as its creator. The holder's own rotation does
         // not change the creator. Otherwise a holder could rotate the token to hide who created it.
         if by != format!("token {id}") {
-            token.made = Some(TokenEvent { by, wall_ms });
+            token.created = Some(TokenEvent { by, wall_ms });
         }
         state.tokens.insert(token);
         context.facts.push(Fact::TokenRotated { id: id.clone() });

@@ -34,7 +34,12 @@ impl Apply for AdvanceCaRotation {
             let detail = detail.to_owned();
             Err(Refusal::StaleDecision { detail })
         };
-        let Some(rotation) = state.head.authority.as_ref().filter(|it| it.step == *step) else {
+        let Some(rotation) = state
+            .head
+            .ca_rotation
+            .as_ref()
+            .filter(|it| it.step == *step)
+        else {
             return stale("the CA rotation is no longer in this phase");
         };
         // A host may have joined after the leader decided. Advancing would present it with
@@ -42,11 +47,14 @@ impl Apply for AdvanceCaRotation {
         if state.nodes.keys().any(|node| !ready.contains(node)) {
             return stale("a member has not completed this phase of the CA rotation");
         }
-        let (authority, phase) = (step.authority, step.phase.next());
+        let (authority, phase) = (step.ca_digest, step.phase.next());
         let certificate_pem = rotation.certificate_pem.clone();
-        state.head.authority = phase.map(|phase| CaRotation {
+        state.head.ca_rotation = phase.map(|phase| CaRotation {
             certificate_pem,
-            step: Step { authority, phase },
+            step: Step {
+                ca_digest: authority,
+                phase,
+            },
         });
         context
             .facts

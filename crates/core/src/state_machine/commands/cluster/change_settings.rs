@@ -32,7 +32,7 @@ impl Apply for ChangeSettings {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -43,9 +43,12 @@ impl Apply for ChangeSettings {
             approvals,
             snapshot_every,
         } = self;
-        let found = approvals::count_approvers(state);
-        if let Some(needed) = approvals.filter(|needed| *needed > found) {
-            return Err(Refusal::TooFewApprovers { needed, found });
+        let approver_count = approvals::count_approvers(state);
+        if let Some(needed) = approvals.filter(|needed| *needed > approver_count) {
+            return Err(Refusal::TooFewApprovers {
+                needed,
+                found: approver_count,
+            });
         }
         let cluster = state.head.cluster.as_mut().ok_or(Refusal::NotFormed)?;
         let current = &cluster.settings;

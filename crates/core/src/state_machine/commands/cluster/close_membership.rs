@@ -28,7 +28,7 @@ impl Apply for CloseMembership {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let done = self.done;
-        let Some(change) = state.head.membership.opened.take() else {
+        let Some(change) = state.head.membership.open_change.take() else {
             return Err(Refusal::MembershipNotOpen);
         };
         context.facts.push(Fact::MembershipClosed { done });
@@ -39,7 +39,7 @@ impl Apply for CloseMembership {
             if state.nodes.remove(node).is_some() {
                 context.facts.push(Fact::NodeRemoved { node: node.clone() });
             }
-            if let Some(id) = state.live_plan_of(node).map(|plan| plan.id) {
+            if let Some(id) = state.active_plan_of(node).map(|plan| plan.id) {
                 state.plan_mut(id)?.nodes.remove(node);
             }
         }

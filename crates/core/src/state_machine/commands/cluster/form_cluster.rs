@@ -33,7 +33,8 @@ pub struct FormCluster {
     pub key: Option<Digest>,
     /// Whether the node was adopted, and is observe-only until `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub watched: bool,
+    #[serde(rename = "watched")]
+    pub observe_only: bool,
     pub settings: Settings,
     /// The ID and secret hash of the first administrator's token.
     pub token: Option<(String, Digest)>,
@@ -64,7 +65,7 @@ impl Apply for FormCluster {
             peer,
             zone,
             key,
-            watched,
+            observe_only,
             settings,
             token,
             version,
@@ -82,7 +83,7 @@ impl Apply for FormCluster {
             peer,
             zone,
             key: *key,
-            watched: *watched,
+            observe_only: *observe_only,
         };
         insert_node(state, node, *member, &newcomer);
         if let Some((id, hash)) = token {
@@ -91,11 +92,11 @@ impl Apply for FormCluster {
             state.tokens.insert(Token {
                 id: id.clone(),
                 hash: *hash,
-                grants,
+                permission: grants,
                 expires_wall_ms,
                 revoked: false,
-                made: None,
-                ended: None,
+                created: None,
+                revocation: None,
                 key: None,
             });
         }

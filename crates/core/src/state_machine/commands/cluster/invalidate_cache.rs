@@ -46,7 +46,7 @@ impl Apply for InvalidateCache {
             let excess = epochs.len() - CACHE_FLOORS_MAX;
             raise_global_floor(state, epochs.get(excess).copied().unwrap_or(epoch));
         }
-        state.head.invalidated = context.position.index;
+        state.head.last_invalidation_index = context.position.index;
         context.facts.push(Fact::CacheInvalidated { keys, epoch });
         Ok(Reply::Done)
     }

@@ -32,7 +32,8 @@ pub struct JoinCluster {
     pub key: Option<Digest>,
     /// Whether the node was adopted, and is observe-only until `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub watched: bool,
+    #[serde(rename = "watched")]
+    pub observe_only: bool,
 }
 
 impl Apply for JoinCluster {
@@ -80,7 +81,7 @@ impl Apply for JoinCluster {
             peer,
             zone,
             key,
-            watched,
+            observe_only,
         } = self;
         insert_node(
             state,
@@ -92,7 +93,7 @@ impl Apply for JoinCluster {
                 peer,
                 zone,
                 key: *key,
-                watched: *watched,
+                observe_only: *observe_only,
             },
         );
         // Keep the spent token until it expires, to recognize retries.
@@ -112,7 +113,7 @@ fn find_unused_token(state: &State, joiner: &JoinCluster) -> Option<String> {
     let now = state.head.clock.wall_ms;
     let is_usable = |token: &&Token| {
         token.hash == joiner.token
-            && token.grants == Permission::Join
+            && token.permission == Permission::Join
             && token.is_valid_at(now)
             && !token.is_spent()
     };

@@ -31,11 +31,11 @@ impl Apply for OpenMembership {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let change = &self.change;
-        if state.head.membership.opened.as_ref() == Some(change) {
+        if state.head.membership.open_change.as_ref() == Some(change) {
             return Ok(Reply::Unchanged);
         }
         check(state, change)?;
-        state.head.membership.opened = Some(change.clone());
+        state.head.membership.open_change = Some(change.clone());
         context.facts.push(Fact::MembershipOpened {
             change: describe(state, change),
         });
@@ -105,13 +105,13 @@ fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
             check_not_last_voter(state, member)
         }
         Change::Remove { node, reachable } => {
-            let found = state.node(node)?;
-            match state.live_plan_of(node) {
+            let target = state.node(node)?;
+            match state.active_plan_of(node) {
                 Some(plan) if *reachable => Err(Refusal::NodeBusy {
                     node: node.clone(),
                     plan: plan.id,
                 }),
-                _ => check_not_last_voter(state, found.member),
+                _ => check_not_last_voter(state, target.member),
             }
         }
     }

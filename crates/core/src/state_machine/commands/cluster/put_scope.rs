@@ -22,7 +22,7 @@ impl Apply for PutScope {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {

@@ -42,30 +42,33 @@ impl Apply for RaiseVersion {
             return Err(Refusal::MembershipChanging);
         }
         let newest = supported.values().map(|known| known.newest).max();
-        let asked = to.or(newest).unwrap_or(current);
-        if asked < current {
-            return Err(Refusal::ClusterVersion { asked, current });
+        let requested = to.or(newest).unwrap_or(current);
+        if requested < current {
+            return Err(Refusal::ClusterVersion {
+                asked: requested,
+                current,
+            });
         }
-        let unfit = |node: &NodeName| {
+        let as_unsupported = |node: &NodeName| {
             let supports = supported.get(node).copied();
-            let fit = supports.is_some_and(|known| known.includes(asked));
-            (!fit).then(|| UnsupportedMember {
+            let is_supported = supports.is_some_and(|known| known.includes(requested));
+            (!is_supported).then(|| UnsupportedMember {
                 node: node.clone(),
                 supports,
             })
         };
-        let members: Vec<_> = state.nodes.keys().filter_map(unfit).collect();
+        let members: Vec<_> = state.nodes.keys().filter_map(as_unsupported).collect();
         if !members.is_empty() {
-            let version = asked;
+            let version = requested;
             return Err(Refusal::VersionUnsupported { version, members });
         }
-        if asked == current {
+        if requested == current {
             return Ok(Reply::Unchanged);
         }
-        state.head.version = asked;
+        state.head.version = requested;
         context.facts.push(Fact::VersionRaised {
             from: current,
-            to: asked,
+            to: requested,
         });
         Ok(Reply::Done)
     }
@@ -80,7 +83,7 @@ mod tests {
     use crate::state_machine::commands::{Change, FormCluster, Settings};
     use crate::state_machine::submission::Position;
 
-    fn with_context<T>(what: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
+    fn with_context<T>(action: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
         let actor = Principal::Member {
             member: MemberId(1),
         };
@@ -94,12 +97,12 @@ mod tests {
             reason: None,
             facts: Vec::new(),
         };
-        let result = what(&mut context);
+        let result = action(&mut context);
         (result, context.facts)
     }
 
     /// Returns a cluster with two nodes, `a` and `b`.
-    fn formed() -> State {
+    fn two_node_cluster() -> State {
         let mut state = State::default();
         let founder = FormCluster {
             cluster: "c".to_owned(),
@@ -110,7 +113,7 @@ mod tests {
             peer: String::new(),
             zone: None,
             key: None,
-            watched: false,
+            observe_only: false,
             settings: Settings {
                 quorum_loss_grace_ms: 1,
                 voters_max: 3,
@@ -129,14 +132,14 @@ mod tests {
     }
 
     fn supports(newest: &[(&str, u32)]) -> BTreeMap<NodeName, Supported> {
-        let one = |(name, newest): &(&str, u32)| {
+        let to_entry = |(name, newest): &(&str, u32)| {
             let supported = Supported {
                 oldest: Cluster(1),
                 newest: Cluster(*newest),
             };
             (name.parse().unwrap(), supported)
         };
-        newest.iter().map(one).collect()
+        newest.iter().map(to_entry).collect()
     }
 
     fn apply_raise(
@@ -162,38 +165,44 @@ mod tests {
             (Some(2), &[]),
             (None, &[]),
         ] {
-            let mut state = formed();
+            let mut state = two_node_cluster();
             let (result, facts) = apply_raise(&mut state, to, newest);
             let refused = matches!(result, Err(Refusal::VersionUnsupported { .. }));
             assert!(refused, "{to:?} {newest:?}: {result:?}");
             assert_eq!((state.head.version, facts), (Cluster(1), Vec::new()));
         }
-        let mut state = formed();
+        let mut state = two_node_cluster();
         let (result, _) = apply_raise(&mut state, Some(2), &[("a", 2), ("b", 3)]);
         assert_eq!((result, state.head.version), (Ok(Reply::Done), Cluster(2)));
-        let again = apply_raise(&mut state, Some(2), &[]);
-        assert_eq!(again, (Ok(Reply::Unchanged), Vec::new()));
+        let repeated = apply_raise(&mut state, Some(2), &[]);
+        assert_eq!(repeated, (Ok(Reply::Unchanged), Vec::new()));
     }
 
     #[test]
     fn raise_defaults_to_newest_version_and_never_lowers() {
-        let mut state = formed();
+        let mut state = two_node_cluster();
         let all = [("a", 3), ("b", 3)];
         let (result, facts) = apply_raise(&mut state, None, &all);
         assert_eq!(result, Ok(Reply::Done));
         let (from, to) = (Cluster(1), Cluster(3));
         assert_eq!(facts, [Fact::VersionRaised { from, to }]);
         assert_eq!(apply_raise(&mut state, None, &all).0, Ok(Reply::Unchanged));
-        let (asked, current) = (Cluster(2), Cluster(3));
+        let (requested, current) = (Cluster(2), Cluster(3));
         let lower = apply_raise(&mut state, Some(2), &all).0;
-        assert_eq!(lower, Err(Refusal::ClusterVersion { asked, current }));
+        assert_eq!(
+            lower,
+            Err(Refusal::ClusterVersion {
+                asked: requested,
+                current
+            })
+        );
     }
 
     #[test]
     fn raise_is_rejected_during_membership_change() {
-        let mut state = formed();
+        let mut state = two_node_cluster();
         let member = MemberId(3);
-        state.head.membership.opened = Some(Change::Add { member });
+        state.head.membership.open_change = Some(Change::Add { member });
         let result = apply_raise(&mut state, None, &[("a", 2), ("b", 2)]).0;
         assert_eq!(result, Err(Refusal::MembershipChanging));
     }

@@ -47,7 +47,7 @@ impl Apply for RecordHandoffFailure {
                     && plan.strategy.on_handoff_failure == OnHandoffFailure::Pause
             };
             let text = state.stored_text();
-            let pausing = state.live_plans().filter(pauses).map(|plan| plan.id);
+            let pausing = state.active_plans().filter(pauses).map(|plan| plan.id);
             for id in pausing.collect::<Vec<_>>() {
                 transition_plan(state, context, id, |plan| {
                     let quorum_lost = false;

@@ -11,7 +11,8 @@ use crate::state_machine::state::{Reply, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordNotified {
     /// The log index, and the ordinal of the record within that entry.
-    pub place: (u64, u32),
+    #[serde(rename = "place")]
+    pub position: (u64, u32),
 }
 
 impl Apply for RecordNotified {
@@ -20,10 +21,10 @@ impl Apply for RecordNotified {
     }
 
     fn apply(&self, state: &mut State, _context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        if state.head.notified >= Some(self.place) {
+        if state.head.notified >= Some(self.position) {
             return Ok(Reply::Unchanged);
         }
-        state.head.notified = Some(self.place);
+        state.head.notified = Some(self.position);
         Ok(Reply::Done)
     }
 }

@@ -37,15 +37,15 @@ impl Apply for StartCaRotation {
         // In the first phase, `Trust`, no member presents a certificate from the new CA, so the
         // rotation can restart with another CA. This is needed if the only host that held the new
         // key is lost.
-        let current = state.head.authority.as_ref().map(|current| current.step);
-        if current.is_some_and(|step| step.phase != Phase::Trust || step.authority == *authority) {
+        let current = state.head.ca_rotation.as_ref().map(|current| current.step);
+        if current.is_some_and(|step| step.phase != Phase::Trust || step.ca_digest == *authority) {
             return Ok(Reply::Unchanged);
         }
         let step = Step {
-            authority: *authority,
+            ca_digest: *authority,
             phase: Phase::Trust,
         };
-        state.head.authority = Some(CaRotation {
+        state.head.ca_rotation = Some(CaRotation {
             certificate_pem: certificate_pem.clone(),
             step,
         });

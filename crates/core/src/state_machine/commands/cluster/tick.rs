@@ -48,8 +48,8 @@ impl Apply for Tick {
             "an entry was not committed",
         )?;
         let run_ms = state.run_ms();
-        let live: Vec<Plan> = state.live_plans().cloned().collect();
-        for plan in live {
+        let active_plans: Vec<Plan> = state.active_plans().cloned().collect();
+        for plan in active_plans {
             enforce_deadlines(state, context, &plan, run_ms)?;
         }
         Ok(Reply::Done)
@@ -66,16 +66,16 @@ fn enforce_deadlines(
 ) -> Result<(), Refusal> {
     let id = plan.id;
     if plan
-        .notice_until_run_ms
+        .rollback_notice_until_run_ms
         .is_some_and(|until| run_ms >= until)
     {
-        let turn = RollbackCause {
+        let cause = RollbackCause {
             scope: Scope::All,
             class: Class::QuorumLost,
             since_run_ms: run_ms,
         };
         let why = plan.detail.clone().unwrap_or_default();
-        return begin_automatic_rollback(state, context, id, turn, why);
+        return begin_automatic_rollback(state, context, id, cause, why);
     }
     if plan.cancelling {
         if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
@@ -123,7 +123,7 @@ fn enforce_rollback_deadline(
     let since = plan
         .rollback
         .as_ref()
-        .map_or(run_ms, |turn| turn.since_run_ms);
+        .map_or(run_ms, |cause| cause.since_run_ms);
     if run_ms.saturating_sub(since) <= plan.strategy.rollback_deadline.0 {
         return Ok(());
     }
@@ -137,12 +137,12 @@ fn enforce_rollback_deadline(
         .nodes
         .iter()
         .filter(|(name, node)| {
-            let is_back = !node.permitted || done(&node.status);
+            let is_on_old_binary = !node.permitted || done(&node.status);
             let holds_slot = state
                 .nodes
                 .get(*name)
                 .is_some_and(|node| node.slot.is_some());
-            plan.rolls_back(name) && (!is_back || holds_slot)
+            plan.rolls_back(name) && (!is_on_old_binary || holds_slot)
         })
         .map(|(name, _)| name.to_string())
         .collect();

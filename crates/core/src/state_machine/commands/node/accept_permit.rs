@@ -52,7 +52,7 @@ impl Apply for AcceptPermit {
             });
         };
         if permit.kind == PermitKind::Drain
-            && let Some(granted) = &intent.granted
+            && let Some(granted) = &intent.grant
         {
             if granted.term != context.position.term {
                 return Err(Refusal::GrantOfOldTerm { node: name.clone() });
@@ -62,10 +62,10 @@ impl Apply for AcceptPermit {
             }
         }
         let plan = intent.plan;
-        let starts = intent.goal.target_binary().map(|binary| binary.digest);
+        let target_digest = intent.goal.target_binary().map(|binary| binary.digest);
         let node = state.node_mut(name)?;
         if permit.kind == PermitKind::Start {
-            node.cutover = starts.map(Cutover::MayStart);
+            node.cutover = target_digest.map(Cutover::MayStart);
         }
         node.open_permits
             .retain(|open| (open.kind, open.generation) != (permit.kind, permit.generation));

@@ -25,12 +25,12 @@ impl Apply for ClearDrift {
         let node = state.node(name)?;
         let installed = node.database.installed;
         let accepted = installed.filter(|_| installed != node.database.digest);
-        if node.drifted.is_none() && accepted == node.accepted {
+        if node.drift.is_none() && accepted == node.accepted_digest {
             return Ok(Reply::Unchanged);
         }
         let node = state.node_mut(name)?;
-        node.drifted = None;
-        node.accepted = accepted;
+        node.drift = None;
+        node.accepted_digest = accepted;
         context
             .facts
             .push(Fact::DriftCleared { node: name.clone() });

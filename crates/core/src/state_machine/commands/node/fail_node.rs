@@ -25,13 +25,15 @@ pub struct FailNode {
     pub plan: PlanId,
     pub node: NodeName,
     /// The node's generation when the leader decided.
-    pub after: Generation,
+    #[serde(rename = "after")]
+    pub expected_generation: Generation,
     pub class: Class,
     pub detail: String,
     /// The run time of the node's last progress when the leader decided. If the node has progressed
     /// since, the command is rejected, so that a stale timeout cannot fail it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub seen_run_ms: Option<u64>,
+    #[serde(rename = "seen_run_ms")]
+    pub last_progress_run_ms: Option<u64>,
 }
 
 impl Apply for FailNode {
@@ -42,10 +44,10 @@ impl Apply for FailNode {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let failed = self;
         let (plan, name) = (failed.plan, &failed.node);
-        check_not_stale(state, plan, name, failed.after)?;
+        check_not_stale(state, plan, name, failed.expected_generation)?;
         let progress = progress(state, plan, name)?;
         if failed
-            .seen_run_ms
+            .last_progress_run_ms
             .is_some_and(|seen_ms| seen_ms != progress.since_run_ms)
         {
             return Err(stale(format!(

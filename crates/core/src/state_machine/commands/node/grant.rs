@@ -35,7 +35,8 @@ pub struct Grant {
     pub revision: u64,
     pub node: NodeName,
     /// The node's generation when the leader decided.
-    pub after: Generation,
+    #[serde(rename = "after")]
+    pub expected_generation: Generation,
     pub purpose: Purpose,
     /// The health samples. In a large cluster, this lists only the nodes that `others` does not
     /// cover.
@@ -50,7 +51,10 @@ pub enum Purpose {
     /// Moves the node to the plan's target. Restart and drain plans use this too.
     Update,
     /// `for_unhealthy` means that the node is unhealthy, and so does not need a free slot.
-    Rollback { marked: bool },
+    Rollback {
+        #[serde(rename = "marked")]
+        is_unhealthy: bool,
+    },
 }
 
 impl Apply for Grant {
@@ -72,11 +76,11 @@ impl Apply for Grant {
         let (run_ms, term) = (state.run_ms(), context.position.term);
         let name = goal.name().to_owned();
         let intent = Intent {
-            generation: self.after.next(),
+            generation: self.expected_generation.next(),
             plan: self.plan,
             goal,
             deadlines,
-            granted: Some(GrantInfo {
+            grant: Some(GrantInfo {
                 term,
                 run_ms,
                 was_healthy,
@@ -84,8 +88,8 @@ impl Apply for Grant {
             hard_fork: plan.strategy.hard_fork,
             restart: plan.kind == Kind::Restart,
             hooks: plan.strategy.hooks.clone(),
-            restore: plan.backup_to_restore(&self.node),
-            data: data_checks::policy(plan, &self.node, !forward),
+            backup_to_restore: plan.backup_to_restore(&self.node),
+            data_policy: data_checks::policy(plan, &self.node, !forward),
         };
         transition_node(state, context, self.plan, &self.node, |status| {
             if forward {
@@ -99,7 +103,7 @@ impl Apply for Grant {
         let slot = Slot {
             plan: self.plan,
             was_healthy,
-            ran: node.database.digest,
+            initial_digest: node.database.digest,
             since_run_ms: run_ms,
         };
         node.slot.get_or_insert(slot);
@@ -147,7 +151,7 @@ impl Grant {
             let (id, revision) = (plan.id, plan.revision);
             return Err(stale(format!("plan {id} is at revision {revision}")));
         }
-        if node.generation != self.after {
+        if node.generation != self.expected_generation {
             let (name, generation) = (&node.name, node.generation);
             return Err(stale(format!("{name} is at generation {generation}")));
         }
@@ -163,10 +167,10 @@ impl Grant {
         gates::membership(state, plan, node).map_err(gate_refusal)?;
         let blocked = match self.purpose {
             Purpose::Update => gates::for_update(state, health, plan, node),
-            Purpose::Rollback { marked } => {
+            Purpose::Rollback { is_unhealthy } => {
                 // This flag bypasses the slot and database checks, so it counts only if the samples
                 // confirm it. Otherwise it could stop a healthy database outside the budget.
-                let unhealthy = marked && health.is_unhealthy(&node.name);
+                let unhealthy = is_unhealthy && health.is_unhealthy(&node.name);
                 gates::for_rollback(state, health, plan, node, unhealthy)
             }
         };
@@ -174,7 +178,8 @@ impl Grant {
             .into_iter()
             .next()
             .map_or(Ok(()), |first| Err(gate_refusal(first)))?;
-        gates::handoff(state, Some(context.position.leader), node).map_err(gate_refusal)
+        gates::check_leadership_transferred(state, Some(context.position.leader), node)
+            .map_err(gate_refusal)
     }
 
     /// Returns whether the plan still needs this action on the node.
@@ -191,8 +196,8 @@ impl Grant {
             // A plan of kind `Rollback` runs forward, towards each node's previous binary. Its
             // unhealthy nodes use the rollback checks: their current binary may be the cause of the
             // outage, so the update checks might never pass.
-            Purpose::Rollback { marked } if plan.is_running_rollback_plan() => {
-                marked && health.is_unhealthy(&node.name) && forward && status.grant().is_ok()
+            Purpose::Rollback { is_unhealthy } if plan.is_running_rollback_plan() => {
+                is_unhealthy && health.is_unhealthy(&node.name) && forward && status.grant().is_ok()
             }
             Purpose::Rollback { .. } => {
                 let due = plan.status == Status::RollingBack && plan.rolls_back(&node.name);
@@ -222,18 +227,20 @@ impl Grant {
                 target: target()?,
                 rollback_target: previous,
                 back_up_data: plan.backs_up_data(),
-                returns: plan.kind == Kind::Rollback,
+                is_rollback_plan: plan.kind == Kind::Rollback,
                 irreversible: plan.is_irreversible(),
             },
-            Purpose::Rollback { marked } if plan.is_running_rollback_plan() => Goal::Rollback {
-                target: target()?,
-                marked,
-                keeps_writes: false,
-            },
-            Purpose::Rollback { marked } => Goal::Rollback {
+            Purpose::Rollback { is_unhealthy } if plan.is_running_rollback_plan() => {
+                Goal::Rollback {
+                    target: target()?,
+                    is_unhealthy,
+                    must_keep_writes: false,
+                }
+            }
+            Purpose::Rollback { is_unhealthy } => Goal::Rollback {
                 target: previous,
-                marked,
-                keeps_writes: !plan.is_manual_rollback,
+                is_unhealthy,
+                must_keep_writes: !plan.is_manual_rollback,
             },
         })
     }

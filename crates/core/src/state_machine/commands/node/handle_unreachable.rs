@@ -21,7 +21,8 @@ pub struct HandleUnreachable {
     pub plan: PlanId,
     pub node: NodeName,
     /// The node's generation (the version of its desired state) when the leader decided.
-    pub after: Generation,
+    #[serde(rename = "after")]
+    pub expected_generation: Generation,
 }
 
 impl Apply for HandleUnreachable {
@@ -30,11 +31,11 @@ impl Apply for HandleUnreachable {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let (plan, name, after) = (self.plan, &self.node, self.after);
-        check_not_stale(state, plan, name, after)?;
-        let found = state.plan(plan)?;
-        if found.status != Status::InProgress {
-            return Err(stale(format!("plan {plan} is {}", found.status)));
+        let (plan, name, expected_generation) = (self.plan, &self.node, self.expected_generation);
+        check_not_stale(state, plan, name, expected_generation)?;
+        let current_plan = state.plan(plan)?;
+        if current_plan.status != Status::InProgress {
+            return Err(stale(format!("plan {plan} is {}", current_plan.status)));
         }
         let status = &progress(state, plan, name)?.status;
         // Only tests whether the node can still be skipped.
@@ -42,10 +43,10 @@ impl Apply for HandleUnreachable {
             return Err(stale(format!("{name} is {}", status.name())));
         }
         let text = state.stored_text();
-        match found.strategy.on_unreachable {
+        match current_plan.strategy.on_unreachable {
             OnUnreachable::Pause => transition_plan(state, context, plan, |plan| {
                 // A pending rollback notice means that quorum was lost.
-                plan.pause(plan.notice_until_run_ms.is_some())?;
+                plan.pause(plan.rollback_notice_until_run_ms.is_some())?;
                 plan.detail = Some(text.daemon_unreachable(name));
                 Ok(())
             })?,

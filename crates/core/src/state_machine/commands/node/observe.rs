@@ -26,7 +26,7 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::{mark_failed, progress, transition_node, transition_plan};
 
 impl Apply for Observation {
-    fn since(&self) -> Cluster {
+    fn min_cluster_version(&self) -> Cluster {
         match self.report {
             Report::Data { .. } => Cluster::SECOND,
             _ => Cluster::FIRST,
@@ -55,14 +55,14 @@ impl Apply for Observation {
             });
         }
         let plan = node.intent.as_ref().map(|intent| intent.plan);
-        let open = node.result.is_none();
+        let awaits_result = node.result.is_none();
         let node = state.node_mut(&observation.node)?;
         node.sequence = observation.sequence;
         node.database = observation.database.clone();
         match (&observation.report, plan) {
             (Report::Preflight { rollback_target }, Some(plan)) => {
-                let known = state.plan_mut(plan)?.nodes.get_mut(&observation.node);
-                if let Some(progress) = known.filter(|_| open) {
+                let plan_entry = state.plan_mut(plan)?.nodes.get_mut(&observation.node);
+                if let Some(progress) = plan_entry.filter(|_| awaits_result) {
                     let (node, running) = (observation.node.clone(), observation.database.clone());
                     context.facts.push(Fact::Preflight {
                         plan,
@@ -72,22 +72,28 @@ impl Apply for Observation {
                     });
                 }
             }
-            (Report::Entered(step), Some(plan)) if open => {
+            (Report::Entered(step), Some(plan)) if awaits_result => {
                 record_step(state, context, observation, plan, *step)?
             }
-            (Report::Stopped, Some(_)) if open => {
+            (Report::Stopped, Some(_)) if awaits_result => {
                 state.node_mut(&observation.node)?.cutover = Some(Cutover::Stopped);
             }
-            (Report::Answered { answer, acted }, Some(plan)) => {
-                if open {
+            (
+                Report::Finished {
+                    outcome: answer,
+                    used_restart_permit: acted,
+                },
+                Some(plan),
+            ) => {
+                if awaits_result {
                     answered(
                         state,
                         context,
                         observation,
                         plan,
                         &ReportedResult {
-                            answer: answer.clone(),
-                            acted: *acted,
+                            outcome: answer.clone(),
+                            used_restart_permit: *acted,
                         },
                     )?;
                 }
@@ -132,7 +138,7 @@ fn record_step(
 /// Returns whether the plan is active and still expects reports from the node. A host keeps
 /// reporting after its node was failed by the leader or skipped.
 fn expects_reports(state: &State, plan: PlanId, node: &NodeName) -> bool {
-    let live = state
+    let is_active = state
         .plans
         .get(&plan)
         .is_some_and(|plan| plan.status.is_active());
@@ -145,7 +151,7 @@ fn expects_reports(state: &State, plan: PlanId, node: &NodeName) -> bool {
                 | Status::RollingBack { .. }
         )
     };
-    live && progress(state, plan, node).is_ok_and(|progress| is_unfinished(&progress.status))
+    is_active && progress(state, plan, node).is_ok_and(|progress| is_unfinished(&progress.status))
 }
 
 /// Records the host's final result for its generation, and updates the node's status in the plan.
@@ -161,20 +167,20 @@ fn answered(
     node.result = Some(answered.clone());
     node.open_permits.clear();
     node.cutover = None;
-    let detail = match &answered.answer {
+    let detail = match &answered.outcome {
         IntentResult::Failed {
             step,
             class,
             detail,
         } => Some(format!("{class} in {step}: {detail}")),
-        IntentResult::Returned { reason } => Some(reason.clone()),
+        IntentResult::GrantReturned { reason } => Some(reason.clone()),
         _ => None,
     };
     context.facts.push(Fact::Answered {
         plan,
         node: name.clone(),
         generation: observation.generation,
-        answer: answered.answer.name().to_owned(),
+        answer: answered.outcome.name().to_owned(),
         detail,
         database: observation.database.clone(),
     });
@@ -185,12 +191,12 @@ fn answered(
     let rolling_back = matches!(status, Status::RollingBack { .. });
     let kind = state.plan(plan)?.kind;
     // The transitions are only tested here: is the node staging, or has it been granted an update?
-    let (stages, is_in_progress) = (status.staged().is_ok(), status.return_grant().is_ok());
-    match &answered.answer {
-        IntentResult::Staged if stages => {
+    let (is_staging, is_in_progress) = (status.staged().is_ok(), status.return_grant().is_ok());
+    match &answered.outcome {
+        IntentResult::Staged if is_staging => {
             transition_node(state, context, plan, name, |status| status.staged())
         }
-        IntentResult::AlreadyThere | IntentResult::Updated { .. } if !rolling_back => {
+        IntentResult::AlreadyOnTarget | IntentResult::Updated { .. } if !rolling_back => {
             confirm_update(state, context, observation, plan)
         }
         IntentResult::RolledBack { .. } if is_in_progress && kind == Kind::Rollback => {
@@ -204,27 +210,27 @@ fn answered(
         }
         // The update did not happen. A node that has recovered gets its next grant as a healthy
         // node.
-        IntentResult::Returned { .. } | IntentResult::Reverted | IntentResult::Recovered
+        IntentResult::GrantReturned { .. } | IntentResult::Reverted | IntentResult::Recovered
             if is_in_progress =>
         {
             transition_node(state, context, plan, name, |status| status.return_grant())
         }
         // The leader grants a rollback again if it was returned or reverted, or if the node turned
         // out to be healthy.
-        IntentResult::Returned { .. } | IntentResult::Reverted if rolling_back => Ok(()),
+        IntentResult::GrantReturned { .. } | IntentResult::Reverted if rolling_back => Ok(()),
         IntentResult::Recovered => Ok(()),
         IntentResult::Failed { class, detail, .. } => {
             mark_failed(state, context, plan, name, *class, detail)
         }
         IntentResult::Staged
-        | IntentResult::AlreadyThere
+        | IntentResult::AlreadyOnTarget
         | IntentResult::Updated { .. }
         | IntentResult::RolledBack { .. }
-        | IntentResult::Returned { .. }
+        | IntentResult::GrantReturned { .. }
         | IntentResult::Undrained
         | IntentResult::Reverted => {
             let text = state.stored_text();
-            let detail = text.unexpected_response(name, answered.answer.name());
+            let detail = text.unexpected_response(name, answered.outcome.name());
             mark_failed(state, context, plan, name, Class::VersionMismatch, &detail)
         }
     }
@@ -287,7 +293,7 @@ fn free_slot(
     let Some(slot) = &node.slot else {
         return Ok(());
     };
-    let untouched = !acted && node.database.digest == slot.ran;
+    let untouched = !acted && node.database.digest == slot.initial_digest;
     // A drained database serves no clients, so it counts as down even if it is healthy.
     let (plan, serves) = (slot.plan, node.database.healthy && !node.database.drained);
     let how = if serves {
@@ -327,18 +333,18 @@ fn record_notice(
         }
         Notice::ExternalChange { detail } => {
             let node: &mut Node = state.node_mut(name)?;
-            node.drifted = Some(detail.clone());
+            node.drift = Some(detail.clone());
             context.facts.push(Fact::ExternalChange {
                 node: name.clone(),
                 detail: detail.clone(),
             });
             let paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
-            let live = state.live_plan_of(name).filter(|plan| !paused(plan));
-            if let Some(id) = live.map(|plan| plan.id) {
+            let is_active = state.active_plan_of(name).filter(|plan| !paused(plan));
+            if let Some(id) = is_active.map(|plan| plan.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
                 transition_plan(state, context, id, |plan| {
                     // A pending rollback notice means that quorum was lost.
-                    plan.pause(plan.notice_until_run_ms.is_some())?;
+                    plan.pause(plan.rollback_notice_until_run_ms.is_some())?;
                     plan.detail = Some(detail);
                     Ok(())
                 })?;

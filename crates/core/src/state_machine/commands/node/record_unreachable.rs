@@ -20,7 +20,8 @@ pub struct RecordUnreachable {
     pub plan: PlanId,
     pub node: NodeName,
     /// Whether the host is now reachable.
-    pub is_heard: bool,
+    #[serde(rename = "is_heard")]
+    pub is_reachable: bool,
 }
 
 impl Apply for RecordUnreachable {
@@ -36,7 +37,7 @@ impl Apply for RecordUnreachable {
         } else {
             Class::Unreachable
         };
-        let fact = match (since, self.is_heard) {
+        let fact = match (since, self.is_reachable) {
             (None, false) => Fact::CutOff { plan, node, class },
             (Some(since), true) => Fact::HeardAgain {
                 plan,
@@ -47,7 +48,7 @@ impl Apply for RecordUnreachable {
         };
         context.facts.push(fact);
         if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&self.node) {
-            progress.unreachable_since_run_ms = (!self.is_heard).then_some(run_ms);
+            progress.unreachable_since_run_ms = (!self.is_reachable).then_some(run_ms);
         }
         Ok(Reply::Done)
     }

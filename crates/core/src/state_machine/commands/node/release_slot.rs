@@ -23,7 +23,8 @@ pub struct ReleaseSlot {
     /// The operator confirms that the host is powered off.
     pub host_is_off: bool,
     /// Whether the leader saw the host within the last `RECONNECT_GRACE`.
-    pub heard: bool,
+    #[serde(rename = "heard")]
+    pub is_reachable: bool,
 }
 
 impl Apply for ReleaseSlot {
@@ -32,12 +33,12 @@ impl Apply for ReleaseSlot {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let (name, host_is_off, heard) = (&self.node, self.host_is_off, self.heard);
+        let (name, host_is_off, is_reachable) = (&self.node, self.host_is_off, self.is_reachable);
         let node = state.node(name)?;
         if node.slot.is_none() {
             return Err(Refusal::NoSlot { node: name.clone() });
         }
-        if heard {
+        if is_reachable {
             return Err(Refusal::HostHeard { node: name.clone() });
         }
         if !node.open_permits.is_empty() && !host_is_off {

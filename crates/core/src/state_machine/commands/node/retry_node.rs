@@ -38,19 +38,19 @@ impl Apply for RetryNode {
             plan.status,
             Status::InProgress
                 | Status::Paused {
-                    of: Direction::Forward,
+                    direction: Direction::Forward,
                     ..
                 }
         ) {
             return Err(wrong_status(id, &plan.status, "retry a node"));
         }
         let progress = progress(state, id, name)?;
-        let (status, is_known) = (&progress.status, progress.rollback_target.is_some());
+        let (status, has_rollback_target) = (&progress.status, progress.rollback_target.is_some());
         let node = state.node(name)?;
         // If the node's last intent was to stage, the download may be missing or wrong, so it must
         // stage again.
-        let fetched = |intent: &Intent| !matches!(intent.goal, Goal::Stage { .. });
-        let is_staged = is_known && node.intent.as_ref().is_some_and(fetched);
+        let is_past_staging = |intent: &Intent| !matches!(intent.goal, Goal::Stage { .. });
+        let is_staged = has_rollback_target && node.intent.as_ref().is_some_and(is_past_staging);
         if !matches!(
             status,
             progress::Status::Failed { .. } | progress::Status::Skipped { .. }

@@ -22,7 +22,8 @@ use crate::state_machine::transitions::stale;
 pub struct RevertNode {
     pub node: NodeName,
     /// The node's generation when the leader decided.
-    pub after: Generation,
+    #[serde(rename = "after")]
+    pub expected_generation: Generation,
 }
 
 impl Apply for RevertNode {
@@ -31,9 +32,9 @@ impl Apply for RevertNode {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let (name, after) = (&self.node, self.after);
+        let (name, expected_generation) = (&self.node, self.expected_generation);
         let node = state.node(name)?;
-        if node.generation != after {
+        if node.generation != expected_generation {
             return Err(stale(format!(
                 "{name} is at generation {}",
                 node.generation
@@ -55,7 +56,7 @@ impl Apply for RevertNode {
         node.intent = Some(Intent {
             generation: node.generation,
             goal: Goal::Revert,
-            granted: None,
+            grant: None,
             ..intent
         });
         context.facts.push(Fact::Reverted {

@@ -29,7 +29,7 @@ impl Apply for UndrainNode {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         state.node(&self.node)?;
-        let drain = state.live_plan_of(&self.node);
+        let drain = state.active_plan_of(&self.node);
         let drain = drain.filter(|plan| plan.kind == Kind::Drain);
         let Some((id, revision)) = drain.map(|plan| (plan.id, plan.revision)) else {
             let node = self.node.clone();
@@ -46,7 +46,7 @@ impl Apply for UndrainNode {
             wall_ms: after(state.head.clock.wall_ms),
         };
         let plan = state.plan_mut(id)?;
-        plan.until = Some(until);
+        plan.drain_expiry = Some(until);
         if let Some(reason) = context.reason.filter(|_| after_ms > 0) {
             plan.detail = Some(reason.to_owned());
         }

@@ -34,7 +34,7 @@ impl Apply for ApprovePlan {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -67,9 +67,9 @@ impl Apply for ApprovePlan {
         if plan.creator == state.name_of(context.actor) {
             return refused("the creator of a plan cannot approve it");
         }
-        let participants = approvals::scope_approvers(state, plan);
-        if !participants.is_empty() && !participants.contains(id) {
-            let names: Vec<&str> = participants.iter().map(String::as_str).collect();
+        let scope_approvers = approvals::scope_approvers(state, plan);
+        if !scope_approvers.is_empty() && !scope_approvers.contains(id) {
+            let names: Vec<&str> = scope_approvers.iter().map(String::as_str).collect();
             return refused(&format!(
                 "only {} can approve plans for these nodes",
                 names.join(" and ")
@@ -78,7 +78,8 @@ impl Apply for ApprovePlan {
         let cluster = state.head.cluster.as_ref();
         let cluster = cluster.map_or("", |cluster| cluster.id.as_str());
         let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
-        let statement = release.map(|of| statement(cluster, plan.id, plan.revision, of, data));
+        let statement = release
+            .map(|plan_release| statement(cluster, plan.id, plan.revision, plan_release, data));
         let statement = statement.unwrap_or_default();
         if !verify_signature(
             key.as_bytes(),
@@ -89,7 +90,7 @@ impl Apply for ApprovePlan {
         }
         // Count each key once, so that one approver cannot supply several approvals through several
         // tokens.
-        if approvals::valid(state, plan).any(|approval| approval.key == key) {
+        if approvals::valid_approvals(state, plan).any(|approval| approval.key == key) {
             return Ok(Reply::Unchanged);
         }
         let approval = Approval {

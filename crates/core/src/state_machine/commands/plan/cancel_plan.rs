@@ -40,13 +40,13 @@ impl Apply for CancelPlan {
             Status::Pending => transition_plan(state, context, id, |plan| plan.cancelled())?,
             Status::InProgress
             | Status::Paused {
-                of: Direction::Forward,
+                direction: Direction::Forward,
                 ..
             } => {
                 let plan = state.plan_mut(id)?;
                 plan.cancelling = true;
                 // Stops the countdown to an automatic rollback after a quorum loss.
-                plan.notice_until_run_ms = None;
+                plan.rollback_notice_until_run_ms = None;
                 context.facts.push(Fact::PlanCancelling { plan: id });
             }
             _ => return Err(wrong_status(id, &plan.status, "be cancelled")),

@@ -17,7 +17,7 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::validation::check_request;
 
 impl Apply for Spec {
-    fn since(&self) -> Cluster {
+    fn min_cluster_version(&self) -> Cluster {
         self.data.min_cluster_version()
     }
 
@@ -26,7 +26,7 @@ impl Apply for Spec {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
@@ -68,7 +68,7 @@ impl Apply for Spec {
                 wall_ms: now_wall_ms.saturating_add(*drain_ms),
             };
             let plan = state.plan_mut(id)?;
-            plan.until = Some(until);
+            plan.drain_expiry = Some(until);
             plan.detail = why;
         }
         Ok(Reply::Plan { id, revision: 1 })

@@ -70,12 +70,12 @@ impl Apply for EditPlan {
         let mut strategy = plan.strategy.clone();
         strategy.deadlines = deadlines.clone();
         check_window(&strategy)?;
-        let mut other_file = false;
+        let mut changes_file = false;
         if let Some((old, new)) = plan.release.as_ref().zip(corrected.as_ref()) {
             check_url(state, &new.url)?;
-            other_file =
+            changes_file =
                 new.sha256 != old.sha256 || archive_digest(&new.url) != archive_digest(&old.url);
-            if other_file {
+            if changes_file {
                 check_file_change(state, context, plan, new)?;
             }
             changes.extend(describe_source_changes(old, new));
@@ -86,7 +86,7 @@ impl Apply for EditPlan {
         plan.strategy = strategy;
         // The editor becomes the creator. Otherwise an approver could put their own file into
         // another operator's plan and then approve it.
-        if other_file {
+        if changes_file {
             plan.creator.clone_from(&by);
         }
         if plan.edits.len() == EDITS_KEPT {
@@ -107,7 +107,7 @@ impl Apply for EditPlan {
         context.facts.push(Fact::PlanEdited {
             plan: id,
             changes,
-            other_file,
+            other_file: changes_file,
         });
         bump_revision(state, id)
     }
@@ -175,11 +175,11 @@ fn update_intent_deadlines(state: &mut State, id: PlanId, deadlines: &Deadlines)
 /// Restarts staging on every host that is still fetching the release, with a new generation and a
 /// full timeout.
 fn restart_staging(state: &mut State, id: PlanId) -> Result<(), Refusal> {
-    let fetches = |node: &&Node| {
+    let is_staging = |node: &&Node| {
         let intent = node.intent.as_ref().filter(|_| node.has_pending_intent());
         intent.is_some_and(|intent| intent.plan == id && matches!(intent.goal, Goal::Stage { .. }))
     };
-    let fetching = state.nodes.values().filter(fetches);
+    let fetching = state.nodes.values().filter(is_staging);
     let fetching: Vec<NodeName> = fetching.map(|node| node.name.clone()).collect();
     let run_ms = state.run_ms();
     for name in fetching {

@@ -30,7 +30,8 @@ pub struct ExecutePlan {
     /// If set, the cluster must still match this digest from the preview
     /// (`preconditions::preview_digest`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub basis: Option<Digest>,
+    #[serde(rename = "basis")]
+    pub preview_digest: Option<Digest>,
 }
 
 impl Apply for ExecutePlan {
@@ -39,14 +40,14 @@ impl Apply for ExecutePlan {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self {
             plan: id,
             revision,
-            basis,
+            preview_digest: basis,
         } = *self;
         let mut plan = state.plan(id)?.clone();
         if let Some(release) = &mut plan.release {
@@ -83,8 +84,8 @@ impl Apply for ExecutePlan {
             .unwrap_or_else(|| state.nodes.keys().cloned().collect());
         check_no_conflict(state, plan.kind, &plan.strategy, &names)?;
         let (release, nodes) = (plan.release.as_ref(), plan.requested_nodes.as_ref());
-        preconditions::epoch_fence(state, &plan)?;
-        if basis.is_some_and(|basis| Some(basis) != preconditions::basis(state, nodes)) {
+        preconditions::check_identity_epoch(state, &plan)?;
+        if basis.is_some_and(|basis| Some(basis) != preconditions::preview_digest(state, nodes)) {
             return Err(Refusal::PreviewOutdated);
         }
         check_request(state, release, nodes, &plan.strategy)?;
@@ -96,7 +97,7 @@ impl Apply for ExecutePlan {
         // Check approvals last, so that an operator does not collect them only to be rejected for
         // another reason.
         approvals::check(state, &plan)?;
-        let given: Vec<Approval> = approvals::valid(state, &plan).cloned().collect();
+        let given: Vec<Approval> = approvals::valid_approvals(state, &plan).cloned().collect();
         let stored = state.plan_mut(id)?;
         (stored.approvals, stored.release) = (given, plan.release);
         expire_pending(state, context);

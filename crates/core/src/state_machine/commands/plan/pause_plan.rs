@@ -34,7 +34,7 @@ impl Apply for PausePlan {
             return Ok(Reply::Unchanged);
         }
         // This deadline is set only while an automatic rollback after a quorum loss is pending.
-        let quorum_lost = plan.notice_until_run_ms.is_some();
+        let quorum_lost = plan.rollback_notice_until_run_ms.is_some();
         let actor = state.name_of(context.actor);
         let detail = match context.reason {
             Some(reason) => format!("{reason} ({})", actor_name(&actor)),

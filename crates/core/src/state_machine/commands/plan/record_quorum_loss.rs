@@ -18,7 +18,8 @@ use crate::state_machine::transitions::stale;
 pub struct RecordQuorumLoss {
     pub plan: PlanId,
     /// The nodes whose databases are down.
-    pub lost: Vec<NodeName>,
+    #[serde(rename = "lost")]
+    pub down_nodes: Vec<NodeName>,
 }
 
 impl Apply for RecordQuorumLoss {
@@ -27,13 +28,13 @@ impl Apply for RecordQuorumLoss {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let (plan, lost) = (self.plan, &self.lost);
-        let found = state.plan(plan)?;
+        let (plan, down_nodes) = (self.plan, &self.down_nodes);
+        let current_plan = state.plan(plan)?;
         // A rollback notice is pending if an earlier loss already scheduled a rollback.
-        if !found.status.is_active() || found.notice_until_run_ms.is_some() {
-            return Err(stale(format!("plan {plan} is {}", found.status)));
+        if !current_plan.status.is_active() || current_plan.rollback_notice_until_run_ms.is_some() {
+            return Err(stale(format!("plan {plan} is {}", current_plan.status)));
         }
-        let names: Vec<&str> = lost.iter().map(NodeName::as_str).collect();
+        let names: Vec<&str> = down_nodes.iter().map(NodeName::as_str).collect();
         let cause = state
             .stored_text()
             .databases_unavailable(format_names(&names));

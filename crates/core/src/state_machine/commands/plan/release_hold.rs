@@ -17,7 +17,8 @@ pub struct ReleaseHold {
     pub all: bool,
     /// Releases this holder's hold instead of the caller's. The name is the one shown in listings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub of: Option<String>,
+    #[serde(rename = "of")]
+    pub holder: Option<String>,
 }
 
 impl Apply for ReleaseHold {
@@ -30,16 +31,16 @@ impl Apply for ReleaseHold {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let own = state.name_of(context.actor);
-        let named = |by: &String| {
-            self.of
+        let caller = state.name_of(context.actor);
+        let is_requested_holder = |by: &String| {
+            self.holder
                 .as_ref()
-                .map_or(*by == own, |of| actor_name(by) == of)
+                .map_or(*by == caller, |holder| actor_name(by) == holder)
         };
-        let is_selected = |by: &String| self.all || named(by);
-        let found = hold_gates::holds(state).map(|(by, _)| by.clone());
-        let (ended, others): (Vec<String>, Vec<String>) = found.partition(is_selected);
-        if ended.is_empty() {
+        let is_selected = |by: &String| self.all || is_requested_holder(by);
+        let holders = hold_gates::active_holds(state).map(|(by, _)| by.clone());
+        let (released, others): (Vec<String>, Vec<String>) = holders.partition(is_selected);
+        if released.is_empty() {
             return if others.is_empty() {
                 Ok(Reply::Unchanged)
             } else {
@@ -48,7 +49,7 @@ impl Apply for ReleaseHold {
         }
         // This also deletes expired holds.
         state.head.holds.retain(|by, _| others.contains(by));
-        context.facts.push(Fact::HoldReleased { of: ended });
+        context.facts.push(Fact::HoldReleased { of: released });
         Ok(Reply::Done)
     }
 }

@@ -143,8 +143,8 @@ pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a 
         return None;
     }
     let plans = state.plans.values().rev();
-    let mut own = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
-    let (plan, progress) = own.find(|(_, progress)| progress.permitted)?;
+    let mut plans_with_node = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
+    let (plan, progress) = plans_with_node.find(|(_, progress)| progress.permitted)?;
     let unfinished = plan
         .backup_to_restore(&node.name)
         .filter(|_| progress.status != Status::Updated && !progress.has_served);

@@ -32,7 +32,11 @@ impl Apply for ResumePlan {
         } = *self;
         let run_ms = state.run_ms();
         let plan = state.plan(id)?;
-        let Status::Paused { of, quorum_lost } = plan.status else {
+        let Status::Paused {
+            direction: paused_direction,
+            quorum_lost,
+        } = plan.status
+        else {
             if plan.status.is_active() && direction.is_none() {
                 return Ok(Reply::Unchanged);
             }
@@ -41,7 +45,7 @@ impl Apply for ResumePlan {
         if quorum_lost && direction.is_none() && plan.can_roll_back() {
             return Err(Refusal::DirectionNeeded { plan: id });
         }
-        match (of, direction.unwrap_or(of)) {
+        match (paused_direction, direction.unwrap_or(paused_direction)) {
             (Direction::Back, Direction::Forward) => {
                 return Err(wrong_status(
                     id,
@@ -59,8 +63,8 @@ impl Apply for ResumePlan {
                 plan.resume(direction)?;
                 plan.detail = None;
                 // Restart the rollback deadline, so that the pause does not count against it.
-                if let Some(turn) = &mut plan.rollback {
-                    turn.since_run_ms = run_ms;
+                if let Some(cause) = &mut plan.rollback {
+                    cause.since_run_ms = run_ms;
                 }
                 Ok(())
             })?,

@@ -40,7 +40,7 @@ pub struct RollBackPlan {
 }
 
 impl Apply for RollBackPlan {
-    fn since(&self) -> Cluster {
+    fn min_cluster_version(&self) -> Cluster {
         self.data.min_cluster_version()
     }
 
@@ -56,7 +56,7 @@ impl Apply for RollBackPlan {
         let (id, only) = (self.plan, self.nodes.as_ref());
         let plan = state.plan(id)?.clone();
         check_node_subset(&plan, only)?;
-        let all = matches!(
+        let covers_all_nodes = matches!(
             &plan.rollback,
             Some(RollbackCause {
                 scope: Scope::All,
@@ -65,12 +65,14 @@ impl Apply for RollBackPlan {
         );
         match plan.status {
             Status::Pending => Err(wrong_status(id, &plan.status, "be rolled back")),
-            Status::RollingBack if all && self.data.is_default() => Ok(Reply::Unchanged),
-            Status::RollingBack if all => self.record_policy(state),
+            Status::RollingBack if covers_all_nodes && self.data.is_default() => {
+                Ok(Reply::Unchanged)
+            }
+            Status::RollingBack if covers_all_nodes => self.record_policy(state),
             Status::Paused {
-                of: Direction::Back,
+                direction: Direction::Back,
                 ..
-            } if all => Err(wrong_status(
+            } if covers_all_nodes => Err(wrong_status(
                 id,
                 &plan.status,
                 "be rolled back again; resume it to continue the rollback",
@@ -196,13 +198,13 @@ pub fn add_rollback_plan(
 /// Returns the newest update that took a node out of service. This is the default plan to roll
 /// back.
 pub fn newest_update(state: &State) -> Option<&Plan> {
-    let began = |plan: &&Plan| plan.nodes.values().any(|node| node.permitted);
+    let has_disrupted_node = |plan: &&Plan| plan.nodes.values().any(|node| node.permitted);
     state
         .plans
         .values()
         .rev()
         .filter(|plan| plan.is_update())
-        .find(began)
+        .find(has_disrupted_node)
 }
 
 /// Returns the rollback target of each node that is still on the plan's binary. Returns no nodes if

@@ -26,7 +26,7 @@ impl Apply for QuarantineRelease {
         let quarantine = Quarantine {
             sha256: self.sha256,
             version: self.version.clone(),
-            cause: Cause::Person {
+            cause: Cause::Operator {
                 name: actor_name(&state.name_of(context.actor)).to_owned(),
             },
             reason: context.reason.unwrap_or_default().to_owned(),

@@ -29,7 +29,7 @@ impl Apply for RecordUpload {
         uploads.retain(|upload| !upload.release.has_version(&release.version));
         uploads.insert(UploadedRelease {
             number,
-            plans_before: state.head.next_plan,
+            plans_before: state.head.plans_created,
             release: release.clone(),
         });
         uploads.retain(|upload| upload.number + UPLOADS_MAX > number);

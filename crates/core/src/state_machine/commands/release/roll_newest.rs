@@ -50,7 +50,7 @@ impl Apply for RollNewest {
 }
 
 /// Returns the newest signed release that every node can upgrade to directly.
-pub fn offered(state: &State) -> Option<&Release> {
+pub fn newest_installable(state: &State) -> Option<&Release> {
     newest_of(state, state.repositories.get(&())?)
 }
 
@@ -65,7 +65,7 @@ fn newest_of<'a>(state: &State, repository: &'a Repository) -> Option<&'a Releas
 pub fn blockers(state: &State) -> Option<(&Release, Vec<Reason>)> {
     let repository = state.repositories.get(&())?;
     repository.window.as_ref()?;
-    let newest = offered(state)?;
+    let newest = newest_installable(state)?;
     let reasons = reasons(state, repository, newest);
     (!reasons.contains(&Reason::Active)).then_some((newest, reasons))
 }
@@ -74,10 +74,10 @@ pub fn blockers(state: &State) -> Option<(&Release, Vec<Reason>)> {
 /// now.
 pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec<Reason> {
     let nodes = state.nodes.values();
-    let moved = nodes
+    let nodes_to_update = nodes
         .filter(|node| node.database.digest != Some(release.sha256))
         .count();
-    if moved == 0 {
+    if nodes_to_update == 0 {
         // `Active` means that every node already runs the release.
         return vec![Reason::Active];
     }
@@ -88,10 +88,10 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     };
     let (advice, strategy) = (repository.advice(release), Strategy::default());
     // `false`: the update has not started yet.
-    let takes = policy
+    let required_time = policy
         .window
         .as_ref()
-        .map(|window| strategy.required_window_time(window, moved, false));
+        .map(|window| strategy.required_window_time(window, nodes_to_update, false));
     let mut reasons = policy.reasons(&Candidate {
         cohort: advice.and_then(|advice| advice.cohort.as_deref()),
         not_before_unix_ms: advice.and_then(|advice| advice.not_before_wall_ms),
@@ -99,7 +99,7 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         irreversible: !release.back_up_data
             && (release.irreversible || no_return::is_inherited(state, release, None)),
         approvals: 0,
-        takes_ms: takes.map_or(0, |takes| takes.0),
+        takes_ms: required_time.map_or(0, |required_time| required_time.0),
         now_unix_ms: state.head.clock.wall_ms,
     });
     let is_same_release =
@@ -110,10 +110,10 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         .rev()
         .find(|plan| is_same_release(plan.release.as_ref()));
     let request = check_request(state, Some(release), None, &strategy);
-    let of_state = [
+    let state_reasons = [
         (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
         planned.map(|plan| Reason::Planned(plan.id)),
-        state.live_plan().map(|plan| Reason::Live(plan.id)),
+        state.active_plan().map(|plan| Reason::Live(plan.id)),
         hold_gates::hold(state)
             .err()
             .map(|held| Reason::Held(held.detail)),
@@ -122,13 +122,13 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
             detail: refusal.to_string(),
         }),
     ];
-    reasons.extend(of_state.into_iter().flatten());
+    reasons.extend(state_reasons.into_iter().flatten());
     reasons
 }
 
 /// Returns the release that waits only for the update window or its earliest start time. Hosts
 /// prefetch it.
-pub fn awaited(state: &State) -> Option<&Release> {
+pub fn release_to_prefetch(state: &State) -> Option<&Release> {
     let (newest, blockers) = blockers(state)?;
     let is_temporary =
         |reason: &Reason| matches!(reason, Reason::Outside(_) | Reason::TooEarly { .. });

@@ -34,7 +34,7 @@ impl Apply for TrustRepository {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {

@@ -20,7 +20,8 @@ pub struct ApproveSnapshot {
     pub snapshot: SnapshotId,
     pub node: NodeName,
     /// The digest that the member computed.
-    pub found: Digest,
+    #[serde(rename = "found")]
+    pub digest: Digest,
     /// The member's signature. Required if the cluster state records the member's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signed: Option<Signed>,
@@ -39,14 +40,16 @@ impl Apply for ApproveSnapshot {
         let snapshot = snapshot.ok_or(Refusal::UnknownSnapshot {
             snapshot: self.snapshot,
         })?;
-        let counts = matches!(
+        let accepts_digests = matches!(
             snapshot.status,
             Status::Fenced { .. } | Status::Committed { .. }
         );
-        if !counts || snapshot.found.contains_key(&self.node) {
+        if !accepts_digests || snapshot.reported_digests.contains_key(&self.node) {
             return Ok(Reply::Unchanged);
         }
-        snapshot.found.insert(self.node.clone(), self.found);
+        snapshot
+            .reported_digests
+            .insert(self.node.clone(), self.digest);
         if let Some(signed) = self.signed.clone().filter(|_| snapshot.is_fenced()) {
             snapshot.signatures.insert(self.node.clone(), signed);
         }
@@ -54,7 +57,7 @@ impl Apply for ApproveSnapshot {
             context.facts.push(Fact::SnapshotCompared {
                 snapshot: self.snapshot,
                 node: self.node.clone(),
-                same: digest == self.found,
+                same: digest == self.digest,
             });
         }
         Ok(Reply::Done)
@@ -66,7 +69,7 @@ impl ApproveSnapshot {
     pub fn statement(&self, state: &State) -> Option<String> {
         let cluster = &state.head.cluster.as_ref()?.id;
         let epoch = state.snapshots.get(&self.snapshot)?.epoch;
-        Some(statement(cluster, self.snapshot, epoch, &self.found))
+        Some(statement(cluster, self.snapshot, epoch, &self.digest))
     }
 
     /// Verifies the member's signature. The leader writes every entry, so without this check it
@@ -75,10 +78,10 @@ impl ApproveSnapshot {
         let Some(statement) = self.statement(state) else {
             return Ok(());
         };
-        let known = state.node(&self.node)?.key;
-        let is_valid = self.signed.as_ref().map_or(known.is_none(), |signed| {
+        let known_key = state.node(&self.node)?.key;
+        let is_valid = self.signed.as_ref().map_or(known_key.is_none(), |signed| {
             let key = Digest::of(signed.key.as_bytes());
-            known.is_none_or(|known| known == key) && signed.verifies(&statement)
+            known_key.is_none_or(|known_key| known_key == key) && signed.is_valid_for(&statement)
         });
         if is_valid {
             Ok(())

@@ -69,16 +69,16 @@ impl ProposeSnapshot {
         } else {
             DATABASE_BACKUP_MAX
         };
-        state.head.next_snapshot += 1;
+        state.head.snapshots_proposed += 1;
         let snapshot = Snapshot {
-            id: SnapshotId(state.head.next_snapshot),
+            id: SnapshotId(state.head.snapshots_proposed),
             epoch,
             proposer,
             identity_epoch: state.head.identity_epoch,
             expected: self.expected,
             proposed_wall_ms: state.head.clock.wall_ms,
             ended_wall_ms: None,
-            found: Default::default(),
+            reported_digests: Default::default(),
             signatures: Default::default(),
             backups: self
                 .databases
@@ -99,7 +99,7 @@ impl ProposeSnapshot {
         let id = snapshot.id;
         state.snapshots.insert(snapshot);
         state.head.snapshot_identity_epoch = state.head.identity_epoch;
-        state.head.snapshot_plan = state.head.next_plan;
+        state.head.plans_at_last_snapshot = state.head.plans_created;
         Ok(id)
     }
 }

@@ -27,11 +27,11 @@ impl Apply for PruneJournal {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let ended_with_it = |snapshot: &Snapshot| match snapshot.status {
+        let index_if_matching = |snapshot: &Snapshot| match snapshot.status {
             Status::Committed { chain, journal, .. } if chain == self.chain => Some(journal),
             _ => None,
         };
-        let through = state.snapshots.values().find_map(ended_with_it);
+        let through = state.snapshots.values().find_map(index_if_matching);
         let through = through.ok_or(Refusal::NotExported)?;
         if through <= state.head.journal.pruned {
             return Ok(Reply::Unchanged);

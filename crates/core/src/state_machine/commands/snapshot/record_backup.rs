@@ -18,7 +18,8 @@ pub struct RecordBackup {
     pub snapshot: SnapshotId,
     pub node: NodeName,
     /// The database's name for the backup, or the error.
-    pub made: Result<String, String>,
+    #[serde(rename = "made")]
+    pub result: Result<String, String>,
 }
 
 impl Apply for RecordBackup {
@@ -30,21 +31,21 @@ impl Apply for RecordBackup {
         let Self {
             snapshot,
             node,
-            made,
+            result,
         } = self.clone();
         let row = state.snapshots.get(&snapshot);
         let Some(mut row) = row.filter(|row| row.awaits_backup_of(&node)).cloned() else {
             return Ok(Reply::Unchanged);
         };
         let truncate = |text: String| text.chars().take(REASON_LENGTH_MAX).collect::<String>();
-        match made.map(truncate).map_err(truncate) {
+        match result.map(truncate).map_err(truncate) {
             Ok(backup) => {
                 row.backups.insert(node.clone(), Some(backup.clone()));
                 state.snapshots.insert(row);
                 // Copy the name into the plan, which outlives the snapshot and needs it for
                 // `RestoreBackups`.
                 let requesting_plan = state
-                    .live_plan_of(&node)
+                    .active_plan_of(&node)
                     .filter(|plan| plan.snapshot == Some(snapshot));
                 if let Some(id) = requesting_plan.map(|plan| plan.id)
                     && let Some(progress) = state.plan_mut(id)?.nodes.get_mut(&node)

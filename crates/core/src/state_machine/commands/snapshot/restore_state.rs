@@ -28,14 +28,14 @@ impl Apply for RestoreState {
     }
 
     fn class(&self) -> Class {
-        Class::Record
+        Class::ManagedState
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let has_own = state.head.next_plan > 0
-            || state.head.next_snapshot > 0
+        let has_history = state.head.plans_created > 0
+            || state.head.snapshots_proposed > 0
             || !state.repositories.is_empty();
-        if has_own {
+        if has_history {
             return Err(Refusal::NotNew);
         }
         let stored =

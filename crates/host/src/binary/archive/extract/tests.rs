@@ -86,7 +86,7 @@ fn wrapped_errors_are_classified_by_their_cause() {
     let full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
     let wrapped = io::Error::new(
         io::ErrorKind::StorageFull,
-        files::at("write", Path::new("x"))(full()),
+        files::io_context("write", Path::new("x"))(full()),
     );
     assert!(wrapped.source().is_some());
     let classified = classify_error(&wrapped, "unpack into", Path::new("x"));

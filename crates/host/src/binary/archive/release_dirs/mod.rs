@@ -18,7 +18,7 @@ use super::classify_error;
 use super::extract::extract;
 use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::files;
-use crate::files::at;
+use crate::files::io_context;
 use crate::install::Install;
 
 /// Name of the temporary directory that an archive is unpacked into.
@@ -35,7 +35,7 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
             why: "is installed as a single file; set `database.release_link` to use multi-file releases",
         });
     };
-    fs::create_dir_all(&store).map_err(io("create the directory", &store))?;
+    fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
     register_installed(install)?;
     let release_dir = store.join(program.to_string());
     let binary_path = install.program_of(&release_dir);
@@ -46,8 +46,8 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     for leftover in [&part, &release_dir] {
         remove(leftover)?;
     }
-    fs::create_dir(&part).map_err(io("create the directory", &part))?;
-    let opened = File::open(archive).map_err(io("open", archive))?;
+    fs::create_dir(&part).map_err(staging_error("create the directory", &part))?;
+    let opened = File::open(archive).map_err(staging_error("open", archive))?;
     extract(&opened, &part).map_err(|error| classify_error(&error, "unpack into", &part))?;
     let root = find_release_root(&part, install, program, DEPTH_MAX)?.ok_or_else(|| {
         let inside = install.program_of(Path::new(""));
@@ -64,7 +64,10 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     let owner = fs::metadata(files::parent(&installed)).ok();
     finalize_tree(&root, &root, owner.map(|owner| (owner.uid(), owner.gid())))?;
     let file = install.program_of(&root);
-    elf::check(&File::open(&file).map_err(io("open", &file))?, &file)?;
+    elf::check(
+        &File::open(&file).map_err(staging_error("open", &file))?,
+        &file,
+    )?;
     files::rename_durably(&root, &release_dir).map_err(Error::Staging)?;
     remove(&part)?;
     Ok(binary_path)
@@ -73,14 +76,14 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
 /// Returns the directory that the release link currently points to. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
     let link = install.swap_path();
-    let is_link = fs::symlink_metadata(link).map_err(io("stat", link))?;
+    let is_link = fs::symlink_metadata(link).map_err(staging_error("stat", link))?;
     if !is_link.is_symlink() {
         return Err(Error::NotPlain {
             path: link.to_owned(),
             why: "is not a symbolic link; rename the directory and create a link to it at this path",
         });
     }
-    link.canonicalize().map_err(io("follow", link))
+    link.canonicalize().map_err(staging_error("follow", link))
 }
 
 /// Adds the installed release to the store, so that a rollback can find it by digest. A directory
@@ -91,16 +94,16 @@ pub fn register_installed(install: &Install) -> Result<(), Error> {
     };
     let root = root(install)?;
     let program = install.program_of(&root);
-    let opened = File::open(&program).map_err(io("open", &program))?;
-    let digest = verify::digest_of(&opened).map_err(io("read", &program))?;
-    fs::create_dir_all(&store).map_err(io("create the directory", &store))?;
+    let opened = File::open(&program).map_err(staging_error("open", &program))?;
+    let digest = verify::digest_of(&opened).map_err(staging_error("read", &program))?;
+    fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
     let known = store.join(digest.to_string());
     if known.exists() {
         return Ok(());
     }
     // Remove a dangling link, which `exists` reports as absent.
     remove(&known)?;
-    symlink(&root, &known).map_err(io("create", &known))?;
+    symlink(&root, &known).map_err(staging_error("create", &known))?;
     files::sync_parent(&known).map_err(Error::Staging)
 }
 
@@ -111,7 +114,7 @@ pub fn release_root(program: &Digest, install: &Install) -> Result<PathBuf, Erro
     let release_dir = store.join(program.to_string());
     release_dir
         .canonicalize()
-        .map_err(io("follow", &release_dir))
+        .map_err(staging_error("follow", &release_dir))
 }
 
 /// Removes stored releases other than the installed one, the `needed` ones and the newest
@@ -127,7 +130,10 @@ pub fn prune(
     };
     let installed = install.swap_path().canonicalize().ok();
     let mut found = Vec::new();
-    for entry in fs::read_dir(&store).map_err(io("list", &store))?.flatten() {
+    for entry in fs::read_dir(&store)
+        .map_err(staging_error("list", &store))?
+        .flatten()
+    {
         let name = entry.file_name();
         let digest: Option<Digest> = name.to_str().and_then(|name| name.parse().ok());
         let is_used = entry.path().canonicalize().ok() == installed;
@@ -179,9 +185,9 @@ fn find_release_root(
 /// Recursively sets the owner of `path` and syncs it. Rejects a symbolic link that is broken or
 /// points outside `root`, because its target is not part of the verified archive.
 fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
-    let known = fs::symlink_metadata(path).map_err(io("stat", path))?;
+    let known = fs::symlink_metadata(path).map_err(staging_error("stat", path))?;
     if let Some((user, group)) = owner.filter(|owner| *owner != (known.uid(), known.gid())) {
-        lchown(path, Some(user), Some(group)).map_err(io("set the owner of", path))?;
+        lchown(path, Some(user), Some(group)).map_err(staging_error("set the owner of", path))?;
     }
     if known.is_symlink() {
         let inside = path.canonicalize().is_ok_and(|to| {
@@ -205,19 +211,21 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
             finalize_tree(&entry, root, owner)?;
         }
     }
-    let opened = File::open(path).map_err(io("open", path))?;
-    opened.sync_all().map_err(io("sync", path))
+    let opened = File::open(path).map_err(staging_error("open", path))?;
+    opened.sync_all().map_err(staging_error("sync", path))
 }
 
 fn remove(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {
-        Ok(known) if known.is_dir() => fs::remove_dir_all(path).map_err(io("remove", path)),
+        Ok(known) if known.is_dir() => {
+            fs::remove_dir_all(path).map_err(staging_error("remove", path))
+        }
         Ok(_) => files::remove_durably(path).map_err(Error::Staging),
         Err(_) => Ok(()),
     }
 }
 
-fn io(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
-    let failed = at(doing, path);
+fn staging_error(doing: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> Error + use<> {
+    let failed = io_context(doing, path);
     move |error| Error::Staging(failed(error))
 }

@@ -49,8 +49,10 @@ impl Fixture {
     }
 
     async fn swap_to(&self, program: &Digest) {
-        let none = Path::new("");
-        let ready = prepare(none, &self.install, program).await.unwrap();
+        let unused_source = Path::new("");
+        let ready = prepare(unused_source, &self.install, program)
+            .await
+            .unwrap();
         assert!(ready.is_ready().await);
         apply_binary(&ready).await.unwrap();
     }
@@ -117,13 +119,13 @@ fn release_link_must_be_a_symlink() {
 /// A power loss can leave a partial release in either the temporary or the final directory.
 #[test]
 fn interrupted_unpack_is_redone() {
-    for left in [PART.to_owned(), "whole".to_owned()] {
+    for leftover in [PART.to_owned(), "whole".to_owned()] {
         let fixture = Fixture::new();
         let new = fixture.release("new", "new");
-        let left = left.replace("whole", &new.to_string());
-        let half = fixture.install.releases_dir().unwrap().join(left);
-        fs::create_dir_all(half.join("bin")).unwrap();
-        fs::write(half.join("bin/server"), "half").unwrap();
+        let leftover = leftover.replace("whole", &new.to_string());
+        let partial_dir = fixture.install.releases_dir().unwrap().join(leftover);
+        fs::create_dir_all(partial_dir.join("bin")).unwrap();
+        fs::write(partial_dir.join("bin/server"), "half").unwrap();
         let program = unpack(&fixture.pack("new"), &fixture.install, &new).unwrap();
         verify::verify(&program, &new).unwrap();
         assert!(!fixture.install.releases_dir().unwrap().join(PART).exists());

@@ -42,7 +42,7 @@ impl MemberService {
             reachable: true,
             age_ms: newest.map(|(at, _)| millis(at.elapsed())),
             sample: newest.map(|(_, sample)| sample.clone()),
-            supports: Some(version::Supported::OURS),
+            supports: Some(version::Supported::THIS_BUILD),
             ..HostView::default()
         }
     }

@@ -42,7 +42,7 @@ impl MembershipService for MemberService {
         let request = RotateCaRequest {
             actor,
             reason,
-            given,
+            imported_ca: given,
         };
         Box::pin(self.rotate_ca_via_leader(request))
     }
