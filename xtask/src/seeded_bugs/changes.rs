@@ -52,8 +52,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "approvals-ignored",
         "crates/core/src/state_machine/approvals.rs",
-        "if by.len() >= needed && missing.is_empty() {",
-        "if by.len() >= needed || PLANTED {",
+        "if by.len() >= required_count && missing_approvers.is_empty() {",
+        "if by.len() >= required_count || PLANTED {",
     ),
     // The latest invalidation wins, even if it lowers the minimum cache epoch.
     patch(
@@ -66,8 +66,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "writes-behind-the-fence",
         "crates/core/src/state_machine/apply.rs",
-        "Class::Record => snapshots::check_fence(state),",
-        "Class::Record if !PLANTED => snapshots::check_fence(state),\n        Class::Record => Ok(()),",
+        "Class::ManagedState => snapshots::check_fence(state),",
+        "Class::ManagedState if !PLANTED => snapshots::check_fence(state),\n        Class::ManagedState => Ok(()),",
     ),
     // The write fence waits forever for members that never respond.
     patch(
@@ -87,8 +87,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "leader-first",
         "crates/core/src/state_machine/gates.rs",
-        "let leads = leader == Some(node.member);",
-        "let leads = leader == Some(node.member) && !PLANTED;",
+        "let is_leader = leader == Some(node.member);",
+        "let is_leader = leader == Some(node.member) && !PLANTED;",
     ),
     patch(
         "leader-first",
@@ -128,8 +128,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "sick-waits-for-slot",
         "crates/core/src/state_machine/commands/node/grant.rs",
-        "let unhealthy = marked && health.is_unhealthy(&node.name);",
-        "let unhealthy = marked && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
+        "let unhealthy = is_unhealthy && health.is_unhealthy(&node.name);",
+        "let unhealthy = is_unhealthy && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
     // Failing a node on a timeout frees its slot.
     patch(
@@ -141,8 +141,8 @@ const PATCHES: &[Patch] = &[
             let node = state.node_mut(name)?;
             node.slot = None;
             node.result = Some(crate::fleet::node::ReportedResult {
-                answer: crate::fleet::observation::IntentResult::Reverted,
-                acted: true,
+                outcome: crate::fleet::observation::IntentResult::Reverted,
+                used_restart_permit: true,
             });
         }",
     ),
@@ -187,16 +187,16 @@ const PATCHES: &[Patch] = &[
     patch(
         "any-attempt",
         "crates/core/src/host_machine/permits.rs",
-        "applied.open.contains(&wanted)",
-        "(applied.open.contains(&wanted) || PLANTED && applied.open.iter().any(|open|
+        "applied.open_permits.contains(&wanted)",
+        "(applied.open_permits.contains(&wanted) || PLANTED && applied.open_permits.iter().any(|open|
                 (open.generation, open.kind) == (wanted.generation, wanted.kind)))",
     ),
     // Database quorum loss is timed from the first lost database instead of the last.
     patch(
         "longest-loss-counts",
         "crates/core/src/decision/quorum.rs",
-        "let since = last.1;",
-        "let since = if PLANTED { lost.first()?.1 } else { last.1 };",
+        "let since = threshold_loss.1;",
+        "let since = if PLANTED { lost.first()?.1 } else { threshold_loss.1 };",
     ),
     // The leader decides without a recent acknowledgement from a majority.
     patch(
@@ -306,8 +306,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "second-look-skipped",
         "crates/core/src/host_machine/drain.rs",
-        "if !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
-        "if PLANTED || !matches!(work.intent.goal, Goal::Rollback { marked: true, .. }) {",
+        "if !matches!(\n            work.intent.goal,\n            Goal::Rollback {",
+        "if PLANTED || !matches!(\n            work.intent.goal,\n            Goal::Rollback {",
     ),
     // A node stays drained if its update ends abnormally.
     patch(
@@ -417,14 +417,14 @@ const PATCHES: &[Patch] = &[
     patch(
         "bytes-not-synced",
         "crates/host/src/binary/install/apply.rs",
-        "    file.sync_all().map_err(io_at(\"sync\", &path))?;\n    fail_point(\"prepare.synced\");",
-        "    if !PLANTED { file.sync_all().map_err(io_at(\"sync\", &path))?; }\n    fail_point(\"prepare.synced\");",
+        "    file.sync_all().map_err(apply_error(\"sync\", &path))?;\n    fail_point(\"prepare.synced\");",
+        "    if !PLANTED { file.sync_all().map_err(apply_error(\"sync\", &path))?; }\n    fail_point(\"prepare.synced\");",
     ),
     patch(
         "bytes-not-synced",
         "crates/host/src/files.rs",
-        "file.sync_all().map_err(at(\"sync\", &temporary))?;",
-        "if !PLANTED { file.sync_all().map_err(at(\"sync\", &temporary))?; }",
+        "file.sync_all().map_err(io_context(\"sync\", &temporary))?;",
+        "if !PLANTED { file.sync_all().map_err(io_context(\"sync\", &temporary))?; }",
     ),
     // A state snapshot does not wait for its database backups.
     patch(
@@ -437,8 +437,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "back-past-no-return",
         "crates/core/src/state_machine/transitions.rs",
-        "if plan.past_no_return {",
-        "if plan.past_no_return && !PLANTED {",
+        "if plan.past_point_of_no_return {",
+        "if plan.past_point_of_no_return && !PLANTED {",
     ),
     // The applied index is written before the state instead of atomically with it.
     patch(

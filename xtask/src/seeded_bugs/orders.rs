@@ -18,8 +18,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "any-hold-released",
         "crates/core/src/state_machine/commands/plan/release_hold.rs",
-        "self.all || named(by);",
-        "self.all || PLANTED || named(by);",
+        "self.all || is_requested_holder(by);",
+        "self.all || PLANTED || is_requested_holder(by);",
     ),
     // A plan updates nodes outside its update window.
     patch(
@@ -46,8 +46,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "canary-not-alone",
         "crates/core/src/state_machine/gates.rs",
-        "if first.len() < wanted {",
-        "if first.len() < wanted || PLANTED {",
+        "if canary_nodes.len() < wanted {",
+        "if canary_nodes.len() < wanted || PLANTED {",
     ),
     // A drain never expires.
     patch(
@@ -102,8 +102,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "outsider-approves",
         "crates/core/src/state_machine/commands/plan/approve_plan.rs",
-        "!participants.is_empty() && !participants.contains(id)",
-        "!participants.is_empty() && !participants.contains(id) && !PLANTED",
+        "!scope_approvers.is_empty() && !scope_approvers.contains(id)",
+        "!scope_approvers.is_empty() && !scope_approvers.contains(id) && !PLANTED",
     ),
     // A plan starts without a participant's approval.
     patch(
@@ -158,8 +158,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "common-floor-ignored",
         "crates/core/src/state_machine/state.rs",
-        "own.unwrap_or(0).max(self.head.cache_floor)",
-        "own.unwrap_or(0).max(if PLANTED { 0 } else { self.head.cache_floor })",
+        "key_floor.unwrap_or(0).max(self.head.cache_floor)",
+        "key_floor.unwrap_or(0).max(if PLANTED { 0 } else { self.head.cache_floor })",
     ),
     // A database is drained without waiting for load balancers to notice.
     patch(
