@@ -10,38 +10,43 @@ use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::tls::TlsConfigs;
-use super::{PeerIdentity, Shown};
+use super::{PeerIdentity, PresentedIdentity};
 use crate::encoding::{decode, encode};
-use crate::pki::Named;
+use crate::pki::CertIdentity;
 use crate::platform::TcpStream;
 
 pub(super) type Channel = TcpStream;
 
 #[derive(Clone)]
-pub(super) struct Connector(Option<Named>);
+pub(super) struct Connector(Option<CertIdentity>);
 
 #[derive(Clone)]
-pub(crate) struct Acceptor(Named);
+pub(crate) struct Acceptor(CertIdentity);
 
 /// Never completes, because a plaintext peer has no certificate that could become untrusted.
-pub(super) struct Trust;
+pub(super) struct TrustWatch;
 
 impl Connector {
-    pub(super) fn new(me: Option<Named>, _tls: Arc<ClientConfig>) -> Self {
+    pub(super) fn new(me: Option<CertIdentity>, _tls: Arc<ClientConfig>) -> Self {
         Self(me)
     }
 
-    pub(super) async fn connect(&self, address: &str) -> Result<(Channel, Option<Named>), String> {
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+    ) -> Result<(Channel, Option<CertIdentity>), String> {
         let failed = |error: io::Error| format!("{address}: {error}");
         let mut stream = TcpStream::connect(address).await.map_err(failed)?;
-        say(&mut stream, self.0.as_ref()).await.map_err(failed)?;
-        let named = hear(&mut stream).await.map_err(failed)?;
-        Ok((stream, named))
+        write_identity(&mut stream, self.0.as_ref())
+            .await
+            .map_err(failed)?;
+        let peer = read_identity(&mut stream).await.map_err(failed)?;
+        Ok((stream, peer))
     }
 }
 
 impl Acceptor {
-    pub(super) fn new(me: &Named, _tls: &TlsConfigs) -> Self {
+    pub(super) fn new(me: &CertIdentity, _tls: &TlsConfigs) -> Self {
         Self(me.clone())
     }
 
@@ -51,40 +56,40 @@ impl Acceptor {
         &self,
         mut stream: TcpStream,
         cluster: &str,
-    ) -> io::Result<(Channel, Option<Shown>, Trust)> {
-        let named = hear(&mut stream).await?;
-        say(&mut stream, Some(&self.0)).await?;
-        let identity = match named {
+    ) -> io::Result<(Channel, Option<PresentedIdentity>, TrustWatch)> {
+        let peer = read_identity(&mut stream).await?;
+        write_identity(&mut stream, Some(&self.0)).await?;
+        let identity = match peer {
             None => Some((PeerIdentity::Anonymous, None)),
-            Some(named) if named.cluster == cluster => {
-                Some((PeerIdentity::Member(named.member), None))
+            Some(peer) if peer.cluster == cluster => {
+                Some((PeerIdentity::Member(peer.member), None))
             }
             Some(_) => None,
         };
-        Ok((stream, identity, Trust))
+        Ok((stream, identity, TrustWatch))
     }
 }
 
-impl Trust {
-    pub(super) async fn ended(self) {
+impl TrustWatch {
+    pub(super) async fn revoked(self) {
         pending().await
     }
 }
 
-async fn say(stream: &mut TcpStream, named: Option<&Named>) -> io::Result<()> {
-    let said = encode(&named.map(|named| (&named.cluster, named.member)))?;
-    let length = u8::try_from(said.len()).map_err(io::Error::other)?;
+async fn write_identity(stream: &mut TcpStream, identity: Option<&CertIdentity>) -> io::Result<()> {
+    let encoded = encode(&identity.map(|identity| (&identity.cluster, identity.member)))?;
+    let length = u8::try_from(encoded.len()).map_err(io::Error::other)?;
     let mut bytes = vec![length];
-    bytes.extend(said);
+    bytes.extend(encoded);
     stream.write_all(&bytes).await
 }
 
-async fn hear(stream: &mut TcpStream) -> io::Result<Option<Named>> {
+async fn read_identity(stream: &mut TcpStream) -> io::Result<Option<CertIdentity>> {
     let length = stream.read_u8().await?;
-    let mut said = vec![0; length.into()];
-    stream.read_exact(&mut said).await?;
-    let named: Option<(String, u64)> = decode("peer identity", &said)?;
-    Ok(named.map(|(cluster, member)| Named {
+    let mut encoded = vec![0; length.into()];
+    stream.read_exact(&mut encoded).await?;
+    let peer: Option<(String, u64)> = decode("peer identity", &encoded)?;
+    Ok(peer.map(|(cluster, member)| CertIdentity {
         cluster,
         member,
         key: None,

@@ -21,7 +21,7 @@ use crate::pki::{self, Credentials, fingerprint_of, parse_identity};
 /// The client and server TLS configurations for one member's credentials.
 #[cfg_attr(
     feature = "replay",
-    expect(dead_code, reason = "there each end is believed, and no TLS is spoken")
+    expect(dead_code, reason = "the replay transport does not use TLS")
 )]
 pub(super) struct TlsConfigs {
     pub(super) client: Arc<ClientConfig>,

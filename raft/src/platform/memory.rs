@@ -11,7 +11,7 @@ use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::replayed::below;
+use super::replayed::random_below;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 type Columns = BTreeMap<&'static str, Rows>;
@@ -30,7 +30,7 @@ struct Disk {
 }
 
 /// Deletes all simulated disks on this thread.
-pub(super) fn forget() {
+pub(super) fn clear_disks() {
     DISKS.with_borrow_mut(BTreeMap::clear);
 }
 
@@ -42,9 +42,9 @@ pub fn power_cut(dir: &Path) -> bool {
         for (_, disk) in disks.iter().filter(|(path, _)| path.starts_with(dir)) {
             let mut disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
             let mut batches = std::mem::take(&mut disk.unsynced);
-            let reached = below(batches.len() as u64 + 1);
-            let gone = batches.split_off(usize::try_from(reached).unwrap_or(usize::MAX));
-            lost |= !gone.is_empty();
+            let surviving = random_below(batches.len() as u64 + 1);
+            let discarded = batches.split_off(usize::try_from(surviving).unwrap_or(usize::MAX));
+            lost |= !discarded.is_empty();
             for batch in batches {
                 batch.apply(&mut disk.synced);
             }
@@ -55,21 +55,21 @@ pub fn power_cut(dir: &Path) -> bool {
 }
 
 /// A copy of all disks under one directory.
-pub struct Copied(Vec<(PathBuf, Columns)>);
+pub struct DiskCopy(Vec<(PathBuf, Columns)>);
 
-pub fn copy(dir: &Path) -> Copied {
+pub fn copy(dir: &Path) -> DiskCopy {
     DISKS.with_borrow(|disks| {
         let disks = disks.iter().filter(|(path, _)| path.starts_with(dir));
         let copied = disks.map(|(path, disk)| {
             let disk = disk.lock().unwrap_or_else(PoisonError::into_inner);
             (path.clone(), disk.written.clone())
         });
-        Copied(copied.collect())
+        DiskCopy(copied.collect())
     })
 }
 
 /// Restores the disks from a copy. They must have no open handles.
-pub fn put_back(copied: Copied) {
+pub fn restore_copy(copied: DiskCopy) {
     DISKS.with_borrow_mut(|disks| {
         for (path, columns) in copied.0 {
             let disk = Disk {
@@ -186,7 +186,7 @@ impl DB {
         let rows = disk.written.get(column.0);
         let range = (Bound::Included(from), Bound::Excluded(to));
         let rows = rows.into_iter().flat_map(|rows| rows.range(range.clone()));
-        let mut rows: Vec<_> = rows.map(copied).collect();
+        let mut rows: Vec<_> = rows.map(to_row).collect();
         if matches!(mode, IteratorMode::From(_, Direction::Reverse)) {
             rows.reverse();
         }
@@ -217,16 +217,16 @@ impl View {
         _from: IteratorMode<'_>,
     ) -> impl Iterator<Item = Result<Row, Error>> {
         let rows = self.0.get(column.0);
-        rows.into_iter().flatten().map(copied).map(Ok)
+        rows.into_iter().flatten().map(to_row).map(Ok)
     }
 }
 
-fn copied((key, value): (&Vec<u8>, &Vec<u8>)) -> Row {
+fn to_row((key, value): (&Vec<u8>, &Vec<u8>)) -> Row {
     (key.as_slice().into(), value.as_slice().into())
 }
 
 impl WriteBatch {
-    fn note(&mut self, column: &ColumnFamily, bytes: usize, change: Change) {
+    fn push(&mut self, column: &ColumnFamily, bytes: usize, change: Change) {
         self.bytes += bytes;
         self.changes.push((column.0, change));
     }
@@ -238,12 +238,12 @@ impl WriteBatch {
         value: impl AsRef<[u8]>,
     ) {
         let (key, value) = (key.as_ref().to_vec(), value.as_ref().to_vec());
-        self.note(column, key.len() + value.len(), Change::Put(key, value));
+        self.push(column, key.len() + value.len(), Change::Put(key, value));
     }
 
     pub(crate) fn delete_cf(&mut self, column: &ColumnFamily, key: impl AsRef<[u8]>) {
         let key = key.as_ref().to_vec();
-        self.note(column, key.len(), Change::Delete(key));
+        self.push(column, key.len(), Change::Delete(key));
     }
 
     pub(crate) fn delete_range_cf(
@@ -254,7 +254,7 @@ impl WriteBatch {
     ) {
         let (from, to) = (from.as_ref().to_vec(), to.as_ref().to_vec());
         let bytes = from.len() + to.len();
-        self.note(column, bytes, Change::DeleteRange(from, to));
+        self.push(column, bytes, Change::DeleteRange(from, to));
     }
 
     pub(crate) fn size_in_bytes(&self) -> usize {

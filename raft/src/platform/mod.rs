@@ -21,6 +21,6 @@ pub use self::host::{TcpListener, TcpStream};
 #[cfg(feature = "replay")]
 pub(crate) use self::memory as rocks;
 #[cfg(feature = "replay")]
-pub(crate) use self::replayed::{Runtime, Sender, Worker, apart, run_blocking, worker};
+pub(crate) use self::replayed::{Runtime, Sender, Worker, run_blocking, spawn_background, worker};
 #[cfg(feature = "replay")]
 pub use self::replayed::{TcpListener, TcpStream};

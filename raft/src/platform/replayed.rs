@@ -19,22 +19,22 @@ use super::memory;
 pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 
 /// The percentage of disk operations that are slow.
-const SLOW: u64 = 2;
+const SLOW_PERCENT: u64 = 2;
 const SLOW_MS: u64 = 150;
 const TYPICAL_MS: u64 = 3;
 
 thread_local! {
-    static CHANCE: Cell<u64> = const { Cell::new(0) };
+    static RNG_STATE: Cell<u64> = const { Cell::new(0) };
     /// The latest simulated time, for callers that run between two simulation steps.
     static LAST_MS: Cell<u64> = const { Cell::new(0) };
 }
 
 /// Deletes all simulated disks, resets the clock and seeds the RNG. Call it before starting the
 /// first host of a run.
-pub fn begin(seed: u64) {
-    CHANCE.set(seed);
+pub fn reset(seed: u64) {
+    RNG_STATE.set(seed);
     LAST_MS.set(0);
-    memory::forget();
+    memory::clear_disks();
 }
 
 /// Returns the simulated time since the run started. All hosts share this clock.
@@ -49,17 +49,17 @@ pub fn now_ms() -> u64 {
 }
 
 /// Returns a random number below `bound`, using SplitMix64.
-pub(super) fn below(bound: u64) -> u64 {
-    let next = CHANCE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
-    CHANCE.set(next);
+pub(super) fn random_below(bound: u64) -> u64 {
+    let next = RNG_STATE.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+    RNG_STATE.set(next);
     let mixed = (next ^ (next >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     (mixed ^ (mixed >> 31)) % bound.max(1)
 }
 
 /// Runs `future` with openraft's RNG derived from the run's seed.
-pub async fn drawing<F: Future>(life: F) -> F::Output {
-    Runtime::scope(below(u64::MAX), life).await
+pub async fn with_seeded_rng<F: Future>(future: F) -> F::Output {
+    Runtime::scope(random_below(u64::MAX), future).await
 }
 
 pub(crate) async fn run_blocking<T: Send + 'static>(
@@ -68,7 +68,7 @@ pub(crate) async fn run_blocking<T: Send + 'static>(
     Ok(work())
 }
 
-pub(crate) fn apart(_: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+pub(crate) fn spawn_background(_: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     work();
     Ok(())
 }
@@ -82,12 +82,12 @@ pub(crate) fn worker<T: Send + 'static>(
     let (sender, mut receiver) = unbounded_channel();
     let task = tokio::spawn(async move {
         while let Some(first) = receiver.recv().await {
-            let most = if below(100) < SLOW {
+            let max_delay_ms = if random_below(100) < SLOW_PERCENT {
                 SLOW_MS
             } else {
                 TYPICAL_MS
             };
-            sleep(Duration::from_millis(below(most))).await;
+            sleep(Duration::from_millis(random_below(max_delay_ms))).await;
             let mut group = vec![first];
             while let Ok(next) = receiver.try_recv() {
                 group.push(next);

@@ -21,6 +21,7 @@ impl Coverage {
 
     /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
     /// suites`.
+    #[cfg(not(feature = "replay"))]
     pub fn format_minimums(rounds: u64) -> String {
         let each = FAULTS
             .iter()

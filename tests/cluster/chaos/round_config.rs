@@ -44,6 +44,7 @@ impl RoundConfig {
         }
     }
 
+    #[cfg(not(feature = "replay"))]
     pub fn calm(members: usize) -> Self {
         let mut random = Random::new(1);
         Self {

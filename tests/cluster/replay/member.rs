@@ -13,12 +13,12 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::platform;
-use super::stage::{self, Order, Software};
-use crate::chaos::cluster::World;
-use crate::chaos::daemon::{Place, open};
+use super::simulation::{self, HostCommand, HostMain};
+use crate::chaos::cluster::ChaosCluster;
+use crate::chaos::daemon::{MemberHost, open};
 
 /// The percentage of kills that are power cuts, which lose unsynced writes.
-const POWER_CUTS: u64 = 50;
+const POWER_CUT_PERCENT: u64 = 50;
 
 /// One run of a daemon, from its start until it is killed.
 pub struct Life {
@@ -28,27 +28,28 @@ pub struct Life {
     address: IpAddr,
     disk: PathBuf,
     dying: Arc<AtomicBool>,
-    world: Arc<World>,
+    cluster: Arc<ChaosCluster>,
 }
 
 impl Life {
-    pub async fn begin(place: Arc<Place>, world: Arc<World>) -> Self {
-        let address = place.address.ip();
-        platform::wire(place.id, address);
-        let (disk, kept) = (place.dir.path().join("raft"), world.clone());
+    pub async fn begin(host: Arc<MemberHost>, cluster: Arc<ChaosCluster>) -> Self {
+        let address = host.address.ip();
+        platform::register_address(host.id, address);
+        let disk = host.dir.path().join("raft");
+        let daemon_cluster = cluster.clone();
         let dying = Arc::new(AtomicBool::new(false));
-        let (tell, begun) = oneshot::channel();
-        let ends = dying.clone();
-        let software: Software = Box::new(move || {
-            Box::pin(replayed::drawing(async move {
-                let (member_service, published) = open(place, world, ends).await;
+        let (sender, started) = oneshot::channel();
+        let daemon_dying = dying.clone();
+        let host_main: HostMain = Box::new(move || {
+            Box::pin(replayed::with_seeded_rng(async move {
+                let (member_service, published) = open(host, daemon_cluster, daemon_dying).await;
                 // The receiver may have been dropped.
-                let _ = tell.send((member_service, published, Handle::current()));
+                let _ = sender.send((member_service, published, Handle::current()));
                 std::future::pending().await
             }))
         });
-        stage::order(Order::Start(address, software));
-        let (member_service, published, handle) = begun.await.expect("a daemon begins");
+        simulation::enqueue(HostCommand::Start(address, host_main));
+        let (member_service, published, handle) = started.await.expect("the daemon starts");
         Self {
             member_service,
             published,
@@ -56,7 +57,7 @@ impl Life {
             address,
             disk,
             dying,
-            world: kept,
+            cluster,
         }
     }
 
@@ -66,13 +67,13 @@ impl Life {
 
     /// Holds all messages to and from the daemon. Its clocks and timers keep running.
     pub fn freeze(&self) {
-        for other in platform::others(self.address) {
+        for other in platform::other_addresses(self.address) {
             turmoil::hold(self.address, other);
         }
     }
 
     pub fn thaw(&self) {
-        for other in platform::others(self.address) {
+        for other in platform::other_addresses(self.address) {
             turmoil::release(self.address, other);
         }
     }
@@ -83,15 +84,15 @@ impl Life {
 
     async fn stop(&self) {
         self.dying.store(true, Ordering::SeqCst);
-        let (tell, done) = oneshot::channel();
-        stage::order(Order::End(self.address, tell));
-        done.await.expect("a host ends when it is told to");
+        let (sender, done) = oneshot::channel();
+        simulation::enqueue(HostCommand::Crash(self.address, sender));
+        done.await.expect("the simulation confirms the crash");
     }
 
     pub async fn kill(self) {
         self.stop().await;
-        if self.world.random().percent(POWER_CUTS) && memory::power_cut(&self.disk) {
-            self.world.met.count("power_cut");
+        if self.cluster.random().percent(POWER_CUT_PERCENT) && memory::power_cut(&self.disk) {
+            self.cluster.coverage.count("power_cut");
         }
     }
 }

@@ -8,7 +8,7 @@
 
 pub mod member;
 pub mod platform;
-mod stage;
+mod simulation;
 pub mod support;
 
 use std::process::Command;
@@ -20,101 +20,100 @@ use std::time::Instant;
 use aegis_updates_testbed::simulation::random::Random;
 use tracing_subscriber::EnvFilter;
 
-use crate::chaos::coverage::Met;
-use crate::chaos::round_config::Setting;
+use crate::chaos::coverage::Coverage;
+use crate::chaos::round_config::RoundConfig;
 
 const SEEDS_DEFAULT: u64 = 20;
 /// A run with at least this many seeds must cover every kind of fault.
 const COVERAGE_SEEDS_MIN: u64 = 500;
 
-fn number(variable: &str, otherwise: u64) -> u64 {
-    let given = std::env::var(variable).ok();
-    given
-        .and_then(|text| text.parse().ok())
-        .unwrap_or(otherwise)
+fn env_number(variable: &str, default: u64) -> u64 {
+    let value = std::env::var(variable).ok();
+    value.and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 /// Returns a shorter round with fewer requests than in the chaos suite, so that more seeds can run.
-fn setting(seed: u64) -> Setting {
-    Setting {
+fn round_config(seed: u64) -> RoundConfig {
+    RoundConfig {
         fault_phase_ms: 8_000,
         clients: 3,
         pause_ms: (20, 150),
-        ..Setting::draw(&mut Random::new(seed))
+        ..RoundConfig::random(&mut Random::new(seed))
     }
 }
 
 #[test]
 #[expect(
     clippy::disallowed_methods,
-    reason = "tells how long the seeds took; decides nothing"
+    reason = "the real clock is only used to report the elapsed time"
 )]
 fn seeds() {
-    let (from, count) = (number("FROM", 1), number("SEEDS", SEEDS_DEFAULT));
+    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", SEEDS_DEFAULT));
     // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
-    stage::listen();
-    let began = Instant::now();
-    let met = Arc::new(Met::default());
+    simulation::install_panic_hook();
+    let started = Instant::now();
+    let coverage = Arc::new(Coverage::default());
     let next = AtomicU64::new(from);
-    let (tell, told) = channel();
+    let (sender, receiver) = channel();
     let mut failed = Vec::new();
     std::thread::scope(|scope| {
-        for _ in 0..number("THREADS", 1) {
-            let (tell, met, next) = (tell.clone(), met.clone(), &next);
+        for _ in 0..env_number("THREADS", 1) {
+            let (sender, coverage, next) = (sender.clone(), coverage.clone(), &next);
             scope.spawn(move || {
                 loop {
                     let seed = next.fetch_add(1, Ordering::Relaxed);
                     if seed >= from + count {
                         break;
                     }
-                    let ended = stage::play(seed, setting(seed), met.clone());
-                    tell.send((seed, ended)).expect("the receiver is alive");
+                    let result = simulation::run_seed(seed, round_config(seed), coverage.clone());
+                    sender.send((seed, result)).expect("the receiver is alive");
                 }
             });
         }
-        drop(tell);
-        for (seed, ended) in told {
-            if number("TRACE", 0) > 0 {
-                eprintln!("seed {seed}: trace {} {}", ended.trace, ended.told);
+        drop(sender);
+        for (seed, result) in receiver {
+            if env_number("TRACE", 0) > 0 {
+                eprintln!("seed {seed}: trace {} {}", result.trace, result.summary);
             }
-            if !ended.wrong.is_empty() {
-                let again = format!("again: cargo xtask suites --seeds 1 --from {seed} replay");
-                let what = format!(
-                    "seed {seed}: {}\n{}\n{again}",
-                    ended.told,
-                    ended.wrong.join("\n")
+            if !result.violations.is_empty() {
+                let repro_command =
+                    format!("again: cargo xtask suites --seeds 1 --from {seed} replay");
+                let report = format!(
+                    "seed {seed}: {}\n{}\n{repro_command}",
+                    result.summary,
+                    result.violations.join("\n")
                 );
-                eprintln!("{what}");
-                failed.push(what);
+                eprintln!("{report}");
+                failed.push(report);
             }
         }
     });
-    let (violations, seconds) = (failed.len(), began.elapsed().as_secs());
-    eprintln!("net replay: runs={count} violations={violations} seconds={seconds} {met}");
+    let (violations, seconds) = (failed.len(), started.elapsed().as_secs());
+    eprintln!("net replay: runs={count} violations={violations} seconds={seconds} {coverage}");
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     if count >= COVERAGE_SEEDS_MIN {
-        let lacking = met.lacking(count);
+        let shortfalls = coverage.shortfalls(count);
         assert!(
-            lacking.is_empty(),
-            "insufficient fault coverage: {lacking:#?}"
+            shortfalls.is_empty(),
+            "insufficient fault coverage: {shortfalls:#?}"
         );
     }
 }
 
 /// Each run gets its own process, so that leftover state cannot make the two traces match.
 #[test]
-fn a_seed_gives_the_same_trace_each_time() {
+fn same_seed_produces_same_trace() {
     let traces = || {
-        let this = std::env::current_exe().expect("this program");
-        let output = Command::new(this)
-            .args(["--exact", "seeds", "--nocapture"])
+        let executable = std::env::current_exe().expect("the test executable has a path");
+        let output = Command::new(executable)
+            .args(["--exact", "replay::seeds", "--nocapture"])
             .envs([("SEEDS", "3"), ("FROM", "7001"), ("TRACE", "1")])
             .output()
-            .expect("it runs again");
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        let lines = said.lines().filter(|line| line.contains(": trace "));
+            .expect("the test executable starts");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let lines = stderr.lines().filter(|line| line.contains(": trace "));
         lines.map(str::to_owned).collect::<Vec<_>>()
     };
     let first = traces();
@@ -123,5 +122,9 @@ fn a_seed_gives_the_same_trace_each_time() {
     let hashes = first.iter().map(|line| line.split_whitespace().nth(3));
     let mut hashes: Vec<_> = hashes.collect();
     hashes.dedup();
-    assert_eq!(hashes.len(), 3, "other seeds, other traces: {first:?}");
+    assert_eq!(
+        hashes.len(),
+        3,
+        "different seeds must produce different traces: {first:?}"
+    );
 }

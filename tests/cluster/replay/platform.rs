@@ -8,9 +8,11 @@ use std::path::Path;
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_raft::platform::TcpListener;
-pub use aegis_updates_raft::platform::memory::{Copied, copy, put_back};
+pub use aegis_updates_raft::platform::memory::{
+    DiskCopy as Copied, copy, restore_copy as put_back,
+};
 use aegis_updates_raft::platform::replayed::now_ms;
-use aegis_updates_raft::store::{HostClock, Moment};
+use aegis_updates_raft::store::{ClockReading, HostClock};
 use tempfile::TempDir;
 
 /// Every kind of fault, with the minimum number of occurrences per 100 seeds of a long run.
@@ -40,53 +42,53 @@ pub const STILL: &str = "hold";
 
 const PORT: u16 = 7_000;
 /// The wall time at the start of a run.
-const BEGAN_MS: i64 = 1_800_000_000_000;
+const START_WALL_MS: i64 = 1_800_000_000_000;
 /// How far each member's clocks are ahead of the previous member's.
 const SKEW_MS: u64 = 137;
 
 thread_local! {
-    static WIRES: RefCell<Wires> = const { RefCell::new(Wires::new()) };
+    static LINKS: RefCell<Links> = const { RefCell::new(Links::new()) };
 }
 
 /// Each member's IP address, and the partitioned directions as `(from, to)` member IDs.
-struct Wires {
-    ends: BTreeMap<u64, IpAddr>,
-    cut: BTreeSet<(u64, u64)>,
+struct Links {
+    addresses: BTreeMap<u64, IpAddr>,
+    partitioned: BTreeSet<(u64, u64)>,
 }
 
-impl Wires {
+impl Links {
     const fn new() -> Self {
         Self {
-            ends: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            addresses: BTreeMap::new(),
+            partitioned: BTreeSet::new(),
         }
     }
 }
 
-pub fn begin() {
-    WIRES.set(Wires::new());
+pub fn reset() {
+    LINKS.set(Links::new());
 }
 
 /// Registers a member's IP address.
-pub fn wire(member: MemberId, address: IpAddr) {
-    WIRES.with_borrow_mut(|wires| wires.ends.insert(member.0, address));
+pub fn register_address(member: MemberId, address: IpAddr) {
+    LINKS.with_borrow_mut(|links| links.addresses.insert(member.0, address));
 }
 
-pub fn others(address: IpAddr) -> Vec<IpAddr> {
-    WIRES.with_borrow(|wires| {
-        let others = wires.ends.values().copied();
+pub fn other_addresses(address: IpAddr) -> Vec<IpAddr> {
+    LINKS.with_borrow(|links| {
+        let others = links.addresses.values().copied();
         others.filter(|other| *other != address).collect()
     })
 }
 
 /// Partitions the given directions in turmoil, which also affects open connections. Returns true,
 /// so the caller does not need to filter messages.
-pub fn cut(ways: &BTreeSet<(u64, u64)>) -> bool {
-    WIRES.with_borrow_mut(|wires| {
-        for way in ways {
-            if let Some((from, to)) = wires.of(*way) {
+pub fn cut(directions: &BTreeSet<(u64, u64)>) -> bool {
+    LINKS.with_borrow_mut(|links| {
+        for direction in directions {
+            if let Some((from, to)) = links.endpoints(*direction) {
                 turmoil::partition_oneway(from, to);
-                wires.cut.insert(*way);
+                links.partitioned.insert(*direction);
             }
         }
     });
@@ -94,23 +96,23 @@ pub fn cut(ways: &BTreeSet<(u64, u64)>) -> bool {
 }
 
 pub fn heal() {
-    WIRES.with_borrow_mut(|wires| {
-        for way in std::mem::take(&mut wires.cut) {
-            if let Some((from, to)) = wires.of(way) {
+    LINKS.with_borrow_mut(|links| {
+        for direction in std::mem::take(&mut links.partitioned) {
+            if let Some((from, to)) = links.endpoints(direction) {
                 turmoil::repair_oneway(from, to);
             }
         }
     });
 }
 
-impl Wires {
-    fn of(&self, (from, to): (u64, u64)) -> Option<(IpAddr, IpAddr)> {
-        Some((*self.ends.get(&from)?, *self.ends.get(&to)?))
+impl Links {
+    fn endpoints(&self, (from, to): (u64, u64)) -> Option<(IpAddr, IpAddr)> {
+        Some((*self.addresses.get(&from)?, *self.addresses.get(&to)?))
     }
 }
 
 pub async fn free_address(number: u64) -> SocketAddr {
-    let last = u8::try_from(number).expect("few hosts come in a run");
+    let last = u8::try_from(number).expect("a run has fewer than 256 hosts");
     SocketAddr::new(Ipv4Addr::new(192, 168, 1, last).into(), PORT)
 }
 
@@ -122,12 +124,12 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
 /// Creates a directory in `/dev/shm` if that exists, because syncs are free there.
 pub fn empty_dir() -> TempDir {
     let memory = Path::new("/dev/shm");
-    let made = if memory.is_dir() {
+    let created = if memory.is_dir() {
         TempDir::new_in(memory)
     } else {
         TempDir::new()
     };
-    made.expect("a directory")
+    created.expect("a directory")
 }
 
 pub struct Clock {
@@ -139,13 +141,13 @@ pub fn clock(member: MemberId) -> Clock {
 }
 
 impl HostClock for Clock {
-    fn now(&self) -> Moment {
+    fn now(&self) -> ClockReading {
         let ahead_ms = self.member * SKEW_MS;
         let boottime_ms = now_ms() + ahead_ms;
-        Moment {
+        ClockReading {
             boot_id: format!("boot of {}", self.member),
             boottime_ms,
-            wall_ms: BEGAN_MS.saturating_add_unsigned(boottime_ms),
+            wall_ms: START_WALL_MS.saturating_add_unsigned(boottime_ms),
         }
     }
 }

@@ -3,7 +3,9 @@
 
 use std::time::{Duration, SystemTime};
 
-pub use crate::helpers::{CLUSTER, LATE, StubHost, TIMING, client, eventually, token};
+pub use crate::helpers::{
+    CLUSTER, StubHost, TIMING, WAIT_TIMEOUT, admin_call, create_token, eventually,
+};
 
 /// Returns a fixed time. The replay suite has no TLS, so certificate validity does not matter.
 pub fn wall_now() -> SystemTime {

@@ -26,6 +26,8 @@
 
 pub mod clock;
 pub mod http_client;
+// These harnesses bind real sockets, which a member cannot use under `replay`.
+#[cfg(not(feature = "replay"))]
 pub mod in_process;
 pub mod simulation;
 pub mod stage;
