@@ -1,4 +1,5 @@
-//! The reference node's routes for counting data, and the faults that lose data. aegis-updates
+//! The routes that count stored documents and keys in the reference node, a small database that the
+//! tests update. This file also implements the injected faults that lose documents. aegis-updates
 //! compares the counts before and after an update to detect a loss.
 //!
 //! The routes return 404 unless the data directory contains `documents/items`, a text file with one
@@ -15,7 +16,9 @@ use serde_json::{Value, json};
 use crate::fault::Fault;
 use crate::node::Node;
 
-/// The first line of a file that only a release with `compresses-documents` can read.
+/// Marks the documents file as compressed. A release built with `Fault::CompressesDocuments` adds
+/// this first line at startup. Other releases then see no documents, which simulates data loss
+/// after a rollback.
 const COMPRESSED_MARKER: &str = "#compressed\n";
 
 fn documents_path(data_dir: &Path) -> PathBuf {

@@ -1,4 +1,7 @@
-//! The operator's actions that fill a cluster with state.
+//! Runs the CLI commands that fill a test cluster with state: members, tokens, releases and plans.
+//! The compatibility tests then check that the current build can read that state.
+//!
+//! A plan describes one rolling update, or "roll".
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -10,12 +13,16 @@ use serde_json::Value;
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, address};
 
+/// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
+/// a quorum loss pause the plan instead of rolling it back.
 const FAST: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
-/// The version that the open plan installs, and the one that it replaces.
+/// The version that `start_roll` installs.
 pub const NEW_VERSION: &str = "1.3.0";
+/// The version that the databases run after `add_history`.
 pub const OLD_VERSION: &str = "1.1.0";
 
-/// Writes a release of the fixture database, and returns its digest.
+/// Writes a release binary to `path`, and returns its digest. The binary is the `fixture-database`
+/// example with `version` appended, so each version has its own digest.
 fn mint(cluster: &Cluster, version: &str, path: &Path) -> Digest {
     let example = Path::new(CURRENT_BUILD).with_file_name("examples/fixture-database");
     let stripped = cluster.path("stripped");
@@ -59,7 +66,8 @@ pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
     plan["id"].as_str().unwrap().to_owned()
 }
 
-/// Retries while a gate blocks the plan, as one does shortly after an election.
+/// Executes the plan. Retries while a safety check blocks it, as one does shortly after an
+/// election.
 async fn execute(cluster: &Cluster, plan: &str) {
     let execute = format!("plan execute {plan} --yes");
     let attempt = async || {
@@ -73,6 +81,7 @@ async fn execute(cluster: &Cluster, plan: &str) {
     cluster.wait_for(&execute, attempt).await;
 }
 
+/// Creates and executes a plan, and waits until it has `status`.
 async fn roll(cluster: &Cluster, release: &str, status: &str) {
     let plan = create_plan(cluster, &format!("{release} --drain-grace 100ms")).await;
     execute(cluster, &plan).await;
@@ -113,7 +122,8 @@ pub async fn form(cluster: &mut Cluster) {
     cluster.wait_for("all members vote", all_vote).await;
 }
 
-/// Creates tokens, and a plan in every status that is not live. Ends on [`OLD_VERSION`].
+/// Creates tokens, and one plan each that is completed, rolled back, failed, cancelled and pending.
+/// Ends on [`OLD_VERSION`].
 pub async fn add_history(cluster: &Cluster) {
     save_output(
         cluster,
@@ -134,6 +144,7 @@ pub async fn add_history(cluster: &Cluster) {
     let bad = publish(cluster, "1.2.0-bad") + " --verify-deadline 2s";
     roll(cluster, &bad, "RolledBack").await;
     let corrupt = publish(cluster, "1.2.1");
+    // Overwrite the published file, so that its digest no longer matches and the plan fails.
     mint(cluster, "another file", &cluster.path("origin/1.2.1"));
     roll(cluster, &corrupt, "Failed").await;
     let cancelled = create_plan(cluster, &publish(cluster, "1.2.2")).await;
@@ -143,7 +154,8 @@ pub async fn add_history(cluster: &Cluster) {
     create_plan(cluster, &publish(cluster, "1.2.3")).await;
 }
 
-/// Adds what stored format 2 introduced. From here on, plans need a signed release and an approval.
+/// Uses the features that version 2 of the on-disk format introduced (see `docs/compatibility.md`).
+/// From here on, plans need a signed release and an approval.
 pub async fn add_format_2_features(cluster: &Cluster) {
     publish(cluster, NEW_VERSION);
     for command in [

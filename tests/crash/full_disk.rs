@@ -81,7 +81,7 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
         Ok(()) if installed == "new" => "fitted",
         Ok(()) => {
             return Err(format!(
-                "it says that it is done, and {installed} is installed"
+                "success was reported, but {installed} is installed"
             ));
         }
         Err(_) => "refused",

@@ -26,7 +26,7 @@ pub async fn start_plan(cluster: &Cluster, release: &Release, url: &str, node: &
     let mut body = scenarios::plan_body(cluster, release, url, OnNodeFailure::RollbackNode);
     body["nodes"] = json!([node]);
     // Retry, because the cluster may have no quorum while members are being killed.
-    wait_for(WAIT_TIMEOUT, "the plan is begun", async || {
+    wait_for(WAIT_TIMEOUT, "the plan starts", async || {
         let key = format!("create-{}", release.version);
         cluster.api.start_plan(&body, &key).await.ok()
     })

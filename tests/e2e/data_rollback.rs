@@ -48,7 +48,7 @@ async fn write(cluster: &Cluster, key: &str) {
     for host in 0..3 {
         let body = json!({ "key": key, "value": key });
         let to = address(cluster, host);
-        wait_for(WAIT_TIMEOUT, "a write is taken", async || {
+        wait_for(WAIT_TIMEOUT, "a write succeeds", async || {
             let response = request("POST", &to, "/api/v1/kv/keys", Some(&body))
                 .await
                 .ok()?;

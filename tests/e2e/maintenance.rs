@@ -90,7 +90,7 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
 /// has reported that it is waiting.
 async fn spawn_blocked_can_stop(cluster: &Cluster, node: &str) -> Child {
     let can_stop = ["cluster", "can-stop", node];
-    wait_until(WAIT_TIMEOUT, "it says no", async || {
+    wait_until(WAIT_TIMEOUT, "can-stop refuses", async || {
         run_cli(cluster, "n1", &can_stop).await.status.code() == Some(3)
     })
     .await;

@@ -125,7 +125,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     resume_daemons(&mut cluster, &others, mode).await;
     let calls = callers.finish().await;
     println!(
-        "{mode:?}, {outage:?}: the database in hand served {served:?} after the loss, which lasted {:?}",
+        "{mode:?}, {outage:?}: the database being updated served {served:?} after the loss, which lasted {:?}",
         restored - lost
     );
 
@@ -238,7 +238,7 @@ pub async fn wait_for_ready_status(
     within: Duration,
 ) {
     let probe = cluster.host(name).unwrap().ports.probes.address();
-    wait_until(within, &format!("{name} says {ready}"), async || {
+    wait_until(within, &format!("{name} reports {ready}"), async || {
         let response = http_client::get(&probe, "/ready", WAIT_TIMEOUT).await;
         matches!(response, Ok((status, _)) if status == ready)
     })

@@ -1,4 +1,4 @@
-//! Tests one roll under load, with the same checks as the demo.
+//! Tests one rolling update under client load, with the checks that `cargo xtask demo` runs.
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::verdict::check_all;
@@ -10,8 +10,8 @@ async fn roll_under_load_fails_no_request() {
     let result = scenarios::roll(&mut cluster, &Recipe::healthy("1.1.0"))
         .await
         .unwrap();
-    // Ignore the request rate and the observer's scan gaps, which depend on the machine's other
-    // load.
+    // Ignore two checks that depend on how busy the machine is. `load` checks the request rate.
+    // `observer` checks that the test scanned the process list often enough.
     let bad: Vec<_> = check_all(&result.result)
         .into_iter()
         .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.name))

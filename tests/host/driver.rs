@@ -124,7 +124,7 @@ impl Inner {
         if recorded != Some(effect) {
             let name = effect.name();
             self.violations.push(format!(
-                "{when} {name} the ledger on disk says {recorded:?}"
+                "{when} {name} the ledger on disk records {recorded:?}"
             ));
         }
     }

@@ -1,6 +1,9 @@
-//! Observes the first word of `status` for every verdict.
+//! Records the first word that the `status` command prints for each verdict, the API's one-word
+//! summary of the cluster's condition. Scripts may depend on that word. The result is a `Manifest`,
+//! a list of interface items that is compared between releases.
 //!
-//! A real cluster is slow to bring into each state, so a stub server returns a real summary with the verdict replaced.
+//! A real cluster is slow to bring into each state, so a stub server returns a real summary with
+//! the verdict replaced.
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::net::UnixListener;
@@ -14,13 +17,15 @@ use crate::openapi;
 pub fn observe(host: &Host) -> Manifest {
     let mut manifest = Manifest::default();
     let (status, summary) = host.request("GET", "/api/v1/updates/summary", "");
-    // This release has no verdicts.
+    // The binary under test may be an older release without the summary route. It has no verdicts
+    // to record.
     if status == 404 {
         return manifest;
     }
     let mut summary: Value = serde_json::from_str(&summary).unwrap();
     let mut routes = openapi::routes(&crate::openapi_document(host));
     let properties = routes.item("GET summary response.verdict").iter();
+    // A manifest lists each allowed value of an enum as `=VALUE`.
     for verdict in properties.filter_map(|property| property.strip_prefix('=')) {
         summary["verdict"] = verdict.into();
         let listener = UnixListener::bind(host.path(verdict)).unwrap();

@@ -57,7 +57,7 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
             }
             return match remaining_problem(world) {
                 Some(remaining_problem) => Err(format!(
-                    "{remaining_problem}, and nothing is said of it; {transcript:?}"
+                    "{remaining_problem}, but it is not reported; {transcript:?}"
                 )),
                 None => Ok(transcript.len() / 2),
             };
@@ -99,9 +99,9 @@ fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
         leader.is_some_and(|leader| world.view(leader).is_leader)
     };
     if !world.run_until(60_000, leads) {
-        return Err("nobody leads".to_owned());
+        return Err("there is no leader".to_owned());
     }
-    let leader = world.log.leader.ok_or("nobody leads")?;
+    let leader = world.log.leader.ok_or("there is no leader")?;
     Ok(explain(&world.member(leader).state, &world.view(leader)))
 }
 

@@ -23,7 +23,8 @@ use crate::encoding::decode;
 use crate::fatal::Fatal;
 use crate::types::{EntryRecord, LogId, LogIdRecord, Vote, VoteRecord};
 
-/// The shared core of an open store. The report number methods are in `store::reports`.
+/// The shared core of an open store. `store::reports` adds the methods for report numbers, the
+/// counters that let peers detect a store that was restored from an old copy.
 pub(crate) struct Disk {
     pub(super) database: Arc<Database>,
     pub(super) wal: Wal,
@@ -32,14 +33,15 @@ pub(crate) struct Disk {
     pub(super) identity: Identity,
     pub(super) snapshot_dir: PathBuf,
     pub(super) bounds: Mutex<LogBounds>,
+    /// A cache of the newest log entries.
     tail: Mutex<Tail>,
     pub(super) vote: Mutex<Option<Vote>>,
     /// The current Raft snapshot, which is sent to members that are too far behind.
     pub(super) snapshot: Mutex<Option<SnapshotPointer>>,
     /// The bytes appended to the log since the last snapshot build started.
     pub(super) log_bytes: AtomicU64,
-    /// A copy of `AppliedRow::member_id_max` for the listener, which must not wait for the state
-    /// machine.
+    /// A copy of `AppliedRow::member_id_max`. The server that accepts peer connections uses it to
+    /// recognize removed members, and must not wait for the state machine.
     member_id_max: AtomicU64,
     /// The index of the last applied entry whose batch has been written.
     applied: watch::Sender<Option<u64>>,
@@ -104,6 +106,7 @@ impl Disk {
         bounds.last.or(bounds.purged)
     }
 
+    /// Locks the cache of the newest log entries.
     pub(super) fn tail(&self) -> MutexGuard<'_, Tail> {
         self.tail.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -173,19 +176,26 @@ impl Disk {
         self.member_id_max.load(Ordering::Acquire)
     }
 
-    /// Returns the last append that shows that the cluster was making progress.
+    /// Returns the append since which the log has been idle. A new leader measures an outage from
+    /// it.
+    ///
+    /// The entries that start a term do not reset the idle time: the blank entry never counts, and
+    /// the first application entry counts only once it is applied.
     pub(crate) fn idle_since(&self) -> Option<AppendTime> {
         let applied = *self.applied.borrow();
         self.append_times().idle_since(applied).cloned()
     }
 
-    /// Returns the append from `idle_since`, followed by up to two later elections.
+    /// Returns the times at which a quorum is known to have existed: the append from `idle_since`,
+    /// and any elections after it. Winning an election takes a quorum, even if the winner then
+    /// crashes. The store remembers only the last two elections.
     pub(crate) fn quorum_evidence(&self) -> Vec<AppendTime> {
         let applied = *self.applied.borrow();
         self.append_times().quorum_evidence(applied)
     }
 
-    /// Returns up to `limit` journal rows with `from <= key < to`.
+    /// Returns up to `limit` key-value pairs with `from <= key < to` from the journal, the column
+    /// family that holds the application's audit log.
     pub(crate) fn journal(
         &self,
         from: &[u8],

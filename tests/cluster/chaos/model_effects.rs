@@ -257,7 +257,7 @@ fn swap(
         return Ok(EffectOutput::Nothing);
     }
     if host.prepared != Some(digest) {
-        let why = "no verified file lies beside the install path";
+        let why = "no verified binary is next to the install path";
         return Err(Failure::new(FailureKind::Transient, why));
     }
     if not_after_ms.is_some_and(|end| now_ms() > end) {

@@ -278,7 +278,7 @@ async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
                 .collect();
             told.join("; ")
         }
-        other => format!("explain says {other:?}"),
+        other => format!("explain reports {other:?}"),
     }
 }
 

@@ -26,7 +26,7 @@ pub fn gap_us(responses: &[ResponseRecord], old: &str, new: &str) -> Result<u64,
     };
     let last = served_by(old).max_by_key(|entry| entry.received_us);
     let first = served_by(new).min_by_key(|entry| entry.sent_us);
-    let (last, first) = last.zip(first).ok_or("one of them served nobody")?;
+    let (last, first) = last.zip(first).ok_or("a release served no request")?;
     let gap = first.sent_us.checked_sub(last.received_us);
     gap.ok_or_else(|| format!("both served at once: {last:?} after {first:?}"))
 }

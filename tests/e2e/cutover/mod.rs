@@ -195,7 +195,7 @@ async fn cut_over(
     let gap_ms = checks::gap_us(responses, old, new).unwrap() / 1_000;
     let outcomes = checks::session_outcomes(responses, old).unwrap();
     let answers = responses.len();
-    println!("{old} to {new}: {answers} answers, nobody served for {gap_ms} ms, {outcomes:?}");
+    println!("{old} to {new}: {answers} responses, no service for {gap_ms} ms, {outcomes:?}");
     outcomes
 }
 

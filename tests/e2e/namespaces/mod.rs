@@ -205,7 +205,7 @@ fn rollback_violations(trace: &Trace) -> Vec<String> {
         }
         _ => false,
     });
-    let messages = backward.map(|record| format!("went back: {:?}", record.fact));
+    let messages = backward.map(|record| format!("rolled back: {:?}", record.fact));
     messages.collect()
 }
 

@@ -1,6 +1,8 @@
-//! Starts the plan of a fault-injection round with two required approvals. The creator tries to
-//! execute the plan before each approval. If the cluster allowed that, the checks of the round's
-//! trace would report it.
+//! Starts a plan that needs two approvals, for a round (one rolling update with an injected fault).
+//! The approvals are required by a scope, a named group of nodes with its own approvers.
+//!
+//! The creator tries to execute the plan before each approval. If the cluster allowed that, the
+//! invariant checks would find it in the trace, the recorded events of the round.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_testbed::cluster::Cluster;
@@ -41,7 +43,9 @@ pub async fn start_approved_plan(
         format!("/plans/{plan}/approvals"),
     );
     for (signer, name) in signers.iter().zip(&names) {
-        // The results of these two requests are checked through the journal.
+        // The responses are ignored, because the invariant checks read the outcome from the journal
+        // (the audit log). The approver's name is unique to this plan, so it also serves as the
+        // idempotency key. The two requests can share it because each token has its own keys.
         let _ = api.post("/execute", &execute, name, WAIT_TIMEOUT).await;
         // A new plan is at revision 1.
         let approval = signer.sign_approval(cluster, plan, 1, release).await;
@@ -50,6 +54,7 @@ pub async fn start_approved_plan(
             .post(&path, &approval, name, WAIT_TIMEOUT)
             .await;
     }
+    // Reusing `key` returns the plan created above, which is then executed.
     api.start_plan(body, key).await.unwrap()
 }
 

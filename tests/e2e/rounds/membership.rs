@@ -29,7 +29,10 @@ const STORAGE_EXIT: &str = "exit status: 70";
 /// Joins the extra host, and waits until its daemon responds. The cluster adds it later, when no
 /// node is being updated.
 pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
-    let extra_host = test_cluster.extra_host.take().ok_or("nobody was invited")?;
+    let extra_host = test_cluster
+        .extra_host
+        .take()
+        .ok_or("no extra host exists")?;
     test_cluster.cluster.hosts.push(extra_host);
     join(test_cluster, EXTRA_HOST).await?;
     test_cluster.start(EXTRA_HOST).await;
@@ -40,7 +43,7 @@ pub async fn add_extra_host(test_cluster: &mut FaultCluster) -> Result<(), Strin
 pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), String> {
     let became_learner = retry_until_ok(async || {
         let learners = count_members(test_cluster, "learners").await?;
-        let message = format!("{EXTRA_HOST} was not taken in: {learners} learners");
+        let message = format!("{EXTRA_HOST} was not admitted: {learners} learners");
         (learners == 1).then_some(()).ok_or(message)
     });
     became_learner.await?;
@@ -125,7 +128,7 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     let text = fs::read_to_string(&log).unwrap_or_default();
     let text = text.get(log_offset..).unwrap_or_default();
     if !text.contains(NOT_A_MEMBER) {
-        return Err(format!("{name} was not told that it is no member"));
+        return Err(format!("{name} was not notified of its removal"));
     }
     let host = test_cluster.cluster.host_mut(name).unwrap();
     if let Some(ended) = host.unexpected_exit() {
@@ -142,7 +145,10 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     if let Ok(response) = request.await
         && response.status.is_success()
     {
-        return Err(format!("{name} is no member, and said {}", response.body));
+        return Err(format!(
+            "{name} was removed, but returned {}",
+            response.body
+        ));
     }
     retry_until_ok(async || {
         journal.fetch_new().await.map_err(|why| why.to_string())?;
@@ -191,7 +197,7 @@ async fn rejoin(
     wait_for_api(test_cluster, name).await?;
     let became_voter = retry_until_ok(async || {
         let voters = count_members(test_cluster, "voters").await?;
-        let message = format!("{name} joined anew, and {voters} vote");
+        let message = format!("{name} rejoined, but there are {voters} voters");
         (voters == test_cluster.cluster.hosts.len())
             .then_some(())
             .ok_or(message)

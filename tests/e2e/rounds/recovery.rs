@@ -20,7 +20,7 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
         if summary.verdict == Verdict::Ok {
             let node = summary.nodes.first();
             let version = node.and_then(|node| node.version.clone());
-            return version.ok_or_else(|| "no node says its version".to_owned());
+            return version.ok_or_else(|| "no node reports its version".to_owned());
         }
         let operator_waits = summary.waits.iter();
         let mut operator_waits = operator_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);

@@ -1,8 +1,8 @@
 //! Copies files and directories with their metadata, for a data-directory copy.
 //!
-//! The contents are written with throttling, because the Raft store may be on the same disk. The
-//! daemon exits if its store stalls, and would then restart the copy from the beginning while the
-//! database is down.
+//! `copy::copy_cancellable` throttles the writes of file contents, because the Raft store may be on
+//! the same disk. The daemon exits if its store stalls, and would then restart the copy from the
+//! beginning while the database is down.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -49,6 +49,7 @@ pub async fn copy_entries(
         copy_metadata(&entries, to, lock).await
     };
     let result = timeout(time_limit, work).await;
+    // `cp` is no longer running, so clear its recorded process group.
     lock.record_child(None).await?;
     result.map_err(|_| DataCopyError::TimedOut(time_limit))?
 }
@@ -73,7 +74,8 @@ fn copy_contents(entries: &[PathBuf], to: &Path, keep_going: &AtomicBool) -> Res
 
 /// Copies owners, attributes, timestamps and links with `cp`, without touching file contents.
 ///
-/// `cp` shares the executor lock, so if this daemon dies, the next one kills `cp` before it acts.
+/// `cp` shares the executor lock, the file lock that lets only one daemon modify this host. If this
+/// daemon dies, the next one finds the lock held and kills `cp` before doing any work.
 async fn copy_metadata(
     entries: &[PathBuf],
     to: &Path,
@@ -88,6 +90,7 @@ async fn copy_metadata(
         .arg("--")
         .args(entries)
         .env("LC_ALL", "C")
+        // `cp` never reads its input. Passing the lock file here makes it inherit the lock.
         .stdin(lock.for_child().map_err(failed)?)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())

@@ -35,7 +35,8 @@ const SCHEME: &str = "token";
 /// too slow, body too large, rate limited, internal error and no quorum.
 const COMMON_ERROR_STATUSES: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503];
 const PROBLEM: SchemaRef = SchemaRef::of::<Problem>();
-/// The schema of each path parameter.
+/// The schema of each path parameter. Token IDs and scope names have the same syntax as node names,
+/// so they share the `NodeName` schema.
 const PATH_PARAMETERS: [(&str, SchemaRef); 10] = [
     ("id", SchemaRef::of::<PlanId>()),
     ("node", SchemaRef::of::<NodeName>()),
@@ -192,6 +193,7 @@ fn describe_operation(route: &Route, schemas: &Schemas) -> Operation {
 /// write (409, 422), a stale revision in `If-Match` or the body (412), and a state snapshot in
 /// progress (423).
 fn error_statuses(route: &Route) -> &'static [u16] {
+    // Whether `other` is the POST route on the same path as `route`.
     let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
@@ -265,6 +267,7 @@ fn parameters(route: &Route) -> Vec<Parameter> {
     };
     header("X-Request-Id", text());
     if route.response.media_type == EVENTS {
+        // An event ID is a position in the journal: `LOG_INDEX.ORDINAL`.
         let place = "^[0-9]{1,15}\\.[0-9]{1,5}$";
         header("Last-Event-ID", text().pattern(Some(place)));
     }
@@ -281,6 +284,8 @@ fn parameters(route: &Route) -> Vec<Parameter> {
     parameters
 }
 
+/// Describes a parameter. `place` is its location: the path, the query or a header. Only path
+/// parameters are required.
 fn parameter(name: &str, place: ParameterIn, schema: RefOr<Schema>) -> Parameter {
     let required = match place {
         ParameterIn::Path => Required::True,

@@ -1,10 +1,14 @@
-//! Checks that an outage within `quorum_loss_grace` causes no rollback (I22). When the log records
-//! a quorum loss, there must be a recent gap of about that length between two commits.
+//! Checks that the cluster records a quorum loss only after a real outage: there must be a recent
+//! gap between two commits of about `quorum_loss_grace` or more.
+//!
+//! This is one part of invariant I22 (`docs/internals/invariants.md`), which says that a shorter
+//! outage must not disturb an update.
 
 use aegis_updates_testbed::rules::quorum_loss;
 
-/// The log measures an outage from an entry's append to its commit, and earlier entries may commit
-/// within that time. This is the allowance for them.
+/// How much shorter than the grace period the longest gap may be. The cluster measures an outage
+/// from an entry's append to its commit. Earlier entries may commit within that time, so the gap
+/// between commits can be shorter than the outage that the cluster measured.
 const SLACK_MS: u64 = 2_000;
 /// How long a gap is remembered. A quorum loss is recorded by later entries, after an election or
 /// two.

@@ -2,6 +2,9 @@
 //! commit, and then checks the invariants. It sees more than any member can, and changes no
 //! member's state.
 //!
+//! The world is the simulator that runs the members and hosts, and calls the oracle. The ground
+//! truth is its record of what really happened on each host, which the code under test cannot see.
+//!
 //! `docs/internals/invariants.md` defines the numbered invariants. A slot is a node's right to be
 //! down, a permit is a host's short lease for one disruptive step, and a generation numbers the
 //! leader's instructions to a node. Fields that end in `run_ms` use the replicated clock for
@@ -136,6 +139,7 @@ pub struct Oracle {
     removed: Vec<MemberId>,
     /// A member whose slot an operator released since the world last asked.
     slot_released: Option<MemberId>,
+    /// The last plan that finished since the world last asked.
     plan_ended: Option<PlanId>,
     pub journal: Vec<Record>,
     /// Nodes that an earlier plan had left out of service when the newest plan started.
@@ -235,6 +239,7 @@ impl Oracle {
             let message = format!("entry {} {}: {detail}", position.index, command.name());
             self.record_violation(invariant, message);
         }
+        // I8: a node's generation never decreases.
         let nodes = self.state.nodes.iter();
         let nodes = nodes.map(|(name, node)| (name, node.generation));
         if let Err(detail) = at_most_once::check_generations_increase(&mut self.generations, nodes)
@@ -319,6 +324,7 @@ impl Oracle {
         self.slot_released.take()
     }
 
+    /// Returns the last plan that finished, and clears it so that it is reported only once.
     pub fn plan_ended(&mut self) -> Option<PlanId> {
         std::mem::take(&mut self.plan_ended)
     }
@@ -346,7 +352,8 @@ impl Oracle {
         }
     }
 
-    /// Checks I22 for a permit, given how long ago a quorum last acknowledged the leader.
+    /// Checks I22: no permit is accepted without a quorum. `quorum_age_ms` is how long ago a quorum
+    /// last acknowledged the leader.
     pub fn check_permit_quorum(&mut self, quorum_age_ms: u64) {
         if let Err(detail) = invariants::outage_tolerance::check_quorum_ack_age(quorum_age_ms) {
             self.record_violation("I22", detail);

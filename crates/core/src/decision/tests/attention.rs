@@ -1,6 +1,6 @@
 //! Tests of the explanations and suggested commands that `explain` gives an operator.
 //!
-//! In the fixture, node 2 is named `n2`, and `n1` is the leader. A plan is in progress unless a
+//! In the fixture, node 2 is named `n2`, and node 1 is the leader. A plan is in progress unless a
 //! test changes its status. The code `host_silent` means that a host is unreachable.
 
 use super::fixture::{Fixture, name};

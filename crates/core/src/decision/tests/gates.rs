@@ -4,7 +4,7 @@
 //! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
 //! the limit on how many nodes may be out of service at once. The `outsiders` check blocks an
 //! update while another node is unhealthy or unknown. In the fixture, node 2 is named `n2`, and
-//! `n1` is the leader.
+//! node 1 is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::duration::Millis;

@@ -2,8 +2,7 @@
 //!
 //! A *grant* is the leader's decision to let one node be disrupted. A *permit* is a short lease
 //! that a host needs from the leader before it drains or restarts its database. A *gate* is a
-//! safety check that must pass before a node is disrupted. In the fixture, node 2 is named `n2`,
-//! and `n1` is the leader.
+//! safety check that must pass before a node is disrupted. In the fixture, node 1 is the leader.
 
 use super::fixture::{Fixture, name};
 use crate::base::limits::CACHE_BARRIER_MAX;

@@ -1,8 +1,8 @@
 //! Tests of database quorum loss, and of nodes that stay unhealthy or unreachable.
 //!
-//! In the fixture, node 2 is named `n2`, and `n1` is the leader. A *slot* is a node's share of the
-//! limit on how many nodes may be out of service at once. The *notice* is the time that an operator
-//! has to intervene before a loss of quorum rolls back every node.
+//! In the fixture, node 2 is named `n2`, and node 1 is the leader. A *slot* is a node's share of
+//! the limit on how many nodes may be out of service at once. The *notice* is the time that an
+//! operator has to intervene before a loss of quorum rolls back every node.
 
 use super::fixture::{Fixture, GRACE_MS, name};
 use crate::base::duration::Millis;

@@ -2,7 +2,7 @@
 //!
 //! A *grant* is the leader's decision to let one node be disrupted. A *gate* is a safety check that
 //! must pass before a node is disrupted. A *slot* is a node's share of the limit on how many nodes
-//! may be out of service at once. In the fixture, node 2 is named `n2`, and `n1` is the leader.
+//! may be out of service at once. In the fixture, node 2 is named `n2`, and node 1 is the leader.
 
 use super::fixture::Fixture;
 use crate::base::ids::PlanId;

@@ -3,9 +3,8 @@
 //!
 //! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
 //! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
-//! its database. A *revert* returns a node to rotation on its unchanged binary. `rollback(true)` is
-//! a rollback that was granted because the node was unhealthy, and `rollback(false)` is an ordinary
-//! one.
+//! its database. A *revert* returns a node to rotation on its unchanged binary. The `false` in
+//! `rollback(false)` means that the node was healthy when the rollback was granted.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;

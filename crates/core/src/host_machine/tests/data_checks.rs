@@ -1,7 +1,6 @@
 //! Tests the order of the data checks' effects, and what a node with missing data may do.
 //!
-//! `rollback(true)` is a rollback that was granted because the node was unhealthy, and
-//! `rollback(false)` is an ordinary one.
+//! The `false` in `rollback(false)` means that the node was healthy when the rollback was granted.
 
 use super::harness::{Harness, rollback, stage, update};
 use crate::fleet::intent::Goal;

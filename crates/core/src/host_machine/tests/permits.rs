@@ -4,9 +4,8 @@
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
 //! database. A *generation* is the increasing number of an *intent*, the work that the leader
 //! assigns to a node. The *commit point* is the swap of the binary, after which only a rollback can
-//! undo an update. A *revert* returns a node to rotation on its unchanged binary. `rollback(true)`
-//! is a rollback that was granted because the node was unhealthy, and `rollback(false)` is an
-//! ordinary one.
+//! undo an update. A *revert* returns a node to rotation on its unchanged binary. The `true` in
+//! `rollback(true)` means that the node was unhealthy when the rollback was granted.
 
 use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};

@@ -1,10 +1,10 @@
 //! A randomized test that combines crashes, reboots, isolation, rejected permits, unhealthy
-//! binaries, failing effects and new generations. When the faults stop, the node must return to
+//! binaries, failing effects and new intents. When the faults stop, the node must return to
 //! rotation.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. A *generation* is the increasing number of an *intent*, the work that the leader
-//! assigns to a node. A host is *isolated* if it has seen no Raft commit for some time.
+//! database. An *intent* is the work that the leader assigns to a node. `contact = false` isolates
+//! the host from the cluster.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::base::digest::Digest;

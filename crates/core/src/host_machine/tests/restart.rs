@@ -2,8 +2,8 @@
 //! the old process, and restart plans.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. `rollback(true)` is a rollback that was granted because the node was unhealthy, and
-//! `rollback(false)` is an ordinary one.
+//! database. The `true` in `rollback(true)` means that the node was unhealthy when the rollback was
+//! granted.
 
 use super::harness::{Harness, new, old, rollback, update};
 use crate::base::failure::Class;

@@ -1,9 +1,8 @@
 //! Tests failures during a revert, which returns a node to rotation unchanged. A failing effect is
 //! retried a few times, the answer is reported anyway, and cleanup finishes later.
 //!
-//! An *answer* is the result that the host reports for its assigned work. `rollback(true)` is a
-//! rollback that was granted because the node was unhealthy, and `rollback(false)` is an ordinary
-//! one.
+//! An *answer* is the result that the host reports for its assigned work. The `true` in
+//! `rollback(true)` means that the node was unhealthy when the rollback was granted.
 
 use super::harness::{Harness, new, rollback, update};
 use crate::base::limits::RECONNECT_GRACE;

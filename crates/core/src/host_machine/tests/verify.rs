@@ -1,9 +1,10 @@
 //! Tests the `Verifying`, `Rejoining` and `Soaking` steps: what passes, what fails, and exactly
 //! when.
 //!
-//! To *soak* is to stay healthy in rotation for a set time after the restart. `rollback(true)` is a
-//! rollback that was granted because the node was unhealthy, and `rollback(false)` is an ordinary
-//! one.
+//! To *soak* is to stay healthy in rotation for a set time after the restart. An *intent* is the
+//! work that the leader assigns to a node. The *ledger* is the host's durable record of its
+//! progress on that work. The `false` in `rollback(false)` means that the node was healthy when the
+//! rollback was granted.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +42,7 @@ fn late_wrong_version_fails_as_version_mismatch() {
     while rig.host.ledger.step() != Some(Step::Verifying) {
         rig.run_for(250);
     }
-    let since_ms = rig.host.ledger.work.as_ref().expect("its work").since_ms;
+    let since_ms = rig.host.ledger.work.as_ref().expect("active work").since_ms;
     let ends_ms = since_ms + Harness::deadlines().verify.0;
     while rig.now.ms + 500 < ends_ms {
         rig.run_for(250);
@@ -67,7 +68,7 @@ fn extended_timeout_applies_to_running_update() {
             rig.run_for(250);
         }
         if longer {
-            let intent = rig.applied.intent.as_mut().expect("its intent");
+            let intent = rig.applied.intent.as_mut().expect("an intent");
             intent.deadlines.verify = Millis::seconds(60);
         }
         rig.run_for(Harness::deadlines().verify.0 + 5_000);
@@ -155,7 +156,10 @@ fn unlisted_node_rejoins_on_its_own_health() {
         rig.run_for(250);
     }
     rig.run_for(9_000);
-    assert!(!rig.ready, "a peer may list it yet");
+    assert!(
+        !rig.ready,
+        "the node should still wait for a peer to list it"
+    );
     rig.run_for(2_000);
     assert!(
         rig.ready,
@@ -174,7 +178,7 @@ fn rollback_does_not_soak() {
     while !rig.entered_steps().contains(&Step::Soaking) {
         rig.run_for(250);
     }
-    let work = rig.host.ledger.work.as_ref().expect("its work");
+    let work = rig.host.ledger.work.as_ref().expect("active work");
     assert!(
         work.is_answered(),
         "a rollback should finish without soaking"

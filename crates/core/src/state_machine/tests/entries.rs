@@ -2,8 +2,10 @@
 //! terms, versions, clocks, outage detection, consistency checks and journal facts.
 //!
 //! Run time (`run_ms`) is the replicated clock that nearly stops without a quorum. A grant lets a
-//! plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A generation is the
-//! version of a node's desired state.
+//! plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit is the short
+//! lease that a host then needs to drain or restart its database. A generation is the version of a
+//! node's desired state. A Raft term is open once its leader has committed `OpenTerm`, and commands
+//! are rejected until then.
 
 use crate::access::principal::{Principal, Role};
 use crate::access::token::{Permission, Token};
@@ -147,7 +149,11 @@ fn key_quota_is_per_principal_and_exempts_stops() {
         full
     );
     let repeated = apply_submission(&mut log, &keyed_submission(greedy(), 1, clear()));
-    assert_eq!(repeated, Ok(Reply::Unchanged), "nothing was evicted");
+    assert_eq!(
+        repeated,
+        Ok(Reply::Unchanged),
+        "the stored key should not be evicted"
+    );
     apply_submission(&mut log, &keyed_submission(operator(), 0, clear())).unwrap();
     let plan = PLAN;
     let nodes = None;
@@ -173,6 +179,7 @@ fn key_quota_is_per_principal_and_exempts_stops() {
 
 #[test]
 fn token_limit_evicts_revoked_and_expired_tokens() {
+    // Here `grants` is the token's permission. It is unrelated to a plan's grants.
     let token = |number: usize, grants| Token {
         created: None,
         revocation: None,
@@ -284,8 +291,8 @@ fn journal_counts_every_fact() {
     assert_eq!(log.state.head.journal.count, before + 1 + recorded);
 }
 
-/// Entries that were queued together share one `RUN_STEP_MAX`, and `run_ms` is an entry's part of
-/// it.
+/// An entry advances run time by its `elapsed_ms`, up to `RUN_STEP_MAX`. `Submission::run_ms` is an
+/// optional lower cap, which the leader sets so that entries queued together share one step.
 #[test]
 fn run_time_step_is_capped() {
     let passed = |elapsed_ms, run_ms| {
@@ -407,7 +414,11 @@ fn consistency_check_detects_each_violation() {
         []
     );
     let mixed = violations_after(&|log| log.plan().status = Status::Completed);
-    assert_eq!(mixed.len(), 3, "none is updated");
+    assert_eq!(
+        mixed.len(),
+        3,
+        "each node that is not updated should be a violation"
+    );
     let done = violations_after(&|log| {
         log.plan().status = Status::Completed;
         for number in 1..=3 {

@@ -1,5 +1,9 @@
 //! Routes for scopes. A scope is a named group of nodes that is updated separately and can have its
 //! own approvers.
+//!
+//! Scope names have the same syntax as node names, so `node_name` parses them. The approval and
+//! rollback routes infer the plan from the scope. If no single plan fits, they return `NoPlanMeant`
+//! (409).
 
 use std::pin::pin;
 
@@ -44,6 +48,7 @@ async fn list(call: Call) -> Result<Scopes, Problem> {
     })
 }
 
+/// Returns the scope named in the path, and the cluster state that it was read from.
 async fn found(call: &Call) -> Result<(Scope, StateRead), Problem> {
     let scope = node_name(call.param("scope"))?;
     let reading = call.read().await?;
@@ -82,6 +87,7 @@ async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
 }
 
 async fn partitions(call: Call) -> Result<Partitions, Problem> {
+    // `begun` is the scope's most recently executed update.
     let (Scope { begun: plan, .. }, StateRead { state, .. }) = found(&call).await?;
     let mut records = Vec::new();
     if let Some(id) = plan {

@@ -14,7 +14,7 @@ pub fn check_drain_grace(ready_ago_ms: u64, grace: Millis) -> Result<(), String>
         Ok(())
     } else {
         Err(format!(
-            "its database was taken down only {ready_ago_ms} ms after it was last ready"
+            "its database was stopped only {ready_ago_ms} ms after it was last ready"
         ))
     }
 }

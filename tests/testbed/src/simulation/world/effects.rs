@@ -313,7 +313,7 @@ impl World {
         if host.prepared != Some(digest) {
             return Err(Failure::new(
                 FailureKind::Permanent,
-                "nothing lies beside the install path",
+                "no binary is next to the install path",
             ));
         }
         host.installed = Some(digest);
