@@ -128,7 +128,7 @@ pub enum PlanVerb {
         plan: String,
         /// Check to override: outsiders, previous_wave, window or snapshot
         ///
-        /// `outsiders` waits while another node is unhealthy or unknown. `check_earlier_zones` waits for
+        /// `outsiders` waits while another node is unhealthy or unknown. `previous_wave` waits for
         /// the earlier zones. `window` waits for the update window. `snapshot` waits for the
         /// backups of --snapshot.
         #[arg(value_name = "CHECK")]
