@@ -110,7 +110,8 @@ pub const LABELS: [(&str, Scenario); 76] = [
 ];
 
 /// The fail points that a normal run covers. `LABELS=all` adds the rest.
-const DEFAULT_LABELS: [&str; 11] = [
+const DEFAULT_LABELS: [&str; 12] = [
+    "log.truncate.written",
     "log.append.written",
     "image.adopt.synced",
     "image.install.marked",

@@ -22,7 +22,7 @@ async fn log_truncation_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-truncate");
     let labels = selected_labels(|scenario| scenario == Scenario::Truncated);
     if labels.is_empty() {
-        return tally.finish();
+        return println!("skipped: LABELS selects no fail point of this scenario");
     }
     let mut cluster = control::cluster().await;
     for (label, _) in labels {

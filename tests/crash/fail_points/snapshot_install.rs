@@ -26,7 +26,7 @@ async fn snapshot_install_recovers_from_each_fail_point() {
     let mut tally = Tally::new("fail-points-image");
     let labels = selected_labels(|scenario| scenario == Scenario::Behind);
     if labels.is_empty() {
-        return tally.finish();
+        return println!("skipped: LABELS selects no fail point of this scenario");
     }
     let mut cluster = control::cluster().await;
     let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
