@@ -16,7 +16,6 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, spec};
 use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
-use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -41,23 +40,6 @@ routes! {
     POST "/scopes/{scope}/cutovers" Operator "Roll a release to a scope's nodes (execute the new plan if it is Pending)" cut_over;
 }
 
-/// How a new plan relates to an earlier one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Origin {
-    New,
-    Continues,
-    Supersedes(PlanId),
-}
-
-impl Origin {
-    const fn superseded(self) -> Option<PlanId> {
-        match self {
-            Self::Supersedes(plan) => Some(plan),
-            Self::New | Self::Continues => None,
-        }
-    }
-}
-
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct Drain {
@@ -75,7 +57,7 @@ async fn drain(call: Call, Drain { ttl, strategy }: Drain) -> Result<StartedPlan
         strategy,
         ..CreatePlan::new(spec::Kind::Drain)
     };
-    start_plan(&call, body, Origin::New).await
+    start_plan(&call, body, None).await
 }
 
 async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
@@ -86,7 +68,7 @@ async fn continue_plan(call: Call) -> Result<StartedPlan, Problem> {
         let help = "only an update that has ended can be continued; to resume a paused plan, run `aegis-updates plan resume PLAN`";
         return Err(wrong_status(plan, "continue").help(help));
     }
-    start_plan(&call, CreatePlan::continuing(previous), Origin::Continues).await
+    start_plan(&call, CreatePlan::continuing(previous), None).await
 }
 
 async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
@@ -97,7 +79,7 @@ async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem>
     if check_can_supersede(&previous).is_err() && !is_repeated(&call, &state) {
         return Err(wrong_status(plan, "be superseded"));
     }
-    start_plan(&call, body.superseding(&previous), Origin::Supersedes(id)).await
+    start_plan(&call, body.superseding(&previous), Some(id)).await
 }
 
 async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
@@ -106,42 +88,41 @@ async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> 
         return Err(Kind::MalformedBody.problem(what));
     }
     let scope = Some(node_name(call.param("scope"))?);
-    start_plan(&call, CreatePlan { scope, ..body }, Origin::New).await
+    start_plan(&call, CreatePlan { scope, ..body }, None).await
 }
 
 /// Creates and executes a plan, cancelling the plan that it supersedes, if any.
 ///
 /// The request's idempotency key applies to the creation. A retry therefore finds the same plan and
 /// performs the remaining steps.
-async fn start_plan(call: &Call, body: CreatePlan, origin: Origin) -> Result<StartedPlan, Problem> {
+async fn start_plan(
+    call: &Call,
+    body: CreatePlan,
+    superseded: Option<PlanId>,
+) -> Result<StartedPlan, Problem> {
     let request = plan_request::validate(call, body).await?;
     let is_new = !is_repeated(call, &call.read().await?.state);
     if is_new {
-        check_preview(call, &request, origin).await?;
+        check_preview(call, &request, superseded).await?;
     }
     let plan = create_plan(call, request).await?;
     if call.read().await?.state.plan(plan)?.status == Status::Pending {
-        execute(call, plan, origin.superseded()).await?;
+        execute(call, plan, superseded).await?;
     }
     let body = read_back_plan(call, plan).await;
     Ok(Created { is_new, body })
 }
 
-/// Previews the plan, and fails on the first obstacle. A drain or cutover is not rejected for a
-/// blocking safety check: it starts and waits for the check to pass.
+/// Previews the plan, and fails if it would be rejected or its release cannot be fetched. A blocking
+/// safety check is not an error here, because it may clear before the plan runs.
 async fn check_preview(
     call: &Call,
     request: &ValidatedPlan,
-    origin: Origin,
+    superseded: Option<PlanId>,
 ) -> Result<(), Problem> {
     let preview = call.api.core.preview(request.spec.clone()).await?;
     let rejection = preview.refused.as_ref();
-    let obstacles = find_obstacles(
-        rejection,
-        &preview.waves,
-        &preview.blocked,
-        origin.superseded(),
-    );
+    let obstacles = find_obstacles(rejection, &preview.waves, &preview.blocked, superseded);
     match obstacles.into_iter().next() {
         None => Ok(()),
         Some(Obstacle::Rejected(refusal)) => Err(refusal.clone().into()),
@@ -149,11 +130,7 @@ async fn check_preview(
             let what = format!("{} cannot fetch the release: {why}", format_names(&nodes));
             Err(Kind::ArtifactRefused.problem(what))
         }
-        Some(Obstacle::Blocked(_)) if origin == Origin::New => Ok(()),
-        Some(Obstacle::Blocked(blocked)) => {
-            let blocked = blocked.to_vec();
-            Err(Refusal::NotReady { blocked }.into())
-        }
+        Some(Obstacle::Blocked(_)) => Ok(()),
     }
 }
 
