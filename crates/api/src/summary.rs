@@ -64,7 +64,7 @@ pub enum Verdict {
     GoingBack,
     /// A condition needs an operator.
     Attention,
-    /// A newly elected leader has not yet received a report from every daemon.
+    /// The leader has not yet received a report from every daemon, or the membership is changing.
     Starting,
     NoQuorum,
 }
@@ -217,7 +217,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
-        None if all_reachable => Verdict::Ok,
+        None if all_reachable && !state.is_membership_settling() => Verdict::Ok,
         None => Verdict::Starting,
     }
 }
@@ -233,6 +233,9 @@ fn headline(
     match verdict {
         Verdict::NoQuorum => {
             format!("{reachable} of {count} daemons are reachable; the databases are not affected")
+        }
+        Verdict::Starting if reachable == count => {
+            "the cluster's membership is changing; check again in a few seconds".to_owned()
         }
         Verdict::Starting => {
             format!("{reachable} of {count} daemons have reported; check again in a few seconds")

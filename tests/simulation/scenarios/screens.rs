@@ -12,19 +12,20 @@ use aegis_updates_api::journal::Record;
 use aegis_updates_api::member::{HostView, StateRead};
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::Preview;
-use aegis_updates_api::summary::{Summary, SummaryInputs};
+use aegis_updates_api::summary::{Summary, SummaryInputs, Verdict};
 use aegis_updates_cli::commands::roll::previewed;
 use aegis_updates_cli::commands::rollback::way_back;
 use aegis_updates_cli::commands::status::{reasons, screen, wrapped};
 use aegis_updates_cli::commands::watch::{Teller, receipt};
 use aegis_updates_cli::exit::Failure;
 use aegis_updates_cli::output::records;
-use aegis_updates_core::base::ids::PlanId;
+use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::decision::attention::explain;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
 use aegis_updates_core::plans::spec::Spec;
 use aegis_updates_core::plans::strategy::{OnNodeFailure, OnUnreachable, Strategy};
+use aegis_updates_core::state_machine::state::Membership;
 use aegis_updates_server::control::member_service::preview::predict;
 use aegis_updates_server::http::error::Problem;
 use aegis_updates_testbed::simulation::config::{WorldConfig, add_release, fixed_config};
@@ -329,6 +330,31 @@ fn cli_output_matches_golden_file() {
 }
 
 /// The output must stay short: no leader changes, and no step printed twice for the same operation.
+/// A script may wait for `OK` after `cluster join` and then roll. The roll is rejected during a
+/// membership change, so `status` must not report `OK` until the last promotion has finished.
+#[test]
+fn status_is_not_ok_while_the_membership_settles() {
+    let verdict_after = |change: fn(&mut Membership, MemberId)| {
+        let mut world = completed();
+        let leader = world.log.leader.unwrap();
+        let membership = &mut world.member_mut(leader).state.head.membership;
+        let follower = *membership.voters.iter().find(|id| **id != leader).unwrap();
+        change(membership, follower);
+        summary(&world, true).verdict
+    };
+    let in_progress = verdict_after(|membership, _| membership.joint = true);
+    assert_eq!(in_progress, Verdict::Starting);
+    let awaiting_promotion = verdict_after(|membership, follower| {
+        membership.voters.remove(&follower);
+    });
+    assert_eq!(awaiting_promotion, Verdict::Starting);
+    let demoted = verdict_after(|membership, follower| {
+        membership.voters.remove(&follower);
+        membership.demoted.insert(follower);
+    });
+    assert_eq!(demoted, Verdict::Ok);
+}
+
 #[test]
 fn watch_prints_each_step_once() {
     let text = render_watch_lines(&rolled_back());

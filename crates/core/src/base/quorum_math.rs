@@ -6,6 +6,18 @@ pub const fn majority(count: usize) -> usize {
     count / 2 + 1
 }
 
+/// Returns how many voters a group should have if `eligible` members could vote: the largest odd
+/// number within `limit`. An even number adds a voter that can fail without tolerating more
+/// failures.
+pub fn voter_target(eligible: usize, limit: usize) -> usize {
+    let count = eligible.min(limit);
+    if count.is_multiple_of(2) {
+        count.saturating_sub(1)
+    } else {
+        count
+    }
+}
+
 /// Returns the highest value that a majority of `count` members has reached, or `None` if fewer
 /// than a majority reported a value.
 pub fn reached_by_majority(reported: impl IntoIterator<Item = u64>, count: usize) -> Option<u64> {
@@ -16,7 +28,13 @@ pub fn reached_by_majority(reported: impl IntoIterator<Item = u64>, count: usize
 
 #[cfg(test)]
 mod tests {
-    use super::{majority, reached_by_majority};
+    use super::{majority, reached_by_majority, voter_target};
+
+    #[test]
+    fn voter_target_is_odd_and_within_the_limit() {
+        let targets = [0, 1, 2, 3, 4, 5, 6, 7].map(|eligible| voter_target(eligible, 6));
+        assert_eq!(targets, [0, 1, 1, 3, 3, 5, 5, 5]);
+    }
 
     #[test]
     fn reached_by_majority_ignores_outliers_and_missing_values() {

@@ -19,6 +19,8 @@ use crate::access::replacement;
 use crate::access::token::Token;
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName, PlanId, SnapshotId};
+use crate::base::limits::VOTERS_MAX;
+use crate::base::quorum_math::voter_target;
 use crate::base::version;
 use crate::cache::CacheFloor;
 use crate::fleet::ca_rotation::CaRotation;
@@ -238,6 +240,22 @@ impl Membership {
 }
 
 impl State {
+    /// Returns the configured maximum number of voters.
+    pub fn voters_max(&self) -> usize {
+        let cluster = self.head.cluster.as_ref();
+        cluster.map_or(VOTERS_MAX, |cluster| cluster.settings.voters_max)
+    }
+
+    /// Returns whether a membership change is in progress, or the leader will start one as soon as
+    /// the new members have caught up. No plan can start during such a change.
+    pub fn is_membership_settling(&self) -> bool {
+        let membership = &self.head.membership;
+        let nodes = self.nodes.values();
+        let eligible = nodes.filter(|node| !membership.demoted.contains(&node.member));
+        membership.is_changing()
+            || membership.voters.len() < voter_target(eligible.count(), self.voters_max())
+    }
+
     /// Returns the active plans, which have started and not ended. The cost does not grow with the
     /// number of finished plans.
     pub fn active_plans(&self) -> impl Iterator<Item = &Plan> {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::VOTERS_MAX;
-use aegis_updates_core::base::quorum_math::majority;
+use aegis_updates_core::base::quorum_math::{majority, voter_target};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::state_machine::commands::cluster::open_membership;
 use aegis_updates_core::state_machine::commands::{
@@ -518,10 +518,8 @@ fn promotion(state: &State, consensus: &ConsensusView) -> Option<MembershipTask>
                 .is_some_and(|known| caught_up(known, consensus.last_log))
     };
     let learners: Vec<_> = state.nodes.values().filter(ready).collect();
-    let settings = state.head.cluster.as_ref().map(|known| &known.settings);
-    let limit = settings.map_or(VOTERS_MAX, |settings| settings.voters_max);
     let voters = consensus.voters.len();
-    if voters >= round_down_to_odd(limit.min(voters + learners.len())) {
+    if voters >= voter_target(voters + learners.len(), state.voters_max()) {
         return None;
     }
     let first = learners.into_iter().min_by_key(|node| node.member)?;
@@ -529,27 +527,4 @@ fn promotion(state: &State, consensus: &ConsensusView) -> Option<MembershipTask>
         node: first.name.clone(),
         member: first.member,
     })
-}
-
-/// Returns the largest odd number up to `count`, or 0. An even number of voters adds a member that
-/// can fail without tolerating more failures.
-const fn round_down_to_odd(count: usize) -> usize {
-    if count.is_multiple_of(2) {
-        count.saturating_sub(1)
-    } else {
-        count
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::round_down_to_odd;
-
-    #[test]
-    fn voter_count_rounds_down_to_odd() {
-        assert_eq!(
-            [0, 1, 2, 3, 4, 5, 6].map(round_down_to_odd),
-            [0, 1, 1, 3, 3, 5, 5]
-        );
-    }
 }
