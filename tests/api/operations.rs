@@ -88,6 +88,20 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
     rig.shutdown().await;
 }
 
+/// The CLI refuses in this case. The route has always accepted it, because the check may clear.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn successor_plan_starts_although_a_safety_check_blocks_it() {
+    let rig = Rig::running().await;
+    send_expecting(&rig, plan_action("cancel"), 200).await;
+    // No host has sent a health sample, so no node is known to be safe to stop.
+    let preview = post_release("/plans/preview", json!({}));
+    let preview = send_expecting(&rig, preview, 200).await;
+    assert_ne!(preview["blocked"], json!([]), "{preview}");
+    let successor = send_expecting(&rig, plan_action("continue"), 201).await;
+    assert_eq!(successor["plan"]["status"], "InProgress");
+    rig.shutdown().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_plan_waits_for_node_in_progress() {
     let rig = Rig::permitted().await;

@@ -141,4 +141,6 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     assert_eq!(text, "sha256\n");
     let first = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
     assert_eq!(first["plan"]["status"], "Cancelled");
+    // Unlike the HTTP route, the CLI accepts a plan that has ended, so the command can be repeated.
+    run_cli_ok(&cluster, "n1", &supersede).await;
 }

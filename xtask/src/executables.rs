@@ -77,13 +77,18 @@ pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathB
 }
 
 /// Builds only the test binary `name`. Use it in an empty target directory, for a test that spawns
-/// no other binary.
+/// no other binary. The core and the test harness are optimized, because they run many seeds.
 pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
     let mut build = build_env.cargo();
     build
         .args(["test", "--workspace", "--no-run", "--test", name])
         .args(["--message-format", "json-render-diagnostics"])
         .args(FEATURES);
+    for package in ["aegis-updates-core", "aegis-updates-testbed"] {
+        build.arg(format!(
+            "--config=profile.dev.package.{package}.opt-level=1"
+        ));
+    }
     build_and_locate(&mut build, name)
 }
 

@@ -41,15 +41,26 @@ struct PinnedVerifier {
     provider: Arc<CryptoProvider>,
 }
 
+/// Why a set of trusted certificates could not be loaded.
+#[derive(Debug, thiserror::Error)]
+pub enum CertificateError {
+    #[error("failed to parse a PEM certificate: {0}")]
+    Malformed(#[from] rustls::pki_types::pem::Error),
+    #[error("no PEM certificate found")]
+    Empty,
+    #[error(transparent)]
+    ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
+}
+
 impl TrustedCertificates {
     /// Trusts the certificates in `pem` in addition to the system's authorities.
-    pub fn with_system_roots(pem: &[u8]) -> Result<Self, String> {
+    pub fn with_system_roots(pem: &[u8]) -> Result<Self, CertificateError> {
         Self::with_roots(rustls_native_certs::load_native_certs().certs, pem, None)
     }
 
     /// Trusts only the certificates in `pem`. `name` is the name in the server's certificate, if it
     /// differs from the host in the URL.
-    pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, String> {
+    pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, CertificateError> {
         Self::with_roots(Vec::new(), pem, name)
     }
 
@@ -57,12 +68,10 @@ impl TrustedCertificates {
         authorities: Vec<CertificateDer<'static>>,
         pem: &[u8],
         name: Option<&str>,
-    ) -> Result<Self, String> {
-        let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-        let certificates =
-            certificates.map_err(|error| format!("failed to parse a PEM certificate: {error}"))?;
+    ) -> Result<Self, CertificateError> {
+        let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
         if certificates.is_empty() {
-            return Err("no PEM certificate found".to_owned());
+            return Err(CertificateError::Empty);
         }
         let mut roots = RootCertStore::empty();
         let all = certificates.iter().cloned().chain(authorities);
@@ -70,7 +79,7 @@ impl TrustedCertificates {
         let provider = Arc::new(aws_lc_rs::default_provider());
         let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
         let name = name.map(|name| ServerName::try_from(name.to_owned()));
-        let name = name.transpose().map_err(|error| error.to_string())?;
+        let name = name.transpose()?;
         Ok(Self(Arc::new(PinnedVerifier {
             certificates,
             // Without a usable root certificate, only exact matches are accepted.

@@ -79,9 +79,10 @@ async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(),
             format_names(&others)
         ),
         (false, false) => {
-            let (of, others) = (of.unwrap_or_default(), format_names(&others));
+            let subject = of.map_or_else(|| "you have".to_owned(), |of| format!("{of} has"));
+            let others = format_names(&others);
             return Err(Failure::NotConfirmed(format!(
-                "{of} has no hold; rolls are held by {others}"
+                "{subject} no hold; rolls are held by {others}"
             )));
         }
     }

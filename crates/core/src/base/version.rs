@@ -20,6 +20,17 @@ pub struct Supported {
     pub newest: Cluster,
 }
 
+/// The cluster's version is outside the range that this daemon supports.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the cluster is at version {version}, but this daemon supports {supported}; start the {} daemon",
+    if *version > supported.newest { "newer" } else { "older" }
+)]
+pub struct UnsupportedVersion {
+    version: Cluster,
+    supported: Supported,
+}
+
 impl Cluster {
     /// The version of a cluster whose state records none.
     pub const FIRST: Self = Self(1);
@@ -50,19 +61,12 @@ impl Supported {
         self.oldest <= version && version <= self.newest
     }
 
-    /// Returns an error that tells the operator what to do if `version` is outside this range.
-    pub fn check(self, version: Cluster) -> Result<(), String> {
-        if self.includes(version) {
-            return Ok(());
-        }
-        let which = if version > self.newest {
-            "newer"
-        } else {
-            "older"
+    pub fn check(self, version: Cluster) -> Result<(), UnsupportedVersion> {
+        let error = UnsupportedVersion {
+            version,
+            supported: self,
         };
-        Err(format!(
-            "the cluster is at version {version}, but this daemon supports {self}; start the {which} daemon"
-        ))
+        self.includes(version).then_some(()).ok_or(error)
     }
 }
 
@@ -93,9 +97,9 @@ mod tests {
             newest: Cluster(3),
         };
         assert!(supported.check(Cluster(2)).is_ok() && supported.check(Cluster(3)).is_ok());
-        let newer = supported.check(Cluster(4)).unwrap_err();
+        let newer = supported.check(Cluster(4)).unwrap_err().to_string();
         assert!(newer.contains("version 4") && newer.ends_with("start the newer daemon"));
-        let older = supported.check(Cluster(1)).unwrap_err();
+        let older = supported.check(Cluster(1)).unwrap_err().to_string();
         assert!(older.contains("2 to 3") && older.ends_with("start the older daemon"));
     }
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::persistence;
 use super::state::{Cluster, State};
-use super::table::{Row, Stored, Table, decode, encode};
+use super::table::{Row, RowError, Stored, Table, decode, encode};
 use crate::access::token::{Permission, Token};
 use crate::base::digest::Digest;
 use crate::base::version;
@@ -32,7 +32,7 @@ struct Settings {
     cache_floor: u64,
 }
 
-pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
+pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
     let settings = Settings {
         cluster: state.head.cluster.clone(),
         version: state.head.version,
@@ -49,7 +49,7 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
 
 /// Returns the digest that a member signs for a state snapshot. It is equal on all members at the
 /// same entry.
-pub fn digest(state: &State) -> Result<Digest, String> {
+pub fn digest(state: &State) -> Result<Digest, RowError> {
     Ok(persistence::digest_of(rows(state)?))
 }
 
@@ -65,10 +65,10 @@ pub fn cluster_version<'a>(
 ///
 /// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
 /// journal has the history of its plans.
-pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), String> {
+pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     let is_settings = |(key, _): &&Stored| key == SETTINGS.as_bytes();
     let settings = rows.iter().find(is_settings);
-    let (_, settings) = settings.ok_or_else(|| "the settings are missing".to_owned())?;
+    let (_, settings) = settings.ok_or(RowError::MissingSettings)?;
     let settings: Settings = decode(SETTINGS, settings)?;
     let others = rows.iter().filter(|row| !is_settings(row));
     let other = persistence::restore(others.cloned())?;

@@ -7,14 +7,14 @@
 use serde::Deserialize;
 
 use super::state::State;
-use super::table::{Change, Stored, decode, encode};
+use super::table::{Change, RowError, Stored, decode, encode};
 use crate::base::digest::Digest;
 use crate::base::version;
 
 const HEAD: &str = "head";
 
 /// Returns the rows that changed since the last call. The metadata row is always included.
-pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, String> {
+pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, RowError> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), Some(encode(&state.head)?))];
     for table in state.tables_mut() {
         rows.extend(table.take_changes()?);
@@ -23,7 +23,7 @@ pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, String> {
 }
 
 /// Returns every row of the state, in key order.
-pub fn all_rows(state: &State) -> Result<Vec<Stored>, String> {
+pub fn all_rows(state: &State) -> Result<Vec<Stored>, RowError> {
     let mut rows = vec![(HEAD.as_bytes().to_vec(), encode(&state.head)?)];
     for table in state.tables() {
         rows.extend(table.all()?);
@@ -36,7 +36,7 @@ pub fn all_rows(state: &State) -> Result<Vec<Stored>, String> {
 ///
 /// Fails if this daemon does not support the cluster version or does not know a row's kind. Also
 /// fails if a row is stored under the wrong key, because later writes would never replace that row.
-pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
+pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, RowError> {
     let mut rows: Vec<Stored> = rows.collect();
     rows.sort();
     // Check the version first, because this build could misread the rows of an unsupported one.
@@ -53,18 +53,22 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, String> {
         } else {
             let mut tables = state.tables_mut().into_iter();
             let table = tables.find(|table| table.kind() == kind);
-            let table = table.ok_or_else(|| format!("row {text} has an unknown kind"))?;
+            let table = table.ok_or_else(|| RowError::UnknownKind {
+                key: text.to_string(),
+            })?;
             table.read(&text, &value)?
         };
         if expected_key != key {
-            return Err(format!("the content of row {text} does not match its key"));
+            return Err(RowError::WrongKey {
+                key: text.into_owned(),
+            });
         }
     }
     Ok(state)
 }
 
 /// Reads only the cluster version from a row, whose other fields may be unknown to this build.
-pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String> {
+pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, RowError> {
     #[derive(Deserialize)]
     struct VersionOnly {
         #[serde(default)]
@@ -74,7 +78,7 @@ pub fn cluster_version(key: &str, row: &[u8]) -> Result<version::Cluster, String
 }
 
 /// Returns a digest of the whole state. It is equal on all members at the same applied index.
-pub fn digest(state: &State) -> Result<Digest, String> {
+pub fn digest(state: &State) -> Result<Digest, RowError> {
     Ok(digest_of(all_rows(state)?))
 }
 
@@ -92,7 +96,7 @@ pub fn digest_of(rows: Vec<Stored>) -> Digest {
 /// Returns the state digest without the parts that a refused command also changes: the clocks,
 /// applied index, term and idempotency keys.
 #[cfg(any(test, feature = "testing"))]
-pub fn digest_of_effects(state: &State) -> Result<Digest, String> {
+pub fn digest_of_effects(state: &State) -> Result<Digest, RowError> {
     let mut state = state.clone();
     state.head.clock = Default::default();
     state.head.applied = 0;

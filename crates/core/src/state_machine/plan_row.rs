@@ -3,7 +3,7 @@
 
 use std::ptr;
 
-use super::table::{Change, Row, decode, encode};
+use super::table::{Change, Row, RowError, decode, encode};
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::shared::Map;
 use crate::plans::plan::Plan;
@@ -33,7 +33,7 @@ impl Row for Plan {
 
     /// Writes a small plan whole. For a large plan, writes it without its nodes, followed by the
     /// node rows that were added, changed or removed.
-    fn changes(before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, String> {
+    fn changes(before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, RowError> {
         let mut without_nodes = current.filter(|plan| plan.has_parts()).cloned();
         let nodes = without_nodes
             .as_mut()
@@ -60,12 +60,10 @@ impl Row for Plan {
         Ok(changes)
     }
 
-    fn read_part(&mut self, name: &str, value: &[u8]) -> Result<(), String> {
-        let node = name.parse().map_err(|_| {
-            format!(
-                "plan {} has a row with the invalid node name `{name}`",
-                self.id
-            )
+    fn read_part(&mut self, name: &str, value: &[u8]) -> Result<(), RowError> {
+        let node = name.parse().map_err(|_| RowError::InvalidNodeName {
+            plan: self.id,
+            name: name.to_owned(),
         })?;
         self.nodes.insert(node, decode(name, value)?);
         Ok(())

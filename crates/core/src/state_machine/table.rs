@@ -10,14 +10,43 @@ use std::ops::Deref;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::base::ids::PlanId;
 use crate::base::msgpack;
 use crate::base::shared::Map;
+use crate::base::version::UnsupportedVersion;
 
 /// The key and new value of a changed row. `None` deletes the row.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
 
 /// A row's key and value in the store.
 pub type Stored = (Vec<u8>, Vec<u8>);
+
+/// A failure to convert between the state and its stored rows.
+///
+/// Keep these messages unchanged: a rejected restore includes them in its reply, and all members
+/// must produce the same reply.
+#[derive(Debug, thiserror::Error)]
+pub enum RowError {
+    #[error("failed to encode a row: {0}")]
+    Encode(#[from] rmp_serde::encode::Error),
+    #[error("failed to decode row {key}: {source}")]
+    Decode {
+        key: String,
+        source: rmp_serde::decode::Error,
+    },
+    #[error("row {key} has an unknown kind")]
+    UnknownKind { key: String },
+    #[error("the content of row {key} does not match its key")]
+    WrongKey { key: String },
+    #[error("unexpected part {name} in a {kind} row")]
+    UnexpectedPart { name: String, kind: &'static str },
+    #[error("plan {plan} has a row with the invalid node name `{name}`")]
+    InvalidNodeName { plan: PlanId, name: String },
+    #[error("the settings are missing")]
+    MissingSettings,
+    #[error(transparent)]
+    Version(#[from] UnsupportedVersion),
+}
 
 /// A type that can be stored in a `Table`, under the key `KIND/name`.
 pub trait Row: Clone + Serialize + DeserializeOwned {
@@ -43,13 +72,16 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
 
     /// Returns the writes that store the row, with keys relative to the row's key. `before` is the
     /// previously written row, if it had parts.
-    fn changes(_before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, String> {
+    fn changes(_before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, RowError> {
         Ok(vec![(Vec::new(), current.map(encode).transpose()?)])
     }
 
     /// Decodes one stored part into the row.
-    fn read_part(&mut self, name: &str, _value: &[u8]) -> Result<(), String> {
-        Err(format!("unexpected part {name} in a {} row", Self::KIND))
+    fn read_part(&mut self, name: &str, _value: &[u8]) -> Result<(), RowError> {
+        Err(RowError::UnexpectedPart {
+            name: name.to_owned(),
+            kind: Self::KIND,
+        })
     }
 }
 
@@ -165,13 +197,13 @@ pub trait Rows {
     fn kind(&self) -> &'static str;
 
     /// Returns the rows that changed since the last call.
-    fn take_changes(&mut self) -> Result<Vec<Change>, String>;
+    fn take_changes(&mut self) -> Result<Vec<Change>, RowError>;
 
-    fn all(&self) -> Result<Vec<Stored>, String>;
+    fn all(&self) -> Result<Vec<Stored>, RowError>;
 
     /// Loads a stored row, and returns the key that its content implies. Rows must be loaded in key
     /// order.
-    fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String>;
+    fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, RowError>;
 }
 
 impl<R: Row> Rows for Table<R> {
@@ -179,7 +211,7 @@ impl<R: Row> Rows for Table<R> {
         R::KIND
     }
 
-    fn take_changes(&mut self) -> Result<Vec<Change>, String> {
+    fn take_changes(&mut self) -> Result<Vec<Change>, RowError> {
         let mut changes = Vec::new();
         for (key, before) in std::mem::take(&mut self.touched) {
             let row = self.rows.get(&key);
@@ -194,7 +226,7 @@ impl<R: Row> Rows for Table<R> {
         Ok(changes)
     }
 
-    fn all(&self) -> Result<Vec<Stored>, String> {
+    fn all(&self) -> Result<Vec<Stored>, RowError> {
         let mut all = Vec::new();
         for (key, row) in &self.rows {
             let whole = with_row_prefix::<R>(key, R::changes(None, Some(row))?);
@@ -203,7 +235,7 @@ impl<R: Row> Rows for Table<R> {
         Ok(all)
     }
 
-    fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String> {
+    fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, RowError> {
         if let Some(last) = self.rows.keys().next_back().cloned()
             && let Some(name) = key.strip_prefix(&format!("{}/{}/", R::KIND, R::name(&last)))
             && let Some(row) = self.rows.get_mut(&last)
@@ -234,13 +266,15 @@ fn stored_key<R: Row>(key: &R::Key) -> Vec<u8> {
     [R::KIND, "/", &R::name(key)].concat().into_bytes()
 }
 
-pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, String> {
+pub fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, RowError> {
     let mut bytes = Vec::with_capacity(msgpack::INITIAL_CAPACITY);
-    rmp_serde::encode::write_named(&mut bytes, value)
-        .map_err(|error| format!("failed to encode a row: {error}"))?;
+    rmp_serde::encode::write_named(&mut bytes, value)?;
     Ok(bytes)
 }
 
-pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, String> {
-    msgpack::decode(bytes).map_err(|error| format!("failed to decode row {key}: {error}"))
+pub fn decode<T: DeserializeOwned>(key: &str, bytes: &[u8]) -> Result<T, RowError> {
+    msgpack::decode(bytes).map_err(|source| RowError::Decode {
+        key: key.to_owned(),
+        source,
+    })
 }

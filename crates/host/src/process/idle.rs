@@ -6,22 +6,18 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
+use netlink_packet_sock_diag::inet::nlas::Nla;
+use netlink_packet_sock_diag::inet::{
+    ExtensionFlags, InetRequest, InetResponse, SocketId, StateFlags,
+};
+use netlink_packet_sock_diag::{AF_INET, AF_INET6, IPPROTO_TCP, SockDiagMessage};
 use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv, send, socket};
 
 /// How long a connection must carry no data to count as idle. This is longer than the gap between
 /// two packets of a response.
 const IDLE_AFTER_MS: u32 = 1_000;
 
-const REQUEST_AND_DUMP: u16 = 0x301;
-const SOCK_DIAG_BY_FAMILY: u16 = 20;
-const NLMSG_ERROR: u16 = 2;
-const NLMSG_DONE: u16 = 3;
-const TCP: u8 = 6;
-const ESTABLISHED: u32 = 1 << 1;
-/// `INET_DIAG_INFO`, the attribute that holds a `tcp_info` (`linux/tcp.h`).
-const INET_DIAG_INFO: u16 = 2;
-const HEADER_LEN: usize = 16;
-const DIAG_MSG_LEN: usize = 72;
 /// The size of the receive buffer. The kernel's messages are a page or two at most.
 const BUFFER_LEN: usize = 64 * 1024;
 
@@ -30,18 +26,19 @@ const BUFFER_LEN: usize = 64 * 1024;
 /// A connection is idle if it carried no data for a second and the client was not the last to send.
 /// A client that is waiting for a slow response therefore keeps its connection active.
 pub fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
-    let mut found = BTreeSet::new();
-    for family in [AddressFamily::INET, AddressFamily::INET6] {
-        dump_sockets(family, &mut |local, inode, info| {
-            if local == port && is_idle(info) {
-                found.insert(inode);
-            }
-        })?;
-    }
-    Ok(found)
+    let mut sockets = established_sockets(AF_INET, SocketId::new_v4(), port)?;
+    sockets.extend(established_sockets(AF_INET6, SocketId::new_v6(), port)?);
+    let shows_idle = |attribute: &Nla| matches!(attribute, Nla::TcpInfo(info) if is_idle(info));
+    Ok(sockets
+        .iter()
+        .filter(|socket| socket.nlas.iter().any(shows_idle))
+        .map(|socket| u64::from(socket.header.inode))
+        .collect())
 }
 
-/// Compares the `tcpi_last_data_sent` and `tcpi_last_data_recv` fields of a `tcp_info`.
+/// Compares the `tcpi_last_data_sent` and `tcpi_last_data_recv` fields of a `tcp_info`
+/// (`linux/tcp.h`). They are read by offset, because the library's parser rejects the shorter
+/// structure of older kernels.
 fn is_idle(info: &[u8]) -> bool {
     let (Some(sent_ms), Some(received_ms)) = (u32_at(info, 44), u32_at(info, 52)) else {
         return false;
@@ -49,76 +46,48 @@ fn is_idle(info: &[u8]) -> bool {
     sent_ms.min(received_ms) >= IDLE_AFTER_MS && sent_ms <= received_ms
 }
 
-/// Calls `each` with the local port, inode and `tcp_info` of every established TCP socket.
-fn dump_sockets(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Result<()> {
+/// Returns the established TCP sockets of an address family whose local port is `port`. `wildcard`
+/// is that family's all-zero socket ID.
+fn established_sockets(family: u8, wildcard: SocketId, port: u16) -> io::Result<Vec<InetResponse>> {
+    let mut request = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
+        family,
+        protocol: IPPROTO_TCP,
+        extensions: ExtensionFlags::INFO,
+        states: StateFlags::ESTABLISHED,
+        socket_id: wildcard,
+    }));
+    request.header.flags = NLM_F_REQUEST | NLM_F_DUMP;
+    request.finalize();
+    let mut buffer = vec![0; BUFFER_LEN];
+    request.serialize(&mut buffer);
     let socket = socket(
         AddressFamily::NETLINK,
         SocketType::RAW,
         Some(netlink::SOCK_DIAG),
     )?;
-    // An `nlmsghdr`, followed by an `inet_diag_req_v2` whose zero ID matches every socket.
-    let mut request = vec![0; HEADER_LEN + 56];
-    let length = u32::try_from(request.len()).unwrap_or_default();
-    request[0..4].copy_from_slice(&length.to_ne_bytes());
-    request[4..6].copy_from_slice(&SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-    request[6..8].copy_from_slice(&REQUEST_AND_DUMP.to_ne_bytes());
-    request[HEADER_LEN] = u8::try_from(family.as_raw()).unwrap_or_default();
-    request[HEADER_LEN + 1] = TCP;
-    request[HEADER_LEN + 2] = 1 << (INET_DIAG_INFO - 1);
-    request[HEADER_LEN + 4..HEADER_LEN + 8].copy_from_slice(&ESTABLISHED.to_ne_bytes());
-    send(&socket, &request, SendFlags::empty())?;
-    let mut buffer = vec![0; BUFFER_LEN];
+    send(&socket, &buffer[..request.buffer_len()], SendFlags::empty())?;
+
+    let mut sockets = Vec::new();
     loop {
-        let (_, length) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
-        let mut rest = buffer.get(..length).unwrap_or_default();
-        while let Some((message, kind, after)) = next_message(rest) {
-            match kind {
-                NLMSG_DONE => return Ok(()),
-                NLMSG_ERROR => {
-                    return Err(io::Error::other(
-                        "the kernel does not support socket diagnostics",
-                    ));
+        let (length, _) = recv(&socket, &mut buffer[..], RecvFlags::empty())?;
+        // A datagram holds one or more messages, each padded to four bytes.
+        let mut offset = 0;
+        while offset < length {
+            let message =
+                NetlinkMessage::deserialize(&buffer[offset..length]).map_err(io::Error::other)?;
+            offset += (message.header.length as usize).next_multiple_of(4);
+            match message.payload {
+                NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(response))
+                    if response.header.socket_id.source_port == port =>
+                {
+                    sockets.push(*response)
                 }
-                _ => parse_socket_message(message, each),
+                NetlinkPayload::Done(_) => return Ok(sockets),
+                NetlinkPayload::Error(error) => return Err(error.to_io()),
+                _ => {}
             }
-            rest = after;
-        }
-        if length == 0 {
-            return Ok(());
         }
     }
-}
-
-/// Splits off the first netlink message. Returns its payload, its type and the remaining bytes.
-fn next_message(bytes: &[u8]) -> Option<(&[u8], u16, &[u8])> {
-    let length = usize::try_from(u32_at(bytes, 0)?).ok()?;
-    let body = bytes.get(HEADER_LEN..length)?;
-    let after = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
-    Some((body, u16_at(bytes, 4)?, after))
-}
-
-/// Parses an `inet_diag_msg` and passes its `tcp_info` attribute to `each`.
-fn parse_socket_message(message: &[u8], each: &mut dyn FnMut(u16, u64, &[u8])) {
-    let local = message.get(4..6).and_then(|port| port.try_into().ok());
-    let (Some(local), Some(inode)) = (local, u32_at(message, 68)) else {
-        return;
-    };
-    let mut rest = message.get(DIAG_MSG_LEN..).unwrap_or_default();
-    while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
-        let length = usize::from(length);
-        let Some(value) = rest.get(4..length) else {
-            return;
-        };
-        if kind == INET_DIAG_INFO {
-            each(u16::from_be_bytes(local), u64::from(inode), value);
-        }
-        rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    }
-}
-
-fn u16_at(bytes: &[u8], at: usize) -> Option<u16> {
-    let field = bytes.get(at..at + 2)?;
-    Some(u16::from_ne_bytes(field.try_into().ok()?))
 }
 
 fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {

@@ -75,7 +75,7 @@ mod tests {
         let mut trace = valid_trace();
         trace
             .events
-            .push(permitted(60, "n2", 99, PermitKind::Drain, 1));
+            .push(permitted(60, "n2", 1, PermitKind::Drain, 1));
         assert!(check(&trace)[0].contains("began in term"));
     }
 }

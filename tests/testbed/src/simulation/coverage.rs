@@ -62,8 +62,6 @@ pub struct Coverage {
     pub user_commands: BTreeMap<&'static str, u64>,
     /// Number of plans in each status at the end of the run.
     pub final_statuses: BTreeMap<String, u64>,
-    /// How often the operator tried to create a plan for the next release.
-    pub releases: u64,
     /// Number of seeds that reached each situation.
     pub situation_seeds: BTreeMap<&'static str, u64>,
 }
@@ -87,7 +85,6 @@ impl Coverage {
         self.bad_downloads += other.bad_downloads;
         self.concurrent_plan_steps += other.concurrent_plan_steps;
         self.ignored_stops += other.ignored_stops;
-        self.releases += other.releases;
         merge(&mut self.faults, &other.faults);
         merge(&mut self.plan_edges, &other.plan_edges);
         merge(&mut self.node_edges, &other.node_edges);

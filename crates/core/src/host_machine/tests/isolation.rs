@@ -102,6 +102,28 @@ fn isolated_host_starts_stopped_database() {
     assert_eq!(rig.host.ledger.recovery, None);
 }
 
+/// The boot-time clock starts from zero after a reboot. A start time from the previous boot would
+/// postpone the timeout by the old uptime.
+#[test]
+fn reboot_restarts_the_timeout_of_an_isolated_start() {
+    let mut rig = Harness::new();
+    rig.contact = false;
+    rig.now.ms = 86_400_000;
+    rig.unhealthy.insert(old().digest);
+    rig.running = None;
+    rig.run_for(15_000);
+    let recovery = rig.host.ledger.recovery;
+    assert!(matches!(recovery, Some(IsolatedRecovery::Started { .. })));
+
+    rig.now.boot = Digest::of(b"another boot");
+    rig.now.ms = 1_000;
+    rig.crash();
+    let Some(IsolatedRecovery::Started { at_ms }) = rig.host.ledger.recovery else {
+        panic!("{:?}", rig.host.ledger.recovery);
+    };
+    assert!(at_ms <= rig.now.ms, "{at_ms}");
+}
+
 #[test]
 fn connected_host_does_not_start_stopped_database() {
     let mut rig = Harness::new();

@@ -102,7 +102,7 @@ impl Aegis {
                 let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
                 let certificates =
                     TrustedCertificates::from_pem(&pem, settings.tls_name.as_deref());
-                TlsTrust::Custom(certificates.map_err(invalid)?)
+                TlsTrust::Custom(certificates.map_err(|error| invalid(error.to_string()))?)
             }
             None => TlsTrust::NoCertificates,
         };

@@ -103,7 +103,8 @@ impl FetchConfig {
         let invalid = |why| invalid("ca_file", format!("{}: {why}", path.display()));
         let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
         Ok(TlsTrust::Custom(
-            TrustedCertificates::with_system_roots(&pem).map_err(invalid)?,
+            TrustedCertificates::with_system_roots(&pem)
+                .map_err(|error| invalid(error.to_string()))?,
         ))
     }
 

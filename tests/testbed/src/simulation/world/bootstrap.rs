@@ -63,10 +63,10 @@ impl World {
             };
             self.log.append(entry, self.now);
         }
-        self.start_everything(first);
+        self.start_everything();
     }
 
-    fn start_everything(&mut self, first: MemberId) {
+    fn start_everything(&mut self) {
         self.members[0].leader_state = Some(LeaderState::new(1, self.now));
         for id in self.member_ids() {
             self.members[(id.0 - 1) as usize].agent.incarnation = 1;
@@ -77,8 +77,6 @@ impl World {
             let offset = self.random.between(1, 1_000);
             self.schedule(self.now + offset, Event::Sample(id));
         }
-        self.members[0].leader_state = Some(LeaderState::new(1, self.now));
-        let _ = first;
         self.schedule(self.now, Event::Raft);
         self.schedule(self.now + 3_000, Event::Operator);
         if !self.config.colleagues.is_empty() || self.config.strategy.window.is_some() {

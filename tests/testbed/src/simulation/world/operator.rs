@@ -89,7 +89,6 @@ impl World {
         if plan_count < self.config.releases.len() {
             // Sometimes repeat the previous release, which some nodes may already run.
             let repeats_release = plan_count > 0 && self.random.percent(15);
-            self.coverage.releases += 1;
             self.create_plan(
                 "create",
                 if repeats_release {

@@ -41,7 +41,9 @@ impl Apply for RestoreState {
         let stored =
             |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
         let rows: Vec<_> = self.rows.iter().map(stored).collect();
-        managed_state::import(state, &rows).map_err(|why| Refusal::NoRecords { why })?;
+        managed_state::import(state, &rows).map_err(|error| Refusal::NoRecords {
+            why: error.to_string(),
+        })?;
         state.head.snapshot_epoch = self.epoch;
         context.facts.push(Fact::RecordsRestored {
             cluster: self.cluster.clone(),
