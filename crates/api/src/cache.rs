@@ -12,6 +12,7 @@ use crate::schema::CacheKey;
 
 /// Returns the route path for `key`, percent-encoded.
 pub fn path(key: &str) -> String {
+    // Form encoding writes a space as `+`, but a path needs `%20`.
     let key = url::form_urlencoded::byte_serialize(key.as_bytes());
     format!("/cache/{}", key.collect::<String>().replace('+', "%20"))
 }

@@ -1,5 +1,6 @@
 //! Request and response types for cluster status, settings, membership, CA rotation, the cluster
-//! version, and holds. A hold blocks rolls (rolling updates) for a limited time.
+//! version, and holds. A hold blocks rolls (rolling updates) for a limited time. The cluster
+//! version is the protocol version that all daemons use, and `Finalize` raises it permanently.
 //!
 //! Field names are part of the wire format. These need explanation:
 //!
@@ -60,9 +61,13 @@ pub struct RespondingMember {
     pub node: NodeName,
     pub member: MemberId,
     pub role: String,
+    // The index of the last Raft log entry that this member applied.
     pub applied: u64,
+    // Time since a majority last acknowledged the leader. Known only on the leader.
     pub quorum_ack_age_ms: Option<u64>,
+    // Whether the API listens on a non-loopback address without TLS.
     pub insecure_plaintext: bool,
+    // The cluster versions that this daemon supports.
     pub supports: Supported,
 }
 
@@ -85,6 +90,7 @@ pub struct Members {
 pub struct Member {
     pub node: NodeName,
     pub member: MemberId,
+    // `peer` is the address for Raft traffic, and `api` the address of the HTTP API.
     pub peer: String,
     pub api: String,
     pub zone: Option<String>,

@@ -1,4 +1,7 @@
-//! The rules for continuing and superseding a plan, shared by the CLI and the HTTP API.
+//! Derives a new plan request from an existing plan, for both the CLI and the HTTP API.
+//!
+//! To continue a plan is to repeat an update that has ended, so that it reaches the remaining
+//! nodes. To supersede a plan is to cancel it and install another release on its nodes.
 //!
 //! Both take the same steps: check that the old plan is eligible (`check_can_continue`,
 //! `check_can_supersede`), derive the new request from it (`CreatePlan::continuing`,
@@ -172,7 +175,8 @@ impl CreatePlan {
             self.nodes = requested_nodes(plan);
         }
         let mut before = plan.strategy.clone();
-        // Do not repeat backups that the old plan has taken: a node that it broke could not take
+        // `strategy.snapshot` requests database backups, and `plan.snapshot` is set once the old
+        // plan has started them. Do not repeat them: a node that the old plan broke could not take
         // one.
         before.snapshot &= plan.snapshot.is_none();
         let overrides = self.strategy.unwrap_or_else(|| serde_json::json!({}));
@@ -194,9 +198,10 @@ pub fn strategy_json(flags: &impl Serialize) -> Value {
 
 /// Applies the operator's overrides to the strategy of an earlier plan.
 ///
-/// `allow_downgrade` and `allow_drift` are not inherited, because they were granted for one
-/// release. From a hard fork only the deadlines are inherited, because its other settings do not
-/// suit an ordinary update.
+/// `allow_downgrade` and `allow_drift` (proceed despite changes made outside aegis-updates) are not
+/// inherited, because they were granted for one release. From a hard fork, which stops all nodes at
+/// once, only the deadlines are inherited, because its other settings do not suit an ordinary
+/// update.
 pub fn inherit_strategy(before: &Strategy, overrides: Value) -> Value {
     let base = if before.hard_fork {
         Strategy {
@@ -215,7 +220,7 @@ pub fn inherit_strategy(before: &Strategy, overrides: Value) -> Value {
     merged
 }
 
-/// Merges the overrides into the first argument, recursing into objects.
+/// Merges `overrides` into `merged`, recursing into objects.
 fn merge_json(merged: &mut Value, overrides: Value) {
     match (merged, overrides) {
         (Value::Object(merged), Value::Object(overrides)) => {
@@ -260,6 +265,7 @@ mod tests {
             details: json!({ "plan": live }),
             remedy: String::new(),
         };
+        // Each case is the superseded plan and the expected number of obstacles.
         for (superseded, expected) in [(Some(live), 0), (Some(other), 1), (None, 1)] {
             let in_daemon = find_obstacles(Some(&refusal), &[], &[], superseded);
             let in_client = find_obstacles(Some(&problem), &[], &[], superseded);

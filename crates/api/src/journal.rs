@@ -120,6 +120,7 @@ impl Event {
     }
 }
 
+// Writes the wire format of a server-sent event, including the blank line that ends it.
 impl fmt::Display for Event {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let id = self.id.map(|cursor| cursor.to_string());
@@ -162,6 +163,7 @@ impl Record {
     /// Computes the chain hash that this record must have if it follows `previous`. This also works
     /// for facts that this build does not know.
     pub fn chain_hash_after(&self, previous: &Digest) -> Digest {
+        // Rebuild the record in the form that the server hashed.
         let at = self.at.as_deref().and_then(wall_ms);
         let recorded = record::Record {
             index: self.index,

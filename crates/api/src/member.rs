@@ -66,7 +66,8 @@ pub struct Preview {
     pub blocked: Vec<BlockedGate>,
     /// The rejection that creating or executing the plan would return now.
     pub refused: Option<Refusal>,
-    /// A digest of the state that the preview is based on. `None` if the leader runs an older
+    /// A digest of the state that the preview is based on. A request to execute the plan can
+    /// include it, and then fails if that state has changed. `None` if the leader runs an older
     /// release.
     pub basis: Option<Digest>,
 }
@@ -145,6 +146,7 @@ pub struct RaftStatus {
     pub learners: Vec<MemberId>,
     /// Time since a majority last acknowledged the leader. Known only on the leader.
     pub quorum_ack_age_ms: Option<u64>,
+    /// The index of the last log entry that this member applied.
     pub applied: u64,
     /// Whether a membership change is in progress.
     pub changing: bool,

@@ -60,12 +60,15 @@ pub struct Node {
     pub voter: bool,
     pub reachable: bool,
     pub age_ms: Option<u64>,
+    // From the health sample, so null if there is none. `ready` is the readiness that the load
+    // balancer sees, and `drained` means that the node was taken out of rotation.
     pub healthy: Option<bool>,
     pub ready: Option<bool>,
     pub drained: Option<bool>,
     pub step: Option<Step>,
     pub disk_free_bytes: Option<u64>,
     pub version: Option<String>,
+    // `digest` identifies the running binary, and `installed` the binary on disk.
     pub digest: Option<Digest>,
     pub installed: Option<Digest>,
     pub in_hand: bool,
@@ -91,6 +94,7 @@ pub struct Versions {
     /// The same as `node`.
     pub node_name: Option<NodeName>,
     pub nodes: Vec<NodeVersion>,
+    // Whether all nodes report the same release.
     pub agree: bool,
     pub stale_ms: Option<u64>,
 }
@@ -138,6 +142,7 @@ impl Node {
     pub fn from_state(node: &node::Node, hosts: &Hosts, state: &State) -> Self {
         let host = hosts.get(&node.name);
         let sample = host.and_then(|host| host.sample.as_ref());
+        // An intent that has a result is finished.
         let intent = node.intent.as_ref().filter(|_| node.result.is_none());
         let (version, digest) = running_binary(node, host);
         Self {

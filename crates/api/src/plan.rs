@@ -1,7 +1,9 @@
 //! The API representation of one plan (an update, restart, drain or rollback) and its nodes.
 //!
-//! The first fields of `Plan` are those of Aegis's built-in updater, so that existing scripts can
-//! read it. The remaining fields add everything else that the cluster knows about the plan.
+//! The first fields of `Plan` match the updater that is built into the Aegis database, so that
+//! existing scripts can read it. The remaining fields add everything else that the cluster knows
+//! about the plan. Types that are qualified with `plan::` or `progress::` belong to the replicated
+//! state, from which this file converts.
 //!
 //! Field names are part of the wire format. These need explanation:
 //!
@@ -66,6 +68,7 @@ pub struct Plan {
     pub executed_at: Option<String>,
     pub ended_at: Option<String>,
     pub takes_back: Option<PlanId>,
+    // The direction in which a paused plan was running, and whether a loss of quorum paused it.
     pub paused_from: Option<Direction>,
     pub quorum_lost: bool,
     pub cancelling: bool,
@@ -87,6 +90,7 @@ pub struct Plan {
     /// For a drain, the time until the node automatically returns to rotation.
     pub returns_in_ms: Option<u64>,
     pub detail: Option<String>,
+    // How long nodes were out of rotation, and how many at once.
     pub cost: Cost,
     /// The time from the plan's execution to its end.
     pub took_ms: Option<u64>,
@@ -103,6 +107,7 @@ pub struct PlanNode {
     pub status: NodeStatus,
     pub step: Option<Step>,
     pub for_ms: u64,
+    // The failure class, if the node failed or needs an operator.
     pub class: Option<Class>,
     pub detail: Option<String>,
     pub in_hand: bool,
@@ -132,8 +137,10 @@ pub enum PlanStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub enum NodeStatus {
     Pending,
+    // Staging downloads and verifies the release while the node still serves.
     Staging,
     Staged,
+    // The leader has selected the node, but its host has not reported a step yet.
     Granted,
     Draining,
     Drained,
@@ -143,6 +150,7 @@ pub enum NodeStatus {
     Restarting,
     Verifying,
     Rejoining,
+    // The node serves again, and must stay healthy for a set time.
     Soaking,
     Updated,
     Failed,
@@ -195,6 +203,7 @@ impl Plan {
         };
         let versions = versions(&nodes);
         let left = |until: u64| until.saturating_sub(state.run_ms());
+        // Before execution, list only the approvals that are still valid. Afterwards, list all.
         let is_waiting = plan.executed_wall_ms.is_none();
         let valid_approvals: Vec<_> = approvals::valid_approvals(state, plan).collect();
         let approvals = plan.approvals.iter();
@@ -381,8 +390,9 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
         | plan::Status::Failed
         | plan::Status::Cancelled
         | plan::Status::RolledBack => match roll_back_plan::targets(state, plan).is_empty() {
-            // A rollback is not itself rolled back. To undo it, roll the version again.
+            // A rollback is not itself rolled back. To undo it, install the version again.
             _ if plan.is_rollback_plan() => &[],
+            // No node is left to roll back.
             true => &[],
             false => &["rollback ID"],
         },

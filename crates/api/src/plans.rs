@@ -1,9 +1,10 @@
 //! Requests that create and control plans, and the responses for plan lists, previews, dry runs and
-//! explanations. The plan itself is in `plan`.
+//! explanations. A plan is one update, restart, drain or rollback of a set of nodes. Its own
+//! representation is in `plan`.
 //!
-//! A wait is a condition that a plan is waiting for, and a gate (`BlockedGate`) is a safety check
-//! that must pass before a node is updated. `run_ms` is the replicated clock that advances only
-//! while the cluster has a quorum.
+//! To roll a release is to install it with a rolling update. A wait is a condition that a plan is
+//! waiting for, and a gate (`BlockedGate`) is a safety check that must pass before a node is
+//! updated. `run_ms` is the replicated clock that advances only while the cluster has a quorum.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;
@@ -257,7 +258,9 @@ impl Deref for ExplainedWait {
 pub struct Preview {
     /// The groups of nodes, in the order in which they would be updated.
     pub waves: Vec<Vec<PreviewNode>>,
+    // The node that would take over leadership before the leader's own node is updated.
     pub handoff_to: Option<NodeName>,
+    // The number of databases that must stay healthy while a node is down.
     pub min_available: usize,
     /// The estimated duration of the plan.
     pub takes_ms: u64,
@@ -266,15 +269,18 @@ pub struct Preview {
     /// The release's digest. To create exactly the previewed plan, send it with `archive_sha256`.
     pub sha256: Option<Digest>,
     pub archive_sha256: Option<Digest>,
+    // The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
     /// The same list as `blocked`.
     #[serde(default)]
     #[schema(deprecated, required = true)]
     pub red: Vec<BlockedGate>,
+    // Whether the plan could start now.
     pub ready: bool,
     /// A digest of the state that the preview is based on, for `POST /execute`. Null until every
     /// selected node has reported what it runs.
     pub basis: Option<Digest>,
+    // The error that creating or executing the plan would return now.
     pub refused: Option<Problem>,
 }
 

@@ -1,5 +1,7 @@
 //! Request and response types for the activation policy, which decides when signed releases are
-//! rolled automatically.
+//! rolled (installed by a rolling update) automatically.
+//!
+//! A cohort is a named group of clusters to which a publisher can limit automatic rolls.
 
 use std::collections::BTreeSet;
 
@@ -36,6 +38,7 @@ pub struct PolicyResponse {
     pub stale_ms: Option<u64>,
 }
 
+// Asks whether the policy would roll a release now.
 #[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Evaluate {

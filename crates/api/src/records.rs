@@ -11,6 +11,7 @@ use aegis_updates_core::base::ids::SnapshotId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+// A backup of the state. `at` is the time of the backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Records {
     pub cluster: String,

@@ -57,6 +57,7 @@ impl Releases {
     pub fn find(self, requested: &str) -> Option<Release> {
         let has_version = |release: &Release| version::is_same(&release.version, requested);
         let same = self.releases.into_iter().filter(has_version);
+        // `true` sorts after `false`, so the build for this platform wins.
         same.max_by_key(|release| release.platform == platform())
     }
 }
@@ -84,6 +85,7 @@ pub struct Release {
     /// Why this cluster cannot roll the release, for example because it was revoked or is for
     /// another platform.
     pub not_for_us: Option<String>,
+    // The nodes that run this release now.
     pub runs_on: Vec<NodeName>,
     pub provenance: Option<Provenance>,
     /// The builders whose certificates are accepted by the host that served the request.

@@ -5,7 +5,7 @@
 
 use aegis_updates_core::base::text::described_as_text;
 
-/// The lifetime of a token, hold or drain.
+/// The lifetime of a token, a hold (a temporary block on updates) or a node's drain.
 pub struct Lifetime;
 /// A release's version.
 pub struct Version;
@@ -16,6 +16,7 @@ pub struct CacheKey;
 /// The owner of a hold.
 pub struct Holder;
 
+// The arguments are the type, a regular expression, an example and a description.
 described_as_text!(
     Lifetime,
     "^([1-9]|[1-9][0-9]|[12][0-9][0-9]|3[0-5][0-9])(s|m|min|h|d)$",

@@ -113,6 +113,7 @@ impl Scope {
             transition,
         } = ScopeStatus::compute(state, nodes);
         let (_, update) = relevant_plans(state, nodes);
+        // The updates that include any of the scope's nodes. One that names no nodes includes all.
         let updates = || {
             state.plans.values().filter(|plan| {
                 let names = plan.requested_nodes.as_ref();
@@ -120,6 +121,7 @@ impl Scope {
             })
         };
         let waiting = updates().filter(|plan| plan.status == plan::Status::Pending);
+        // Pair each ID with its execution time, so that `max` finds the most recent.
         let begun = updates().filter_map(|plan| Some((plan.executed_wall_ms?, plan.id)));
         let scope_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
         Self {

@@ -126,6 +126,7 @@ impl Snapshot {
         };
         let differ: Vec<NodeName> = snapshot.diverged_members().cloned().collect();
         let members = snapshot.reported_digests.keys();
+        // A waiting snapshot needs a node's database backup. Later, it needs the node's digest.
         let is_missing = |name: &&NodeName| match status {
             SnapshotStatus::Waiting => snapshot.awaits_backup_of(name),
             _ => !snapshot.reported_digests.contains_key(*name),

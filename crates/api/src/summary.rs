@@ -194,6 +194,8 @@ impl Summary {
     }
 }
 
+/// Chooses the overall verdict. A lost quorum takes precedence, then a wait that needs an operator,
+/// then the active plan.
 fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     // An unreachable host does not need attention while a running plan waits for it: the plan
     // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
@@ -222,6 +224,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     }
 }
 
+/// Builds the one-line explanation of the verdict.
 fn headline(
     verdict: Verdict,
     state: &State,
@@ -295,6 +298,7 @@ fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
             many => format!("{many} nodes, on {to}"),
         };
     }
+    // The versions that nodes run now, other than the target.
     let others = nodes.iter().filter_map(|node| node.version.as_deref());
     let others: BTreeSet<&str> = others.filter(|version| **version != to).collect();
     let mut rollback_targets = plan
@@ -330,6 +334,7 @@ impl ProgressSummary {
             .values()
             .filter(|node| node.permitted || !is_ending);
         let total = affected.count();
+        // A finished node's `since_run_ms` is the time at which it finished.
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
         let newest = done.iter().map(|node| node.since_run_ms).max();
         let began = plan.cost.first_drain_run_ms;
@@ -344,6 +349,7 @@ impl ProgressSummary {
         };
         // There is no estimate while a hold or the update window blocks the plan.
         let is_held = !back && hold_gates::check_hold_and_window(state, plan).is_err();
+        // Otherwise, extrapolate from the average time per finished node.
         let left_ms = newest.zip(began).and_then(|(newest, began)| {
             let per_item = newest.checked_sub(began)? / done.len() as u64;
             let since = state.run_ms().saturating_sub(newest);
@@ -367,6 +373,7 @@ impl ProgressSummary {
 }
 
 impl NodeState {
+    /// Describes what the node is doing: its plan step if it has one, and otherwise its health.
     fn from_node(node: &Node, hosts: &Hosts, state: &State) -> Self {
         let (doing, for_ms) =
             plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
@@ -416,6 +423,7 @@ fn restarted_version(node: &Node, state: &State) -> Option<String> {
         progress::Status::RollingBack { step } => (step, progress.rollback_target.clone()),
         _ => return None,
     };
+    // Steps are ordered, so any later step means that the new process has started.
     let is_started = *step > Some(progress::Step::Restarting);
     binary.filter(|_| is_started).map(|binary| binary.version)
 }
@@ -459,6 +467,8 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
     let was_drained =
         progress.is_some_and(|progress| progress.out_of_rotation_since_run_ms.is_some());
     let unreachable_for = host.and_then(|host| host.silent_for_ms);
+    // `healthy` is `None` without a recent report from the daemon. `probed` is then the result of
+    // the leader's own probe of the database.
     match node.healthy {
         None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
             ("no report yet", None)
@@ -506,7 +516,11 @@ impl NewestUpdate {
             |other: &&Plan| other.rolls_back == Some(plan.id) && !was_refused(other);
         let taken_back_by = state.plans.values().rev().find(is_its_rollback);
         let is_rolled_back = matches!(plan.status, Status::RollingBack | Status::RolledBack);
+        // `targets` returns the nodes that a rollback would change, and none past the point of no
+        // return. `targets_unchecked` ignores that limit.
         let back: Vec<NodeName> = targets(state, plan).into_keys().collect();
+        // An irreversible update is no longer reported as such once a rollback has restored all of
+        // its nodes.
         let is_restored = taken_back_by.is_some_and(|back| back.status == Status::Completed)
             && targets_unchecked(state, plan).is_empty();
         let past_no_return = no_return::check(state, plan).is_err() && !is_restored;
@@ -515,6 +529,7 @@ impl NewestUpdate {
         let nodes_losing_writes = nodes_losing_writes
             .filter(|name| back.contains(name))
             .cloned();
+        // Check whether a binary that the rollback would restore has been revoked.
         let mut before = targets(state, plan).into_values();
         let revoked = before.find_map(|binary| {
             let known = state.quarantine.get(&binary.digest);
@@ -541,6 +556,7 @@ impl NewestUpdate {
                 .estimate_duration(back.len(), &strategy.deadlines.for_rollback())
                 .0,
             back,
+            // An update that is rolled back while it is active serves as its own rollback plan.
             taken_back_by: taken_back_by
                 .map(|plan| plan.id)
                 .or(is_rolled_back.then_some(plan.id)),

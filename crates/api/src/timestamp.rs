@@ -44,7 +44,8 @@ impl FromStr for Moment {
         if let Ok(ago) = text.parse() {
             return Ok(Self::Ago(ago));
         }
-        // Fill in the omitted time of day, seconds and UTC offset.
+        // Complete a timestamp that ends after the date (10 characters), the minutes (16) or the
+        // seconds (19).
         let rest = match text.len() {
             10 => "T00:00:00Z",
             16 => ":00Z",
@@ -83,6 +84,7 @@ pub fn wall_ms(text: &str) -> Option<u64> {
     if !(has_layout(date, "####-##-##") && has_layout(time, "##:##:##") && is_decimal) {
         return None;
     }
+    // Keep the decimal point and at most nine digits.
     let fraction = fraction.get(..10).unwrap_or(fraction);
     let local: DateTime = format!("{date}T{time}{fraction}").parse().ok()?;
     let mut elapsed = local.duration_since(UNIX_EPOCH) - parse_offset(offset)?;
@@ -169,6 +171,7 @@ mod tests {
     #[test]
     fn moment_parses_durations_and_utc_timestamps() {
         let read = |text: &str| {
+            // Evaluate against a current time of 10,000,000 ms. Two hours are 7,200,000 ms.
             text.parse::<Moment>()
                 .map(|moment| moment.wall_ms(10_000_000))
         };

@@ -39,6 +39,7 @@ pub struct TokenTtl {
     pub ttl: Option<String>,
 }
 
+// The response to creating or rotating a token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenMade {
     #[schema(value_type = NodeName)]

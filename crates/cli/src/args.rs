@@ -104,6 +104,8 @@ impl Cli {
     /// usage error and exits.
     pub fn read() -> Self {
         let raw_args = std::env::args_os().collect::<Vec<_>>();
+        // clap does not know `--help-all`. Pass it as `--help`, with the hidden options made
+        // visible.
         let all = raw_args.iter().any(|arg| arg == "--help-all");
         let args = raw_args.into_iter().map(|arg| {
             if arg == "--help-all" {
@@ -131,6 +133,7 @@ impl Cli {
     }
 }
 
+// Each flattened variant contributes the commands of one module in `commands`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
     #[command(flatten)]

@@ -74,8 +74,8 @@ pub struct Client {
     members: Vec<Member>,
     /// The index of the current member, modulo the number of members. The next call starts there.
     current: AtomicUsize,
-    /// When a read last found no leader on any member. Reads shortly afterwards do not wait for one
-    /// again.
+    /// When a read last found no leader on any member. For `LEADERLESS_TTL` afterwards, reads go
+    /// directly to a member's local state.
     leaderless_at: Mutex<Option<Instant>>,
 }
 
@@ -208,6 +208,7 @@ impl Client {
         self.call(Request::post(path, body, None)).await
     }
 
+    /// Sends a POST request with an idempotency key.
     pub async fn post<T: DeserializeOwned>(
         &self,
         path: &str,
@@ -243,6 +244,7 @@ impl Client {
         self.write(Method::PATCH, path, body).await
     }
 
+    /// Sends a JSON body with `method` and an idempotency key.
     async fn write<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -265,8 +267,8 @@ impl Client {
         self.call(request).await
     }
 
-    /// Uploads a file to the first member that accepts it. There is no timeout, because the
-    /// duration depends on the network.
+    /// Uploads a file to the route `path` on the first member that accepts it. There is no timeout,
+    /// because the duration depends on the network.
     pub async fn send_file<T: DeserializeOwned>(&self, to: &str, file: &Path) -> Result<T, Error> {
         let read_error = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
@@ -348,6 +350,7 @@ impl Client {
         let started = Instant::now();
         let mut end = started + self.settings.timeout;
         let mut untried = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
+        // Whether any attempt got past connecting.
         let mut reached = false;
         // The error of an earlier attempt whose outcome is unknown. It takes precedence over later
         // transient errors, which do not show that the write had no effect.
@@ -361,6 +364,7 @@ impl Client {
             // that every untried member gets a share.
             let left = end.saturating_duration_since(sent_at) / untried.max(1);
             untried = untried.saturating_sub(1);
+            // Send one attempt. Return if its result is final, and otherwise keep its error.
             let sent = self.attempt(member, &request).timeout(left).send().await;
             let (error, pause, elapsed) = match sent {
                 Ok(response) if response.status().is_success() => {
@@ -391,15 +395,17 @@ impl Client {
                 Err(error) => {
                     let why = why(&error);
                     reached |= !error.is_connect();
+                    // A write that failed after connecting may have been applied.
                     if request.key.is_some() && !error.is_connect() {
                         unknown_outcome = Some(Error::OutcomeUnknown { why: why.clone() });
                     }
                     (self.unreachable(why), RETRY_DELAY, Duration::ZERO)
                 }
             };
+            // Choose the member for the next attempt.
             match &error {
-                // The member is still downloading the release. Stay with it, because another member
-                // would start over.
+                // The member is still downloading the release. Restart the timeout and stay with
+                // it, because another member would start over.
                 Error::Refused(refused) if refused.is_being_fetched() => {
                     end = Instant::now() + self.settings.timeout;
                 }
@@ -428,6 +434,7 @@ impl Client {
         attempt
     }
 
+    /// Builds a request with the URL, the token and the reason header.
     fn request(&self, member: &Member, method: Method, path: &str) -> reqwest::RequestBuilder {
         let url = format!("{}{PREFIX}{path}", member.base_url);
         let mut request = member.http.request(method, url);
@@ -496,6 +503,7 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
     })
 }
 
+/// Returns the delay from the `Retry-After` header, or the default, capped at `RETRY_DELAY_MAX`.
 fn retry_after(response: &Response) -> Duration {
     let given = response.headers().get("retry-after");
     let seconds = given.and_then(|value| value.to_str().ok()?.parse().ok());

@@ -1,8 +1,12 @@
 //! The `admin` and `epoch` commands.
 //!
-//! A majority of the approvers can replace an administrator, either immediately or at a later
-//! identity epoch. The identity epoch is a counter that advances on request, and when a member, an
-//! administrator or the trusted root changes.
+//! A majority of the approvers (token holders with a signing key) can replace an administrator,
+//! either immediately or at a later identity epoch. Each approver runs `admin sign`, and `admin
+//! replace` submits the signatures.
+//!
+//! The identity epoch is a counter that advances on request, and when a member, an administrator or
+//! the trusted release root changes. The snapshot epoch is a separate counter that numbers the
+//! state snapshots.
 
 use std::path::PathBuf;
 
@@ -108,6 +112,8 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
             let question =
                 format!("Sign the replacement of {old} with {new} in cluster {cluster}{when}?");
             confirm::yes_no(session, &question)?;
+            // The statement includes the number of earlier replacements, so a signature cannot be
+            // reused for a later one.
             let message = statement(cluster, &old, &new, epochs.replaced, at_epoch);
             let signature = keys::signature(&key, message.as_bytes()).await;
             data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
@@ -143,6 +149,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
                 .post::<api::WriteOutcome>("/epochs/identity", &Advance { from })
                 .await?;
             note!("advanced to identity epoch {}", from + 1);
+            // Report the scheduled replacements that the new epoch put into effect.
             for due in epochs
                 .replacements
                 .iter()
@@ -178,8 +185,7 @@ fn validate_replacement(
     Ok(())
 }
 
-/// Submits the signed replacement and reports when it takes effect. `epoch` is the current identity
-/// epoch.
+/// Submits the signed replacement and reports when it takes effect.
 async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
     let (client, old, new) = (&session.client, &body.old, &body.new);
     client

@@ -33,6 +33,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
             "plan {id} does not need approval: only updates can be approved"
         ))
     })?;
+    // Show what the approver is about to sign.
     let nodes = match &plan.asked_nodes {
         Some(names) => names
             .iter()
@@ -62,6 +63,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     note!("  from {url}\n  sha256 {sha256}");
     print_risks(&plan);
     confirm::yes_no(session, "Approve this plan?")?;
+    // The signature covers the revision, so an edit of the plan invalidates it.
     let message = statement(
         &cluster,
         plan.id,
@@ -76,6 +78,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     };
     let path = format!("{path}/approvals");
     let response: PlanWriteResponse = session.client.post(&path, &body).await?;
+    // The response contains only the plan's ID if the server could not read the plan back.
     if let PlanRef::Whole(plan) = response.plan {
         let (given, needed) = (plan.approved_by.len(), plan.approvals_needed);
         if given < needed || !plan.approvals_missing.is_empty() {
@@ -117,8 +120,10 @@ fn release(plan: &Plan) -> Option<Release> {
     ))
 }
 
-/// Waits until the plan has its approvals. Returns `false`, leaving the plan pending, on
-/// `--detach`, `--timeout` or Ctrl-C.
+/// Waits until the plan has its approvals. `refused` is the server's response to the attempt to
+/// start it without them.
+///
+/// Returns `false`, leaving the plan pending, on `--detach`, `--timeout` or Ctrl-C.
 pub async fn wait_for_approval(
     session: &Session,
     id: &str,

@@ -48,6 +48,7 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
     match verb {
         ArchiveVerb::Backup => backup(session).await,
         ArchiveVerb::Restore { file } if file == Path::new("-") => {
+            // Verification reads the backup more than once, so copy stdin to a file.
             let read_error = |error| Failure::usage(format!("failed to read stdin: {error}"));
             let mut copy = NamedTempFile::new().map_err(read_error)?;
             io::copy(&mut io::stdin(), &mut copy).map_err(read_error)?;
@@ -57,6 +58,7 @@ pub async fn run(session: &Session, verb: ArchiveVerb) -> Result<(), Failure> {
     }
 }
 
+/// Writes the state as one line to stdout, followed by the journal export.
 async fn backup(session: &Session) -> Result<(), Failure> {
     if io::stdout().is_terminal() {
         let message = "cannot write a backup to a terminal; run `aegis-updates cluster backup > FILE`, or \
@@ -138,6 +140,8 @@ fn read_backup(file: &Path) -> Result<Records, Failure> {
     let BackupHeader { backup } =
         header.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
+    // `&[]`: there are no chain hashes to search for. The outer error is a read failure, and the
+    // inner one a failed verification.
     let export = verify_export(file, &[])?
         .map_err(|what| invalid(format!("the backup was modified: {what}")))?;
     if export

@@ -109,6 +109,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
             note!("yes: values of {key} are valid from cache epoch {floor}");
         }
         CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
+        // With `--all`, `keys` is empty, which the API treats as every key.
         CacheVerb::Invalidate { keys, epoch, .. } => {
             let body = Invalidate { keys, epoch };
             let api::WriteOutcome { changed } = client.post("/cache/invalidations", &body).await?;

@@ -60,12 +60,13 @@ pub async fn can_stop(session: &Session, node: &str, wait: bool) -> CommandResul
 
 /// Returns why the node cannot be stopped now, or `None` if it can.
 ///
-/// A node that is already drained can be stopped. For any other node, the result comes from
-/// previewing a drain, which runs the safety checks (`Gate`). Holds are ignored, because they block
-/// only updates.
+/// A node that is already drained (out of rotation) can be stopped. For any other node, the result
+/// comes from previewing a drain, which runs the safety checks (`Gate`). A hold, which is an
+/// operator's temporary block on updates, is ignored.
 async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>, Error> {
     // Fails with HTTP 404 if the node does not exist.
     let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
+    // Check the active plans for a drain. A drain of another node blocks this one.
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
     for live in live_plans {
         let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{live}")).await?;
@@ -79,7 +80,8 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
             )));
         }
     }
-    // The drain is only previewed, so its duration is arbitrary.
+    // The drain is only previewed, so its duration is arbitrary. `allow_downtime` permits a drain
+    // during which no database serves, as on a single-node cluster.
     let body = drain::drain_request(
         node,
         Millis::seconds(600),

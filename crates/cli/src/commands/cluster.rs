@@ -1,5 +1,6 @@
-//! The `cluster` commands: membership, leadership, settings, the cluster version, CA rotation and
-//! join tokens. Holds, backups and `can-stop` are dispatched to their own modules.
+//! The `cluster` commands: membership, leadership, settings, the cluster version (the protocol
+//! version that all daemons use), CA rotation and join tokens. Holds (temporary blocks on updates),
+//! backups and `can-stop` are dispatched to their own modules.
 //!
 //! `init`, `join` and `recover` are declared here, but `daemon::command` in the root crate
 //! implements them, because they work on the daemon's local files.
@@ -242,6 +243,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             note!("promoted {node} to voter");
         }
         ClusterVerb::Demote { node } => {
+            // `by_name` asks the user to confirm by typing the cluster's name.
             confirm::by_name(
                 session,
                 &format!("{node} will be demoted to learner and stop voting."),
@@ -297,6 +299,7 @@ async fn show(session: &Session, columns: &[Column<Cluster>]) -> Result<(), Fail
     Ok(())
 }
 
+/// Changes the given settings, then reads them back and prints their new values.
 async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
     let body = SettingsRequest {
         url_allow: settings.url_allow,
@@ -398,7 +401,7 @@ async fn update_address(session: &Session, node: &str, peer: String) -> Result<(
     Ok(())
 }
 
-/// Changes a member's role. The last argument is `promote` or `demote`.
+/// Changes a member's role. `action` is `promote` or `demote`.
 async fn change_role(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
     let path = format!("/cluster/members/{node}/{verb}");
     session

@@ -1,7 +1,8 @@
-//! Adds the fields that an earlier release printed to the JSON and YAML output of `status` and `explain`.
+//! Keeps the JSON and YAML output of `status` and `explain` compatible with scripts that were
+//! written for an earlier release.
 //!
-//! Both commands print the cluster summary. The older fields come from additional requests, and never replace a field
-//! of the summary. If one of those requests fails, the command still prints the summary.
+//! Both commands print the cluster summary, and this module adds the older fields to it. They come
+//! from additional requests. If one of those requests fails, the command still prints the summary.
 
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::nodes::Nodes;
@@ -46,6 +47,8 @@ pub async fn explain(session: &Session, summary: &Summary) -> Value {
         waits: waits.collect(),
         stale_ms: summary.stale_ms,
     };
+    // Replace the waits (the conditions that the plan is waiting for) with copies that also have
+    // the deprecated fields.
     document["waits"] = output::value(&explanation.waits);
     add_missing(&mut document, output::value(&explanation));
     document
@@ -57,6 +60,7 @@ async fn current_plan(session: &Session) -> Result<(Cluster, Option<Plan>), Fail
     Ok((cluster, plan))
 }
 
+/// Copies the fields of `source` that `target` does not have.
 fn add_missing(target: &mut Value, source: Value) {
     if let (Value::Object(target), Value::Object(source)) = (target, source) {
         for (name, value) in source {

@@ -50,6 +50,8 @@ pub struct DrainArgs {
     strategy: StrategyArgs,
 }
 
+/// Drains a node and follows the plan until the node is out of rotation. With `--wait`, retries
+/// until the drain can start.
 pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     if session.globals.reason.is_none() {
         let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
@@ -59,6 +61,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to
     // another caller, so leave it unchanged.
     if !args.wait && is_drained(session, &node).await? {
+        // An undrain with a delay only moves the deadline.
         let path = format!("/nodes/{node}/undrain");
         let after = Some(lasts.to_string());
         let _: PlanWriteResponse = session.client.post(&path, &Undrain { after }).await?;
@@ -83,6 +86,8 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
     let mut last_reason = None;
     loop {
+        // Retry if a safety check blocks the preview (`NotConfirmed`) or another plan started
+        // first. `false`: do not detach.
         let why = match run_plan(session, body.clone(), false, describe).await {
             Err(Failure::NotConfirmed(why)) => why,
             Err(Failure::Client(Error::Refused(refused))) if refused.status == CONFLICT => {

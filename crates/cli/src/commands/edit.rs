@@ -38,6 +38,7 @@ pub struct EditArgs {
     deadlines: DeadlineArgs,
 }
 
+/// The JSON and YAML output of comparing two plans.
 #[derive(Serialize)]
 struct Differences<'a> {
     plans: [&'a str; 2],
@@ -66,6 +67,7 @@ const DIFFERENCES: &[Column<Difference>] = &[
     ("FIRST → SECOND", format_change),
 ];
 
+/// Applies the requested changes to a plan and prints what changed.
 pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
     let is_given = |times: &Value| !times.as_object().is_none_or(Map::is_empty);
     let body = EditPlan {
@@ -80,6 +82,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
     }
     let path = format!("/plans/{}", plan::resolve_id(session, args.plan).await?);
     let revisions = format!("{path}/revisions");
+    // Note the current revision, to detect whether the request adds an edit.
     let before: Revisions = session.client.get(&revisions).await?;
     let response: PlanWriteResponse = session.client.patch(&path, &body).await?;
     // The edit has been applied, so a failure to read the revisions is not an error.

@@ -69,6 +69,7 @@ async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(),
                 .await?
         }
     };
+    // Report the result together with the holds that remain.
     let Holds { holds, .. } = client.get("/holds").await?;
     let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
     match (done.changed, others.is_empty()) {

@@ -141,9 +141,11 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     }
 }
 
+/// Runs `journal list`: fetches pages up to the limit, and prints the records.
 async fn list(session: &Session, args: &List) -> CommandResult {
     let format = session.globals.output;
     let is_full = args.all || args.after.is_some();
+    // A brief listing omits minor records, which have no description.
     let is_brief = format == Format::Table && !is_full;
     let (order, more) = match args.after {
         Some(_) => ("oldest", "more"),
@@ -223,6 +225,7 @@ async fn follow(session: &Session, about: &Filter) -> CommandResult {
     let mut seen = newest(session).await?;
     let format = session.globals.output;
     let mut params = about.params();
+    // A table omits minor records, which have no description.
     params.push(("brief", (format == Format::Table).to_string()));
     let mut is_retrying = false;
     loop {
@@ -233,6 +236,8 @@ async fn follow(session: &Session, about: &Filter) -> CommandResult {
                         return handle_write_error(&error);
                     }
                 }
+                // Resume after the last scanned position. If more pages are ready, fetch them at
+                // once.
                 (is_retrying, seen) = (false, journal.seen);
                 if journal.next_cursor.is_some() {
                     continue;
@@ -307,6 +312,7 @@ fn handle_write_error(error: &io::Error) -> CommandResult {
 
 /// Verifies an export file and prints what it contains.
 fn verify(path: &Path) -> CommandResult {
+    // `&[]`: there are no chain hashes to search for.
     let export = match verify_export(path, &[])? {
         Ok(export) => export,
         Err(what) => {
@@ -349,6 +355,7 @@ fn verify(path: &Path) -> CommandResult {
 /// Prunes the journal up to the newest state snapshot that is both in the export and at least
 /// `keep` older than the latest snapshot.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
+    // Collect the chain hashes of the state snapshots that are old enough.
     let known: Snapshots = session.client.get("/snapshots").await?;
     let ended = |snapshot: &Snapshot| snapshot.ended_at.as_deref().and_then(wall_ms);
     let newest = known.snapshots.iter().filter_map(ended).max();
@@ -360,6 +367,7 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
         note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
         return Ok(Exit::Reached);
     }
+    // Find the newest of them in the export, so that only exported records are deleted.
     let export = match verify_export(path, &chains)? {
         Ok(export) => export,
         Err(what) => {

@@ -1,8 +1,10 @@
-//! Verifies a journal export, or the journal in a cluster-state backup.
+//! Implements `journal verify`: checks an exported audit journal or the journal in a cluster-state
+//! backup, or asks a member to check its own.
 //!
-//! Each record's hash covers the previous record's, so a modified or missing record breaks the
-//! chain. The signatures on approvals and state snapshots are verified too. Records that are
-//! missing from the end cannot be detected.
+//! Each record's chain hash covers the previous record's, so a modified or missing record breaks
+//! the chain. The signatures on plan approvals and state snapshots (digests of the cluster state,
+//! signed by a majority of the members) are verified too. Records that are missing from the end
+//! cannot be detected.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -35,7 +37,7 @@ pub struct VerifiedExport {
     /// The number of approvals whose signatures were verified.
     pub approvals: u64,
     pub snapshots: Vec<ExportedSnapshot>,
-    /// The newest of the `wanted` chain hashes that occurs in the export.
+    /// The newest of the chain hashes passed to `verify_export` that occurs in the export.
     pub matched_chain: Option<Digest>,
 }
 
@@ -123,8 +125,9 @@ pub fn verify_export(
     Ok(Ok(export))
 }
 
-/// Returns the chain hash that precedes the first record: the initial hash, or one that a later
-/// `JournalPruned` record names. Returns `None` if neither matches.
+/// Returns the chain hash that precedes the first record. For a complete journal this is the hash
+/// of the empty journal. For a pruned one, it is the hash in a later `JournalPruned` record.
+/// Returns `None` if neither matches.
 fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
     let follows = |chain: &Digest| first.chain_hash_after(chain) == first.chain;
     let empty_chain = JournalHead::default().chain;
@@ -141,6 +144,7 @@ fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure>
     Ok(None)
 }
 
+/// Parses an export lazily, one record per line.
 fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
     let unreadable = |what: String| Failure::usage(format!("{}: {what}", path.display()));
     let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;

@@ -1,7 +1,9 @@
 //! The `node` commands, which inspect nodes and act on individual ones.
 //!
 //! A node that is being updated holds a slot, which is its share of the limit on nodes that may be
-//! down at once. The API reports this as `in_hand`, and calls an observe-only node `watched`.
+//! down at once. The API reports this as `in_hand`. A permit is the leader's short-lived permission
+//! for a host to drain or restart its database. An observe-only node, which the API calls
+//! `watched`, is monitored but not updated until it is armed.
 
 use std::path::PathBuf;
 
@@ -176,6 +178,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             let Node {
                 digest, installed, ..
             } = response.node;
+            // `digest` identifies the running binary, and `installed` the binary on disk.
             if installed == digest {
                 note!("accepted the binary that is running on {node}")
             } else {
@@ -196,6 +199,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             let message = format!(
                 "Releasing the slot allows another node to be taken down while {node} is unreachable."
             );
+            // `by_name` asks the user to confirm by typing the cluster's name.
             confirm::by_name(session, &message).await?;
             let path = format!("/nodes/{node}/release-slot");
             let body = ReleaseSlot { host_is_off };
@@ -206,6 +210,8 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
     Ok(Exit::Reached)
 }
 
+/// Applies `KEY=VALUE` and `KEY-` arguments to a node, then prints its labels. Without a node,
+/// prints the labels of all nodes.
 async fn label(
     session: &Session,
     node: Option<String>,

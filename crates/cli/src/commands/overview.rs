@@ -121,6 +121,7 @@ async fn all(session: &Session) -> CommandResult {
 /// Runs `upgrade status`: prints how many nodes of each running update have the release ready.
 async fn upgrade_status(session: &Session) -> CommandResult {
     let mut response: Plans = session.client.get("/plans").await?;
+    // Keep the running updates. Only an update has a version.
     response.plans.retain(|plan| {
         plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
     });

@@ -113,6 +113,7 @@ pub enum PlanVerb {
     /// Change a plan's release source or timeouts
     ///
     /// New timeouts also apply to a node that is already in progress.
+    // Show the deadline flags, which other commands hide from their help.
     #[command(mut_args(|flag| flag.hide(false)))]
     Edit(Box<EditArgs>),
     /// Show a plan's edits, or compare two plans
@@ -393,6 +394,7 @@ pub fn print_write_response(session: &Session, response: &PlanWriteResponse) {
     }
 }
 
+/// Resumes a paused plan and, unless `detach` is set, follows it until it ends.
 pub async fn resume(
     session: &Session,
     plan: &str,
@@ -404,6 +406,7 @@ pub async fn resume(
         return post_action(session, plan, "resume", &body).await;
     }
     let path = format!("/plans/{plan}/resume");
+    // If the plan resumes into a rollback, finishing that rollback counts as success.
     let expected = |response: &PlanWriteResponse| match &response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
         _ => PlanStatus::Completed,
@@ -411,7 +414,7 @@ pub async fn resume(
     watch::post_and_watch(session, &path, &body, expected).await
 }
 
-/// Posts to `/plans/{plan}/{verb}` and prints the result without following the plan.
+/// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
 pub async fn post_action(
     session: &Session,
     plan: &str,

@@ -98,6 +98,7 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
     };
     let cohorts = cohort.into_iter().collect();
     let body = ActivationPolicy { window, cohorts };
+    // Warn about a cohort that no release names, which may be a typo.
     if !body.cohorts.is_empty() {
         let known: Releases = client.get("/releases").await?;
         let releases = known.releases.into_iter();

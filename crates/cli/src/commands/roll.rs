@@ -194,8 +194,9 @@ pub(crate) async fn supersede(session: &Session, id: PlanId, release: Release) -
 
 /// Checks that `plan` can be superseded.
 ///
-/// Unlike the HTTP route, the CLI has always accepted a plan that has ended or is rolling back. An
-/// operator can then repeat an interrupted command, or roll a fix without waiting for the rollback.
+/// Only a drain that has started is rejected. Unlike the HTTP route, the CLI accepts a plan that
+/// has ended or is rolling back, so that an operator can repeat an interrupted command, or roll a
+/// fix without waiting for the rollback.
 fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
     match check_can_supersede(plan) {
         Err(why @ CannotSupersede::Drain) if plan.status != PlanStatus::Pending => {
@@ -233,6 +234,7 @@ pub(crate) async fn continue_plan(session: &Session, id: &str, data: DataArgs) -
     update(session, data.apply_to(CreatePlan::continuing(plan)), false).await
 }
 
+/// Runs the update that `body` requests, through `run_plan`.
 async fn update(session: &Session, body: CreatePlan, detach: bool) -> CommandResult {
     let version = body.version.clone().unwrap_or_default();
     let version = version.trim_start_matches(['v', 'V']);
@@ -321,6 +323,7 @@ pub(crate) async fn create_and_execute(
         },
         basis: preview.basis,
     };
+    // Start the plan. Two outcomes leave it pending for an operator.
     let started = execute_when_approved(session, &execute, detach).await;
     match &started {
         // The plan still needs approvals.
@@ -336,6 +339,7 @@ pub(crate) async fn create_and_execute(
         }
         _ => {}
     }
+    // After any other failure, cancel the plan so that it does not stay pending.
     if let Err(failure) = started {
         let path = format!("/plans/{id}/cancel");
         let cancelled = session
@@ -368,6 +372,7 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
             blockers.join("\n  ")
         ));
     }
+    // If a node has this exact binary but reports another version, the requested version is wrong.
     let mut nodes = preview.waves.iter().flatten();
     let is_other = |node: &&PreviewNode| {
         node.running
@@ -454,6 +459,7 @@ fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<Stri
                 .to_owned(),
         );
     }
+    // A hold is an operator's temporary block on updates, so explain how to release it.
     reasons.extend(gates.iter().map(|blocked| match blocked.gate {
         Gate::Hold => format!(
             "{}\n  to release your hold, run `aegis-updates cluster release-hold`. Add `--all` to release other operators' holds too",

@@ -68,7 +68,9 @@ pub(crate) async fn rollback(
     };
     let selected = summary.newest_update.as_ref().filter(is_selected);
     check_unambiguous(&summary, selected.filter(|_| plan_id.is_none()))?;
+    // Decide which plan to roll back, and confirm it.
     let id = match (selected, plan_id.as_ref()) {
+        // The named plan is not the newest update.
         (None, Some(id)) => {
             let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
             if let Some(original) = plan.takes_back {
@@ -92,6 +94,7 @@ pub(crate) async fn rollback(
         (Some(update), _) if update.past_no_return => update.plan.to_string(),
         (Some(update), _) => {
             let question = way_back(&summary, update);
+            // A rollback already exists. Follow it if it is still running, and otherwise stop here.
             if let Some(rollback_plan) = summary.rollback_plan() {
                 note!("{question}");
                 if summary
@@ -118,6 +121,7 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     let id = plan_id.or(newest.map(|update| update.plan.to_string()));
     let id =
         id.ok_or_else(|| Failure::usage("nothing to roll back: no update has changed a node yet"))?;
+    // A GET on this route lists the backups, and a POST restores them.
     let path = format!("/plans/{id}/restore");
     let Restorable { backups } = session.client.get(&path).await?;
     let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
@@ -141,6 +145,7 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     }
     confirm::yes_no(session, &with_warnings(question, &cautions))?;
     if is_active {
+        // Cancel the update and wait until it has ended.
         let cancel = format!("/plans/{id}/cancel");
         let cancelled: PlanWriteResponse = session.client.post(&cancel, &EmptyBody {}).await?;
         if !matches!(cancelled.plan, PlanRef::Whole(plan) if plan.ended_at.is_some()) {
@@ -271,6 +276,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
     if summary.verdict == Verdict::Starting {
         cautions.push(summary.headline.clone());
     }
+    // Warn about nodes that run the release but are not part of this rollback.
     let stay = summary
         .nodes
         .iter()

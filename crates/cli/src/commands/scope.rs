@@ -1,4 +1,5 @@
-//! The `scope` commands. A scope is a named group of nodes that can be rolled separately.
+//! The `scope` commands. A scope is a named group of nodes that can be updated (rolled) separately,
+//! with its own approvers and rollback setting.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -57,6 +58,7 @@ pub enum ScopeVerb {
     /// Roll a release to a scope's nodes
     ///
     /// Use --in-flight to choose what happens to client requests that are in progress.
+    // Reuse the flags of `roll`, but show `--in-flight` and disable `--nodes` and `--scope`.
     #[command(mut_arg("in_flight", |flag| flag.hide(false)))]
     #[command(mut_arg("nodes", |flag| flag.hide(true).conflicts_with("name")))]
     #[command(mut_arg("scope", |flag| flag.hide(true).conflicts_with("name")))]
@@ -167,6 +169,8 @@ async fn approve(session: &Session, name: &NodeName, key: &Path) -> CommandResul
     approval::approve(session, &plan.map_err(Failure::usage)?.to_string(), key).await
 }
 
+/// Rolls back the scope's newest update. Fails if that update also includes nodes outside the
+/// scope.
 async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> CommandResult {
     let scope = fetch_scope(session, name).await?;
     let id = scope.last_executed_update().map_err(Failure::usage)?;
@@ -178,6 +182,7 @@ async fn roll_back(session: &Session, name: &NodeName, data: DataArgs) -> Comman
     rollback::rollback(session, Some(id.to_string()), data).await
 }
 
+/// Prints when hosts were unreachable during the scope's newest update.
 async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     let id = fetch_scope(session, name).await?.last_executed_update();
     let id = id.map_err(Failure::usage)?;
@@ -193,6 +198,7 @@ async fn partitions(session: &Session, name: &NodeName) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Formats how many of the scope's nodes run the target release.
 fn format_residency(residency: &Residency) -> String {
     let text = match residency {
         Residency::LegacyOnly => "on no nodes",
@@ -202,6 +208,7 @@ fn format_residency(residency: &Residency) -> String {
     text.to_owned()
 }
 
+/// Formats the operation that is in progress on the scope.
 fn format_transition(transition: &Transition) -> String {
     let text = match transition {
         Transition::Idle => "idle",

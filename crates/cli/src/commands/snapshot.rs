@@ -166,6 +166,7 @@ pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
     wait_for_end(session, proposed).await
 }
 
+/// Polls until the snapshot ends or `--timeout` expires, and returns its last known state.
 async fn wait_for_end(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
     let end = session
         .globals

@@ -31,7 +31,8 @@ pub struct UploadedRelease {
     pub archive_sha256: Option<String>,
 }
 
-/// Uploads a release without recording its version in the cluster state.
+/// Uploads a release without recording its version in the cluster state. The caller refers to it by
+/// the returned URL.
 pub async fn upload_file(
     session: &Session,
     file: PathBuf,
@@ -50,19 +51,22 @@ pub async fn upload_and_record(
     send(session, file, version, &format!("?version={encoded}")).await
 }
 
-/// Locates the release's file in `file` and uploads it. `query` is appended to the request's path.
+/// Locates the release's file in `file`, which may be a repository, and uploads it. `query` is
+/// appended to the request's path.
 async fn send(
     session: &Session,
     file: PathBuf,
     version: &str,
     query: &str,
 ) -> Result<UploadedRelease, Failure> {
+    // In a repository directory, select the release's file by its signed digest.
     let signed_digest = signed_digest(session, &file, version).await?;
     let file = if file.is_dir() {
         find_in_repository(&file, version, signed_digest)?
     } else {
         file
     };
+    // In a repository archive, extract that file. Any other file is hashed and uploaded whole.
     let path = file.clone();
     let read = run_blocking(move || {
         let file = File::open(&path)?;
@@ -80,6 +84,7 @@ async fn send(
     let read = read.await;
     let (extracted, digest) =
         read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+    // Reject a repository archive from which the release could not be extracted.
     if extracted.is_none() && offline::metadata(&file).is_ok() {
         let (display_path, is_known) = (file.display(), signed_digest.is_some());
         return Err(Failure::usage(if is_known {
@@ -95,6 +100,8 @@ async fn send(
             )
         }));
     }
+    // Upload the file. The member returns the digest of the binary, which differs from the file's
+    // digest if the file is an archive.
     let file = extracted
         .as_ref()
         .map_or(file, |directory| extracted_path(directory.path()));

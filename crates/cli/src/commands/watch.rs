@@ -79,6 +79,8 @@ pub(crate) async fn json_events(session: &Session, id: &str) -> CommandResult {
     run(session, id, PlanStatus::Completed, output).await
 }
 
+/// Follows a plan until it stops, `--timeout` expires or the user presses Ctrl-C, then prints the
+/// result.
 async fn run(
     session: &Session,
     id: &str,
@@ -147,7 +149,7 @@ async fn follow(
     }
 }
 
-/// The time of the first failed request since a member last responded.
+/// Tracks a period in which no member responds. Holds the time of its first failed request.
 #[derive(Default)]
 struct Outage(Option<Instant>);
 
@@ -256,8 +258,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     let mut lines = status::wrapped(&outcome_text, status::WIDTH, "    ");
     lines.extend(crate::options::data_policy::notes(plan));
     let cost = &plan.cost;
-    // `away_most` is the largest number of nodes that were out of rotation at once.
-    // The figures omit a node that is still out of rotation until the plan ends.
+    // Report the time out of rotation only after the plan has ended. Until then, the figures omit a
+    // node that is still out of rotation.
     if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
         let most = cost.max_out_of_rotation;
         let longest = format_duration(cost.longest_out_of_rotation_ms);
@@ -270,6 +272,8 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
         let flags = crate::options::data_policy::rollback_flags(plan);
         lines.push(format!("To roll back:  aegis-updates rollback {id}{flags}"));
     }
+    // If all is well, add the quarantine hint for this update, if any. Otherwise, append the status
+    // screen.
     let is_healthy = |summary: &Summary| is_done && summary.verdict == Verdict::Ok;
     let update = summary.filter(|summary| is_healthy(summary));
     let update = update.and_then(|summary| summary.newest_update.as_ref());
@@ -310,6 +314,7 @@ async fn read_events(
     }
 }
 
+/// Returns whether the plan is still making progress without an operator.
 fn is_running(plan: &Plan) -> bool {
     Exit::of_plan(plan, PlanStatus::Completed) == Exit::StillRunning
 }
@@ -457,6 +462,8 @@ impl EventPrinter {
             remark(&line);
             self.quiet_since = None;
         }
+        // Print an estimate after each updated node, and stop if the plan has paused or drained its
+        // node for maintenance.
         match fact {
             Fact::NodeStatus { to, .. } if to == "Updated" && !self.json_lines => {
                 print_estimate(session).await;
@@ -486,6 +493,7 @@ fn format_nodes(plan: &Plan) -> String {
 /// Returns whether a fact is shown as progress: it concerns a plan, or it reports a revert, an
 /// external change, an action by an isolated host, a failed leadership transfer or an alarm.
 fn is_relevant(fact: &Fact) -> bool {
+    // `about` returns the plan and the node that the fact concerns.
     let concerns_plan = fact.about().0.is_some();
     concerns_plan
         || matches!(

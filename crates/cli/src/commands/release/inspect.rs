@@ -1,5 +1,8 @@
-//! `release show` and `release verify`: the details of one signed release, and its comparison with
-//! a locally rebuilt binary.
+//! `release show`, which prints the details of one signed release, and `release verify`, which
+//! checks that it can be rolled (installed by a rolling update) or matches a locally rebuilt
+//! binary.
+//!
+//! The API field `not_for_us` is the reason why this cluster cannot roll the release.
 
 use std::path::Path;
 
@@ -59,6 +62,7 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
         ),
         None => note!("{version} is signed and can be rolled"),
     }
+    // Print a line that the operator can add to the hosts' `origins.rebuilt` file.
     if rebuilt.is_some() {
         data(&format!("{sha256}  {version}"));
     }

@@ -93,6 +93,7 @@ pub enum ReleaseVerb {
         /// Version or SHA-256 of the release
         version: String,
     },
+    // The commands for publishers.
     #[command(flatten)]
     Make(PublisherVerb),
 }
@@ -235,6 +236,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Runs `release upload`, and warns if the cluster requires a signature that the release lacks.
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     check_binary_or_archive(&file).map_err(Failure::usage)?;
     upload::upload_and_record(session, file, version).await?;
@@ -289,6 +291,7 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     } else {
         note!("this copy has no new metadata; the newest signed release is {newest}")
     }
+    // A candidate is built for this platform, is not blocked, and does not run on any node yet.
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()
     };

@@ -1,5 +1,8 @@
 //! The `release add` command, which signs a binary, or an archive that contains one, and adds it to
 //! a release repository.
+//!
+//! The signed manifest describes the release. Its `program` field is the digest of the database
+//! binary inside an archive. To roll a release is to install it with a rolling update.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -182,7 +185,8 @@ pub async fn add(args: AddArgs) -> Result<String, String> {
     ))
 }
 
-/// Reads a DSSE envelope, either bare or inside a Sigstore bundle as build services provide it.
+/// Reads a build certificate: a DSSE (Dead Simple Signing Envelope) document, either bare or inside
+/// a Sigstore bundle as build services provide it.
 fn certificate(path: &Path) -> Result<Certificate, String> {
     let read = || -> Result<Certificate, Box<dyn Error>> {
         let document: Value = serde_json::from_slice(&std::fs::read(path)?)?;
@@ -192,8 +196,8 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
     read().map_err(|why| format!("failed to read certificate {}: {why}", path.display()))
 }
 
-/// Builds the release's provenance if `--source` was given. `program` is the binary's digest if the
-/// file is an archive.
+/// Builds the release's provenance (source, commit and build inputs) if `--source` was given.
+/// `binary_digest` is set only if the file is an archive.
 fn provenance(args: &AddArgs, program: Option<Digest>) -> Result<Option<Provenance>, String> {
     let Some((source, commit)) = args.source.clone().zip(args.commit.clone()) else {
         return Ok(None);

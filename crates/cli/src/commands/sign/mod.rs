@@ -1,5 +1,8 @@
 //! The `release` commands for publishers, which create, sign and publish a release repository. They
 //! work on local files and need no cluster.
+//!
+//! A repository uses the format of TUF (The Update Framework). Release keys sign the releases, and
+//! the root, which is signed with separate root keys, lists the valid release keys.
 
 mod add;
 

@@ -6,8 +6,8 @@
 //! informational.
 //!
 //! In the API's types, `GoingBack`, `back` and `taken_back_by` refer to a rollback, and `beside`
-//! lists the other active plans. The names of the public functions are part of the released library
-//! API.
+//! lists the other active plans. Public functions such as `let_in`, `reasons` and `sentence` keep
+//! their names because they are part of the released library API.
 
 mod nodes;
 
@@ -179,6 +179,7 @@ fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
             lines.extend(sentence(wait))
         }
     }
+    // Name the subjects of the waits that were not printed, in one line per code.
     for listed in subjects_by_code
         .values()
         .filter(|listed| listed.len() > MAX_SIMILAR_WAITS)
@@ -213,6 +214,7 @@ fn headline(summary: &Summary) -> String {
         );
         line.push_str(&format!("  [{bar}]  {done} of {total}"));
         // Omit the estimate while a node may be rolled back, because it does not include that time.
+        // A wait's `next` describes what happens if it is not resolved.
         let may_roll_back = |wait: &Wait| wait.code == "host_working" && wait.next.is_some();
         let left_ms = progress.left_ms.filter(|left_ms| *left_ms >= 1_000);
         if let Some(left_ms) = left_ms.filter(|_| !summary.waits.iter().any(may_roll_back)) {
@@ -243,6 +245,7 @@ fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
     };
     let NewestUpdate { from, to, by, .. } = update;
     let ago = format!("{} ago", format_duration(ended_ms_ago));
+    // `back` lists the nodes that a rollback would still change.
     let outcome = match (&update.status, update.taken_back_by) {
         _ if update.past_no_return => format!("{from} → {to}, {ago}, by {by} (irreversible)"),
         (PlanStatus::RolledBack, _) => {
@@ -272,7 +275,7 @@ fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
         lines.extend(let_in(update));
     }
     if is_idle && !update.back.is_empty() {
-        // Named in full, because a later plan may have failed before it changed any node.
+        // Include the plan's ID, because a later plan may have failed before it changed any node.
         lines.push(format!(
             "To roll back {to}:  aegis-updates rollback {}",
             update.plan

@@ -50,6 +50,8 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
     rows.collect()
 }
 
+/// Returns a node's name, version and activity. The activity ends with its remaining time or else
+/// its elapsed time, if that is at least a second.
 fn row(node: &NodeState) -> [String; 3] {
     let duration = node.for_ms.filter(|for_ms| *for_ms >= 1_000);
     let duration = match node.left_ms.filter(|left_ms| *left_ms >= 1_000) {
@@ -71,6 +73,7 @@ fn version(node: &NodeState) -> String {
 
 #[test]
 fn large_cluster_lists_exceptions_first() {
+    // Of 1,000 nodes, the first 400 are updated and one is unhealthy.
     let node = |number| NodeState {
         node: format!("db{number}").parse().unwrap(),
         version: Some(if number < 400 { "1.1.0" } else { "1.0.0" }.to_owned()),
