@@ -27,6 +27,7 @@ struct ContextFile {
     contexts: BTreeMap<String, Context>,
 }
 
+/// One named set of connection settings.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Context {
@@ -92,6 +93,7 @@ fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure
     Ok(Some(read_file(path)?.trim().to_owned()))
 }
 
+/// Parses an endpoint: `unix:PATH`, or an HTTP or HTTPS URL.
 fn endpoint(text: &str) -> Result<Endpoint, Failure> {
     if let Some(path) = text.strip_prefix("unix:") {
         return Ok(Endpoint::ControlSocket(PathBuf::from(path)));

@@ -1,4 +1,8 @@
-//! Exit codes, and the errors that lead to them.
+//! The CLI's exit codes (`Exit`) and its error type (`Failure`), which maps each error to an exit
+//! code and a suggested remedy.
+//!
+//! A plan is an update, restart, drain or rollback that runs in the cluster. A command that follows
+//! a plan derives its exit code from the plan's status.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -76,8 +80,8 @@ impl Exit {
         if plan.cancelling && plan.ended_at.is_none() {
             return Self::StillRunning;
         }
-        // A drain stays active during the maintenance, so it succeeds once its node is out of
-        // rotation.
+        // A drain plan stays active for as long as the maintenance lasts, so the command succeeds
+        // once the node is out of rotation.
         if plan.is_drained() {
             return Self::Reached;
         }
@@ -189,6 +193,7 @@ mod tests {
 
     #[test]
     fn rollback_is_success_only_if_requested() {
+        // `false`: no node needs an operator.
         let exit_for = |status, expected| Exit::from_status(status, false, expected);
         let (forward, back) = (PlanStatus::Completed, PlanStatus::RolledBack);
         assert_eq!(exit_for(PlanStatus::Completed, forward), Exit::Reached);

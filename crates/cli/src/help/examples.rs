@@ -1,4 +1,4 @@
-//! The examples below each command's help.
+//! The example command lines that `--help` prints below each command's options.
 
 /// Each example is shown for the command that it starts with.
 const EXAMPLES: &[&str] = &[

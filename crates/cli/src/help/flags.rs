@@ -104,15 +104,20 @@ const DRAIN_FLAGS: &[&str] = &[
 /// Returns whether the argument affects the command at `path`, such as `node drain`.
 pub fn applies(path: &str, arg: &Arg) -> bool {
     let is_in = |paths: &[&str]| {
+        // The trailing spaces make an entry match whole words only, so `config` covers `config
+        // check`.
         let contains = |entry: &&str| format!("{path} ").starts_with(&format!("{entry} "));
         paths.iter().any(contains)
     };
+    // Positional arguments always apply.
     let Some(flag) = arg.get_long() else {
         return true;
     };
+    // So do a command's own flags, except on `node drain`.
     if !arg.is_global_set() {
         return path != "node drain" || DRAIN_FLAGS.contains(&flag);
     }
+    // The rest are global flags.
     match flag {
         "help" => true,
         "yes" => is_in(CONFIRMING),

@@ -126,6 +126,7 @@ fn describe(mut arg: Arg, detail: Detail) -> Arg {
     arg
 }
 
+/// Renders the top-level commands under the headings in `GROUPS`.
 fn grouped_commands(root: &Command) -> String {
     let style = root.get_styles().get_literal();
     let mut text = String::new();
@@ -150,6 +151,7 @@ fn heading(command: &Command, title: &str) -> String {
 mod tests {
     use super::*;
 
+    /// Returns the help text for a command line that ends in `--help` or `--help-all`.
     fn help(words: &str) -> String {
         let detail = if words.ends_with("--help-all") {
             Detail::All
@@ -158,6 +160,7 @@ mod tests {
         };
         let words = format!("aegis-updates {}", words.trim_end_matches("-all"));
         let parsed = command(detail).try_get_matches_from(words.split(' '));
+        // clap returns the help as an error.
         parsed.unwrap_err().to_string()
     }
 

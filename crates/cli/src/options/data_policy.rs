@@ -56,16 +56,18 @@ pub async fn rehearse(session: &Session, mut body: CreatePlan) -> CommandResult 
     if !preview.ready {
         return Ok(Exit::Refused);
     }
-    // `false` is for `detach`. A successful rehearsal ends as `Cancelled`, and `None` means that
-    // the plan was not started.
+    // `false` is the `detach` argument. `None` means that the plan was not started. A rehearsal
+    // changes no node, so its plan ends as `Cancelled` on success.
     match roll::create_and_execute(session, body, &preview, false).await? {
         Some(id) => watch::watch(session, &id, PlanStatus::Cancelled).await,
         None => Ok(Exit::NeedsOperator),
     }
 }
 
-/// Returns the flags to add to the suggested `rollback` command. A host that could not store
-/// replicated writes for the roll cannot do so for its rollback either.
+/// Returns the flags to add to the suggested `rollback` command.
+///
+/// A host normally buffers the writes that peers replicate to it during a restart. If the update
+/// accepted losing them because a host cannot do that, the rollback must accept it too.
 pub fn rollback_flags(plan: &Plan) -> String {
     match &plan.data_policy {
         Some(policy) if policy.accepts(REPLICATED_WRITES) => {
@@ -75,7 +77,8 @@ pub fn rollback_flags(plan: &Plan) -> String {
     }
 }
 
-/// Returns each note once, with the nodes that reported it.
+/// Formats the findings of the plan's data checks as wrapped lines. Each distinct note appears
+/// once, with the nodes that reported it.
 pub fn notes(plan: &Plan) -> Vec<String> {
     let mut nodes_by_note: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for node in &plan.nodes {

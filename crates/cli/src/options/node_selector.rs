@@ -1,4 +1,5 @@
-//! The flags that select a plan's nodes: `--nodes`, `--scope` and `--labels`.
+//! The flags that select the nodes to update or restart: `--nodes`, `--scope` (a named group of
+//! nodes) and `--labels`.
 
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::ids::NodeName;

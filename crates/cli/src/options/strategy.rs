@@ -205,6 +205,8 @@ mod tests {
     }
 
     #[test]
+    // A plan that replaces another inherits its strategy, except for `--allow-downgrade` and
+    // `--hard-fork`, which apply to one plan only.
     fn successor_inherits_strategy_except_overrides_and_one_time_flags() {
         let before = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
         let typed = json!({ "deadlines": { "stop": "9s" } });

@@ -32,8 +32,8 @@ pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
     typed(false, warning, &cluster)
 }
 
-/// Like `by_name`, for a caller that already knows the cluster's name. Skips the prompt if `yes` is
-/// set.
+/// Like `by_name`, for a caller that already knows the cluster's name. `skip_prompt` is the value
+/// of `--yes`.
 pub fn typed(yes: bool, warning: &str, name: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());

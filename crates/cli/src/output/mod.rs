@@ -16,8 +16,9 @@ use crate::commands::status::{WIDTH, wrapped};
 /// A column's heading, and the function that renders its cell for a row.
 pub type Column<T> = (&'static str, fn(&T) -> String);
 
-/// Builds a slice of `Column`s from pairs of heading and field, such as `"LEADER" leads`. Append
-/// `as function` to a field to format it with that function instead of `cell`.
+/// Builds a slice of `Column`s from a row type and pairs of heading and field, such as
+/// `columns![Member: "NAME" name, "DISK" free_bytes as size,]`. A field is formatted with `cell`,
+/// unless `as` names another function.
 macro_rules! columns {
     (@cell $value:expr) => { $crate::output::cell(&$value) };
     (@cell $value:expr, $shown:path) => { $shown(&$value) };
@@ -82,6 +83,7 @@ pub fn print_fields<T>(format: Format, response: &impl Serialize, item: &T, colu
             let mut table = borderless_table();
             for (heading, cell) in columns {
                 let text = cell(item);
+                // `cell` renders null as `-`.
                 if text != "-" {
                     let lines = text.lines().flat_map(|line| wrapped(line, FIELD_WIDTH, ""));
                     table.add_row([(*heading).to_owned(), lines.collect::<Vec<_>>().join("\n")]);

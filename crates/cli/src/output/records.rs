@@ -1,5 +1,5 @@
-//! Formats journal records, either as one-line summaries or with all their fields. Each record
-//! holds one fact (an audit event) and the actor that caused it.
+//! Formats records of the journal (the cluster's audit log), either as one-line summaries or with
+//! all their fields. Each record holds one fact (an audit event) and the actor that caused it.
 
 use aegis_updates_api::journal::{RawFact, Record};
 use aegis_updates_core::journal::record::actor_name;
@@ -97,6 +97,7 @@ fn time(record: &Record) -> String {
 /// text, or else the fact's name and fields.
 fn description(record: &Record) -> String {
     let known = record.fact.to_fact().and_then(|fact| fact.sentence());
+    // `told` is the server's description of the fact.
     let text = known.or_else(|| record.told.clone());
     let text = text.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
@@ -148,8 +149,13 @@ mod tests {
         assert!(by("person anna@db1", None).contains("  anna@db1      token"));
         assert!(by("member db1", None).contains("  the cluster   token"));
         let long = by("token alice", Some(&"word\n".repeat(40)));
-        assert_eq!(long.matches("word").count(), 40, "nothing is cut off");
+        assert_eq!(
+            long.matches("word").count(),
+            40,
+            "a long reason should be wrapped, not truncated"
+        );
         assert!(long.lines().all(|line| line.chars().count() <= 100));
+        // A fact from a newer release is shown as its name and fields.
         let newer = json!({ "fact": "note_added", "text": "hello" });
         let newer = line(&record("token alice", None, newer));
         assert!(newer.ends_with("  note_added text=hello"), "{newer}");

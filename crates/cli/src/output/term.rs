@@ -41,6 +41,7 @@ fn wrap_message(text: &str) -> String {
         if line.trim_start().starts_with("aegis-updates ") {
             return line.to_owned();
         }
+        // The odd-numbered parts are inside backticks.
         let glued = line.split('`').enumerate().map(|(at, part)| match at % 2 {
             0 => part.to_owned(),
             _ => part.replace(' ', SPACE_PLACEHOLDER),

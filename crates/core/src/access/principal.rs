@@ -1,5 +1,5 @@
-//! Principals and roles. Access is denied by default: a role has only its own rights and those of
-//! the roles that it includes.
+//! Defines who made a request (`Principal`) and what they may do (`Role`). Access is denied by
+//! default: a role has only its own rights and those of the roles that it includes.
 
 use std::fmt;
 use std::str::FromStr;

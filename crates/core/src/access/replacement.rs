@@ -1,8 +1,9 @@
-//! Replacement of an administrator by the approvers. Each approver signs on their own machine, so
-//! the outgoing administrator does not take part.
+//! The record and the signed statement for replacing a cluster administrator. Approvers (holders of
+//! the approver role) each sign the statement on their own machine, so the outgoing administrator
+//! does not take part.
 //!
 //! The *identity epoch* is a counter that increases when the members, the administrators or the
-//! trusted repository change.
+//! trusted release repository change.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

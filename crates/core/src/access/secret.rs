@@ -15,6 +15,8 @@ pub struct Secret(String);
 
 /// A join token, called a ticket here to distinguish it from its stored record. It tells a new host
 /// which member to contact, which CA to expect and which secret to present.
+///
+/// Its text form is `auj_SECRET.CA_FINGERPRINT.[REPOSITORY_ROOT.]HOST:PORT`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinTicket {
     pub secret: Digest,
@@ -80,6 +82,8 @@ impl FromStr for JoinTicket {
         let secret = digest().ok_or(MalformedTicket)?;
         let ca_fingerprint = digest().ok_or(MalformedTicket)?;
         let rest = parts.next().ok_or(MalformedTicket)?;
+        // The repository root is optional and a host name can contain dots, so the next part is the
+        // root only if it parses as a digest.
         let with_root = rest.split_once('.');
         let with_root = with_root.and_then(|(root, peer)| Some((root.parse().ok()?, peer)));
         let (releases, peer) = match with_root {

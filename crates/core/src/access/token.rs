@@ -15,6 +15,7 @@ pub struct Token {
     pub hash: Digest,
     #[serde(rename = "grants")]
     pub permission: Permission,
+    /// When the token expires, in Unix milliseconds.
     pub expires_wall_ms: u64,
     pub revoked: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -48,6 +49,7 @@ pub enum Permission {
 pub const SPENT_PREFIX: &str = "spent/";
 
 impl Token {
+    /// Returns whether this is a join token that a host has already used.
     pub fn is_spent(&self) -> bool {
         self.id.starts_with(SPENT_PREFIX)
     }

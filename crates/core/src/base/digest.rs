@@ -1,5 +1,5 @@
-//! A SHA-256 digest and its text form, 64 lowercase hexadecimal digits. The host crate hashes
-//! files.
+//! A SHA-256 digest and its text form, 64 lowercase hexadecimal digits. This module hashes only
+//! bytes in memory; files are hashed in the host crate.
 
 use std::fmt;
 use std::str::FromStr;

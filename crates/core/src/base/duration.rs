@@ -10,6 +10,7 @@ use super::text::{described_as_text, serde_as_text};
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Millis(pub u64);
 
+/// A parse error. Holds the first 40 characters of the rejected text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedDuration(pub String);
 
@@ -54,6 +55,7 @@ impl fmt::Display for Millis {
             (60_000, "m"),
             (1_000, "s"),
         ];
+        // Use the largest unit that represents the duration exactly.
         match units
             .iter()
             .find(|(size, _)| ms >= *size && ms.is_multiple_of(*size))
@@ -64,8 +66,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Formats a duration for messages, using at most two units: `4 s`, `1 min 20 s`, `2 h 5 min`, `3
-/// d`.
+/// Formats a duration for messages, using at most two units, such as `4 s` or `1 min 20 s`.
 pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];

@@ -1,4 +1,8 @@
-//! Failure classes. Every failed step of a node's update is reported with one.
+//! The categories of failure in a node's update. Every failed step is reported with one.
+//!
+//! The steps are staging (fetch and verify the binary), drain, flush, apply (replace the binary),
+//! restart, the health check, and rejoining the database's peers. A *hard fork* is an update that
+//! stops every database before it starts any.
 
 use std::fmt;
 

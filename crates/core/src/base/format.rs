@@ -1,4 +1,5 @@
-//! The format number in stored JSON documents.
+//! Adds a format version number to the JSON documents stored on disk, and checks it when they are
+//! read.
 //!
 //! A build that read a newer document would drop the fields it does not know and write the rest
 //! back. Every reader therefore calls `check` before it parses. A document without a number is in

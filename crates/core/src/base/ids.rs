@@ -17,6 +17,7 @@ use super::text::{described_as_text, serde_as_text};
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct NodeName(Arc<str>);
 
+/// A parse error for a name or an ID. Holds the first 80 characters of the rejected text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MalformedName(pub String);
 

@@ -3,8 +3,9 @@
 //!
 //! A *grant* is the leader's decision to disrupt a node. A *permit* is a short lease that the
 //! node's host must then obtain before each disruptive step. *Run time* is the replicated clock
-//! that deadlines use. The *identity epoch* increases when the members, the administrators or the
-//! trusted repository change.
+//! that deadlines use. A *state snapshot* is a digest of the cluster state, signed by a majority.
+//! The *identity epoch* increases when the members, the administrators or the trusted repository
+//! change.
 
 use super::duration::Millis;
 
@@ -84,8 +85,9 @@ pub const RECENT_PLANS_KEPT: usize = 50;
 /// A state snapshot is taken automatically after this many plans, so that memory use stays bounded
 /// even if no operator takes one.
 pub const SNAPSHOT_EVERY_PLANS: u64 = 50;
-/// The most cache keys with their own minimum epoch. Beyond this, the lowest are merged into one
-/// minimum for all keys. That may refetch valid values, but never serves stale ones.
+/// The most cache keys that have their own floor, the oldest version of a value that may still be
+/// served. Beyond this, the lowest floors are merged into one for all keys. That may refetch valid
+/// values, but never serves stale ones.
 pub const CACHE_FLOORS_MAX: usize = 10_000;
 pub const CACHE_KEY_LENGTH_MAX: usize = 255;
 /// How long an approval is valid: long enough to span a weekend, but not to start a forgotten plan.

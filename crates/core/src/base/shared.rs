@@ -61,8 +61,9 @@ impl<K, V> Map<K, V> {
         self.iter().map(|(_, value)| value)
     }
 
-    /// Returns, in key order, every row that may differ from `copy`. Groups that both maps share
-    /// are skipped, so `copy.unshared_rows(self)` skips the same rows.
+    /// Returns, in key order, every row that may differ from `copy`, a clone of this map that has
+    /// since diverged. It skips each group that both maps share at the same position, so
+    /// `copy.unshared_rows(self)` skips the same rows.
     pub fn unshared_rows<'a>(&'a self, copy: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
         let mut other_groups = copy.0.iter();
         self.0
@@ -115,6 +116,8 @@ impl<K: Ord, V> Map<K, V> {
             let first = group.first();
             first.is_some_and(|row| row.0.borrow() <= key)
         };
+        // The key belongs to the last group that starts at or before it, or else to the first
+        // group.
         let group = self
             .0
             .partition_point(starts_at_or_before)
@@ -166,12 +169,14 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
             }
             Err(position) => position,
         };
+        // The group is missing only if the map is empty.
         let Some(rows) = groups.get_mut(group) else {
             groups.push(Arc::new(vec![row]));
             return None;
         };
         let rows = Arc::make_mut(rows);
         rows.insert(at, row);
+        // Split an overfull group in half.
         if rows.len() > GROUP_MAX {
             let upper = rows.split_off(GROUP_MAX / 2);
             groups.insert(group + 1, Arc::new(upper));
@@ -261,7 +266,7 @@ impl<K: Ord + Borrow<Q>, Q: Ord + ?Sized, V> Index<&Q> for Map<K, V> {
 
     #[expect(clippy::expect_used, reason = "that is what indexing means")]
     fn index(&self, key: &Q) -> &V {
-        self.get(key).expect("a row with this key")
+        self.get(key).expect("the key should be in the map")
     }
 }
 

@@ -3,11 +3,12 @@
 //!
 //! It combines the reasons that plans are waiting with problems that no plan is handling, such as
 //! nodes that are down, unreachable, externally changed or on another version. From any such state,
-//! the suggested commands must lead to one version on all nodes. The simulation runs them to verify
-//! that.
+//! the suggested commands must lead to one version on all nodes. The simulation tests run them to
+//! verify that.
 //!
 //! A *gate* is a safety check, and a *slot* is a share of the limit on unavailable nodes. An
-//! irreversible plan passes its *point of no return* when its first node may restart.
+//! irreversible plan passes its *point of no return* when its first node may restart. A wait of
+//! kind `Offer` is informational and needs no action.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -41,13 +42,15 @@ use crate::state_machine::{approvals, hold_gates, no_return, preconditions};
 /// Returns everything that the cluster is waiting for or that needs an operator, most urgent first.
 pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let mut waits = deduplicate_waits(state, view, decide(state, view).waits);
+    // Only the leader has the health samples that the rest depends on.
     if !view.is_leader {
         return waits;
     }
     let waiting = |plan: &&Plan| plan.status == Status::Pending;
     let plans = state.plans.open().filter(waiting);
     waits.extend(plans.map(|plan| pending_plan_wait(state, plan)));
-    // Use a set, because there may be a thousand nodes.
+    // Add node problems that no plan's wait already mentions. Use a set, because there may be a
+    // thousand nodes.
     let reported: BTreeSet<String> = waits
         .iter()
         .flat_map(mentioned_names)
@@ -56,6 +59,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = state.nodes.values();
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
+    // Add cluster-wide conditions.
     waits.extend(ca_rotation::wait(state, view));
     waits.extend(state.snapshots.open().filter_map(backup_wait));
     waits.extend(diverged_state_waits(state));
@@ -72,12 +76,14 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
             .iter()
             .map(wait_reasons::admin_replacement),
     );
+    // A hold is an operator's block on new updates.
     waits.extend(
         hold_gates::hold(state)
             .err()
             .map(|held| wait_reasons::held(&held.detail)),
     );
     waits.extend(two_node_wait(state));
+    // Adjust the suggested commands so that each would be accepted.
     apply_no_return(state, &mut waits);
     suggest_restore(state, &mut waits);
     add_degraded_flags(state, view, &mut waits);
@@ -110,6 +116,7 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
         when: when.to_owned(),
         command: format!("aegis-updates rollback {plan} --restore"),
     };
+    // A failed restore is reported only while no plan is active.
     let idle_nodes = state
         .nodes
         .values()
@@ -193,6 +200,8 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
             }
         }
     }
+    // A `host_…` wait means that the plan already has a node in progress. If the next node only
+    // queues for that node's slot, drop all of its `gate_…` waits.
     let slot = format!("gate_{}", Gate::Slot);
     let working_plans = waits.iter().filter(|wait| wait.code.starts_with("host_"));
     let working_plans: BTreeSet<Option<PlanId>> = working_plans.map(|wait| wait.plan).collect();
@@ -271,6 +280,7 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
 }
 
+/// Describes an unhealthy database, and suggests the rollback or release that could repair it.
 fn database_down_wait(
     state: &State,
     view: &ClusterView,
@@ -478,6 +488,7 @@ fn version_of(state: &State, view: &ClusterView, digest: Digest) -> String {
 
 /// Reports a release in the repository that is newer than what every node runs.
 fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait> {
+    // The table holds at most one repository, under the key `()`.
     let repository = state.repositories.get(&())?;
     let newest = roll_newest::newest_installable(state)?;
     let is_older = |node: &Node| {
@@ -507,12 +518,14 @@ fn was_rolled_back(state: &State, release: Digest) -> bool {
     })
 }
 
+/// Reports nodes that no plan may change, because an operator has not enabled (armed) them yet.
 fn observe_only_wait(state: &State) -> Option<Wait> {
     let observe_only_wait = state.nodes.values().filter(|node| node.observe_only);
     let names: Vec<&str> = observe_only_wait.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| wait_reasons::observe_only(&names))
 }
 
+/// Reports that a two-node cluster has a single voter, whose host must stay up.
 fn two_node_wait(state: &State) -> Option<Wait> {
     let mut voters = state.head.membership.voters.iter();
     let voter = state.node_of_member(*voters.next()?)?;

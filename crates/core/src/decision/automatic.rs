@@ -1,6 +1,6 @@
-//! Starts plans automatically, if an administrator has enabled that: the rollback of a revoked
-//! release, or a rolling update to the newest signed one. Neither starts unless every node is
-//! healthy.
+//! Decides when the leader starts a plan automatically, if an administrator has enabled that: the
+//! rollback of a revoked release, or a rolling update (roll) to the newest signed one. Neither
+//! starts unless every node is healthy.
 
 use crate::base::ids::NodeName;
 use crate::fleet::node::Node;

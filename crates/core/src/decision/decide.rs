@@ -107,6 +107,7 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
     }
 }
 
+/// Returns the next action for one active plan. Handling a failure takes priority over progress.
 fn for_plan(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
     if let Some(command) = housekeeping::failure_due(state, view, plan) {
         return Decision::propose(command);

@@ -22,7 +22,7 @@ use crate::state_machine::state::State;
 pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Vec<BlockedGate> {
     let mut blocked = Vec::new();
     blocked.extend(quorum_acknowledged(view).err());
-    // A hard fork stops all nodes together, so no majority could be kept up.
+    // A hard fork is an update that stops all nodes together, so no majority could be kept up.
     if !plan.strategy.hard_fork {
         blocked.extend(members(state, view, node).err());
     }

@@ -1,5 +1,6 @@
-//! Checks that run regardless of a plan's next step. They revert work that is no longer wanted, and
-//! detect a loss of database quorum, unhealthy nodes, missed deadlines and unreachable hosts.
+//! The leader's failure detection and cleanup, which run regardless of a plan's next step. They
+//! revert work that is no longer wanted, and detect a loss of database quorum, unhealthy nodes,
+//! missed deadlines and unreachable hosts.
 //!
 //! An *intent* is the work that the leader has assigned to a node. A *revert* returns a node to
 //! rotation on its unchanged binary. A *slot* is a node's share of the limit on how many nodes may
@@ -53,6 +54,8 @@ pub fn revert_unwanted(state: &State) -> Option<Command> {
 /// skipped or failed while the plan continues.
 fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
     let matches_goal = |status: &progress::Status| match goal {
+        // A dedicated rollback plan records its nodes as `Updating`. Only an update that is being
+        // undone uses `RollingBack`.
         Goal::Rollback { .. } if !plan.is_running_rollback_plan() => {
             matches!(status, progress::Status::RollingBack { .. })
         }
@@ -66,6 +69,8 @@ fn is_in_progress(plan: &Plan, node: &Node, goal: &Goal) -> bool {
 /// Returns the command for the first failure found in `plan`: a loss of quorum, or a node that is
 /// unhealthy, overdue or unreachable.
 pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Command> {
+    // Declare a loss of quorum only once: not if it has already scheduled a rollback or paused the
+    // plan.
     if plan.rollback_notice_until_run_ms.is_none()
         && let Some(lost) = quorum::declare_loss(state, view, plan)
         && matches!(
@@ -160,8 +165,8 @@ fn fail_if_overdue(
         progress::Status::Updating { step } | progress::Status::RollingBack { step } => {
             let (name, deadline, class) = step_limits(&plan.strategy, *step);
             let extra_ms = match step {
-                // In a hard fork, all nodes restart together, and none can rejoin until the last
-                // one is verified.
+                // In a hard fork (an update that restarts all nodes together), none can rejoin
+                // until the last one is verified.
                 Some(Step::Rejoining) if plan.strategy.hard_fork => {
                     plan.strategy.deadlines.verify.0
                 }
@@ -281,6 +286,7 @@ fn step_limits(strategy: &Strategy, step: Option<Step>) -> (&'static str, Millis
             deadlines.drain_grace.0.saturating_add(deadlines.drain.0),
             Class::DrainFailed,
         ),
+        // An operator's drain has no step deadline.
         Step::Drained => (u64::MAX, Class::DrainFailed),
         Step::Flushing => (deadlines.flush.0, Class::FlushFailed),
         // The deadline applies once to backing up the current binary and once to placing the new

@@ -37,17 +37,20 @@ enum RemedyRank {
     RetryFailed,
 }
 
-/// Returns the best remedies. `runs` maps each node to the binary that it runs or would start. If
-/// `affected` is set, only remedies that change that node's binary are considered.
+/// Returns the best remedies. `node_binaries` maps each node to the binary that it runs or would
+/// start. If `affected` is set, only remedies that change that node's binary are considered.
 pub fn suggest(
     state: &State,
     runs: &BTreeMap<&NodeName, Digest>,
     affected: Option<&NodeName>,
 ) -> Vec<Help> {
+    // Finished updates, newest first.
     let updates = state.plans.values().rev();
     let updates: Vec<&Plan> = updates
         .filter(|plan| plan.is_update() && plan.status.is_final())
         .collect();
+    // Each candidate is a rank, the version that it leads to and the suggested command. Rollbacks
+    // come first.
     let mut candidates: Vec<(RemedyRank, String, Help)> = Vec::new();
     for plan in &updates {
         let rollback_targets = targets(state, plan);
@@ -62,6 +65,8 @@ pub fn suggest(
             candidates.push(candidate);
         }
     }
+    // Then add the releases that some node runs, unless they are revoked or older than an
+    // irreversible one.
     for release in running_releases(&updates, runs) {
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
@@ -153,6 +158,7 @@ fn roll_forward_remedy(
             .digest
             .is_some_and(|runs| Some(runs) != installed)
     };
+    // A quarantined release is blocked until an operator allows it again.
     if state.quarantine.contains_key(&release.sha256) {
         let help = Help {
             when: format!("to allow {version} to be rolled again"),

@@ -38,7 +38,8 @@ pub fn first_to_update<'a>(
     })
 }
 
-/// Returns the sort key for update order. `false` sorts before `true`.
+/// Returns the sort key for update order. `false` sorts before `true`, so unhealthy nodes come
+/// first and the leader's node last.
 fn rank<'a>(
     view: &ClusterView,
     order: Order,

@@ -32,6 +32,8 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             can_be_skipped: can_continue_without(state, view, plan, &node.name),
         })
     };
+    // A node with no work in progress also counts as failed if it is unhealthy or still holds a
+    // slot.
     let failed = |node: &&Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
         let in_progress = matches!(
@@ -75,6 +77,7 @@ pub fn can_continue_without(
     plan: &Plan,
     name: &NodeName,
 ) -> bool {
+    // `skip` only computes the next status, so the reason is unused.
     let is_skippable = |status: &Status| status.skip(String::new()).is_ok();
     let can_be_skipped = plan
         .nodes
@@ -86,6 +89,8 @@ pub fn can_continue_without(
         .is_some_and(|node| node.slot.is_some());
     let mut others = plan.nodes.iter().filter(|(other, _)| *other != name);
     let is_last = others.all(|(_, other)| !is_skippable(&other.status));
+    // The plan can end if no other node is left. To update another node, it needs the slot to be
+    // free and a node to spare.
     let can_continue = is_last || (!holds_slot && has_one_to_spare(state, view, plan));
     can_be_skipped && plan.may_skip_nodes() && can_continue
 }
@@ -99,6 +104,7 @@ fn has_one_to_spare(state: &State, view: &ClusterView, plan: &Plan) -> bool {
         .filter(|host| host.fresh_health() == Some(true))
         .count();
     let needed = plan.strategy.min_available_of(state.nodes.len());
+    // Clusters with fewer than three voters are exempt from the voter check.
     (caught_up_voters > majority(view.voters.len()) || view.voters.len() < 3) && healthy > needed
 }
 
@@ -126,6 +132,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
     let why = plan.detail.as_deref().unwrap_or("an operator paused it");
     let detail = format!("{} is paused: {why}", describe_plan(plan));
     let mut wait = Wait::needs_operator("paused", &id, detail);
+    // For each unreachable node: skip it, start its daemon or remove it.
     for UnreachableNode {
         node,
         can_be_skipped,
@@ -157,6 +164,7 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         };
         wait = wait.help(when, resume_command(plan));
     }
+    // Suggest a way to abandon the release.
     if plan.past_point_of_no_return {
         wait = wait.help_roll_forward();
     } else if can_roll_back {
@@ -166,9 +174,11 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         );
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
     }
+    // The strategy requests database backups (`snapshot`), but the plan has none.
     if can_roll_back && plan.strategy.snapshot && plan.snapshot.is_none() {
         wait = suggest_skipping_backups(wait, plan, is_blocked);
     }
+    // Suggest retrying the first failed node that allows it.
     let failed = |node: &&NodeName| {
         let progress = plan.nodes.get(*node);
         progress.is_some_and(|progress| progress.status.retry().is_ok())

@@ -67,10 +67,13 @@ pub fn cache_barrier(
         .active_plan_of(name)
         .filter(|plan| plan.is_advancing() && !plan.is_rollback_plan());
     let has_waited = |node: &Progress| {
+        // The timeout counts from the start of `Swapping`, the step in which the host requests its
+        // restart permit.
         let step = Some(Step::Swapping);
         node.status == Status::Updating { step }
             && state.run_ms().saturating_sub(node.since_run_ms) > CACHE_BARRIER_MAX.0
     };
+    // The barrier is open if no update covers the node, or if the wait has timed out.
     if plan
         .and_then(|plan| plan.nodes.get(name))
         .is_none_or(has_waited)

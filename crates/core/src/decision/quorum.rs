@@ -22,7 +22,8 @@ pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Co
     }
     let grace = state.head.cluster.as_ref()?.settings.quorum_loss_grace_ms;
     let lost = lost(state, view);
-    // This is the database whose loss crossed the threshold.
+    // The list is sorted by downtime, so this is the database whose loss crossed the threshold. The
+    // quorum has been lost for as long as it has been down.
     let threshold_loss = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
     let since = threshold_loss.1;
     let names = lost.iter().map(|(name, _)| name.clone()).collect();

@@ -98,6 +98,8 @@ pub fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
     old && node.result.is_none() && node.open_permit(PermitKind::Drain).is_none()
 }
 
+/// Proposes a grant for the next staged node, unless a check blocks it or leadership must move
+/// first. `waits` holds the reasons collected so far.
 fn grant_next(state: &State, view: &ClusterView, plan: &Plan, mut waits: Vec<Wait>) -> Decision {
     let staged = plan
         .nodes
@@ -160,6 +162,7 @@ const EXTENDED_VERIFY_MIN: Millis = Millis::seconds(600);
 /// Describes the wait for a host that is working on its node, including what happens if the
 /// database stays unhealthy.
 pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Wait {
+    // The node is in an operator's drain: report when that ends.
     if plan.nodes.get(&node.name).is_some_and(Progress::is_drained) {
         let until = plan.drain_expiry.map_or(0, |until| until.run_ms);
         let left_ms = until.saturating_sub(state.run_ms());
@@ -182,12 +185,15 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
     let (Status::Updating { step } | Status::RollingBack { step }) = progress.status else {
         return wait_reasons::host_working(&node.name, None, None);
     };
+    // The database is healthy, but one of the host's own checks fails during the soak (the
+    // observation period after the restart).
     if let Some(what) = sample.remarks.problem.as_deref()
         && step == Some(Step::Soaking)
         && sample.healthy
     {
         return wait_reasons::host_check_failing(&node.name, what);
     }
+    // Otherwise report the current step.
     let health_error = sample
         .remarks
         .unhealthy_reason
@@ -199,6 +205,7 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
     let Some(timeout) = timeout.filter(|_| health_error.is_some()) else {
         return wait;
     };
+    // The database is unhealthy in a step that has a timeout. Add what happens when it expires.
     let rollback_to = progress.rollback_target.as_ref();
     let rollback_to = rollback_to.map(|rollback_to| match plan.kind {
         Kind::Restart => wait_reasons::describe_rollback_target(plan),
@@ -209,6 +216,7 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
         matches!(progress.status, Status::Updating { .. }) && !plan.is_rollback_plan();
     let rollback_to = rollback_to.filter(|_| is_updating);
     let left_ms = timeout.0.saturating_sub(for_ms);
+    // An irreversible plan can no longer roll back, whatever its strategy says.
     let on_failure = if plan.past_point_of_no_return {
         OnNodeFailure::Pause
     } else {

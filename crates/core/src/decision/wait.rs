@@ -79,6 +79,7 @@ impl Wait {
         Self::new(WaitKind::Passing, code, Some(subject.to_string()), detail)
     }
 
+    /// Creates a condition that lasts until an operator acts.
     pub fn needs_operator(code: &str, subject: &impl ToString, detail: impl Into<String>) -> Self {
         let subject = Some(subject.to_string());
         Self::new(WaitKind::NeedsPerson, code, subject, detail)
@@ -103,7 +104,7 @@ impl Wait {
         self
     }
 
-    /// Sets the time until that happens.
+    /// Sets the time until the event given to `then`.
     pub fn within(mut self, left_ms: u64) -> Self {
         self.left_ms = Some(left_ms);
         self
@@ -132,6 +133,7 @@ impl Wait {
         .help_lost_host(node)
     }
 
+    /// Suggests removing a permanently lost host from the cluster.
     pub fn help_lost_host(self, node: &NodeName) -> Self {
         self.help(
             format!("if the host of {node} is permanently lost"),

@@ -1,8 +1,12 @@
 //! The text of the conditions that delay a plan or need an operator.
 //!
 //! Most functions build a `Wait`, and the other modules of `decision` determine when each applies.
-//! The helpers at the end describe plans and versions. Codes are part of the API, so some use other
-//! terms: `silent` is unreachable, `watched` is observe-only and `gate` is a safety check.
+//! The helpers at the end describe plans and versions. `WaitKind::Passing` clears automatically,
+//! `NeedsPerson` needs an operator, and `Offer` is informational. `then` sets what happens next,
+//! and `help` adds a suggested command.
+//!
+//! Codes are part of the API, so some use other terms: `silent` is unreachable, `watched` is
+//! observe-only and `gate` is a safety check.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +78,7 @@ pub fn new_settings(nodes: &[&str]) -> Wait {
     )
 }
 
+/// The node has been downloading the release for `for_ms`.
 pub fn staging(plan: &Plan, node: &NodeName, for_ms: u64) -> Wait {
     /// Most downloads finish within this time.
     const TYPICAL_MS: u64 = 20_000;
@@ -202,6 +207,7 @@ pub fn slot_holder_unreachable(node: &NodeName) -> Wait {
         .help_unreachable_host(node)
 }
 
+/// The plan is about to roll back, and an operator can still prevent that.
 pub fn rollback_notice(plan: &Plan) -> Wait {
     let why = plan.detail.as_deref().unwrap_or("quorum was lost");
     Wait::transient("rollback_notice", &plan.id, why)
@@ -212,6 +218,7 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
         )
 }
 
+/// The plan's release is irreversible, so a rollback is or will become impossible.
 pub fn no_return(plan: &Plan) -> Wait {
     let target_versions = target_versions(plan);
     let detail = if plan.past_point_of_no_return {
@@ -240,8 +247,8 @@ pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
         .then("the plan ends when no node is in progress")
 }
 
-/// `by` lists those who have approved. `missing` lists the specific approvers who are still
-/// required.
+/// The plan lacks approvals. `approvers` lists those who have approved. `missing` lists the
+/// specific approvers who are still required.
 pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[String]) -> Wait {
     let left = match needed.saturating_sub(by.len()) {
         _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
@@ -321,7 +328,7 @@ pub fn drifted(node: &NodeName, what: &str) -> Wait {
     )
 }
 
-/// `what` is the host's own message, which includes the remedy.
+/// `problem` is the host's own message, which includes the remedy.
 pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
     Wait::needs_operator("host_trouble", node, format!("{node}: {what}"))
 }
@@ -332,8 +339,8 @@ pub fn out_of_rotation(node: &NodeName) -> Wait {
         .then("its daemon returns it to rotation automatically")
 }
 
-/// `versions` describes which nodes run which version. `on_purpose` is set if they differ only by
-/// scope.
+/// `versions` describes which nodes run which version. `differs_by_scope` is set if each scope (a
+/// named group of nodes) runs one version, which is taken to be deliberate.
 pub fn mixed_versions(versions: &str, differs_by_scope: bool) -> Wait {
     let (kind, detail) = if differs_by_scope {
         (
@@ -363,7 +370,7 @@ pub fn release_available(version: &Version, window: Option<&Window>, blockers: &
     wait.help("to roll it", format!("aegis-updates roll {version}"))
 }
 
-/// `nodes` still run a revoked release. `leaving` lists those that will be rolled back
+/// `nodes` still run a revoked release. `scheduled_rollbacks` lists those that will be rolled back
 /// automatically, and when.
 pub fn revoked(
     quarantine: &Quarantine,
@@ -399,9 +406,11 @@ pub fn disputed(Dispute { version, builder }: &Dispute) -> Wait {
     )
 }
 
+/// The code of the wait that `ca_rotation` builds.
 pub const REPLACING_CA: &str = "replacing_ca";
 
-/// `behind` lists the members that have not completed the phase or are unreachable.
+/// The certificate authority (CA) is being rotated. `lagging` lists the members that have not
+/// completed the phase or are unreachable.
 pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
     let (condition, then) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
@@ -436,6 +445,7 @@ pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
     }
 }
 
+/// An operator has placed a hold, which blocks new updates.
 pub fn held(detail: &str) -> Wait {
     let wait = Wait::new(WaitKind::Offer, "held", None, detail);
     let end = "aegis-updates cluster release-hold";

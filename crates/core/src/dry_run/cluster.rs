@@ -1,8 +1,8 @@
-//! The dry run's model of Raft and the leader. While there is a quorum, every entry commits
-//! immediately.
+//! The model of Raft and the leader for the dry run, which simulates a plan without touching the
+//! cluster. While there is a quorum, every entry commits immediately.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database.
+//! database. A *tick* is a log entry that only advances the replicated clock.
 
 use super::host::Host;
 use super::{Fault, LEADER_OUTAGE_MS, Simulation};
@@ -38,6 +38,7 @@ impl Simulation {
         self.append(self.leader, command)
     }
 
+    /// Applies a command that `member` proposed, as the next log entry.
     fn append(&mut self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
         let elapsed_ms = self.now_ms - self.appended_ms;
         self.appended_ms = self.now_ms;
@@ -118,6 +119,7 @@ impl Simulation {
                     }
                 }
                 HostMessage::Permit(permit) => {
+                    // As in production, the leader checks the permit before it appends it.
                     let verdict = permit::check_permit(&self.state, &self.view(), &from, &permit);
                     let node = from.clone();
                     let requested = permit.clone();
@@ -202,6 +204,7 @@ impl Simulation {
         }
     }
 
+    /// Builds the leader's view of one host: unreachable, or with a current health sample.
     fn host_view(&self, host: &Host) -> view::Host {
         let last_seen_ms = host
             .unreachable_since_ms
@@ -211,6 +214,7 @@ impl Simulation {
             return view::Host {
                 liveness: Liveness::Unreachable { age },
                 unreachable_for: age,
+                // The leader probes the database itself once the host's last sample is stale.
                 probe_result: (age > HEALTH_AGE_MAX).then_some(host.running.is_some()),
                 ..view::Host::default()
             };

@@ -1,5 +1,8 @@
-//! The dry run's model host: the real host state machine, with simulated files and a simulated
-//! database.
+//! The model of a host for the dry run, which simulates a plan without touching the cluster. It
+//! runs the real host state machine against simulated files and a simulated database.
+//!
+//! The state machine requests *effects*, single operations such as stopping the database. The model
+//! completes each after a typical duration, unless the injected `Fault` makes it fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +30,7 @@ pub struct Host {
     pub running: Option<Digest>,
     pub ready: bool,
     installed: Digest,
-    /// The file beside the install path.
+    /// The binary that was copied beside the install path, ready to be swapped in.
     prepared: Option<Digest>,
     /// The staged and saved binaries.
     files: BTreeSet<Digest>,
@@ -83,7 +86,8 @@ impl Host {
 }
 
 impl Simulation {
-    /// Runs one time step of a host: completes a due effect and sends the driver's periodic inputs.
+    /// Runs one time step of a host: completes a due effect and sends the inputs that the real
+    /// daemon sends periodically.
     pub fn step_host(&mut self, name: &NodeName) {
         let (now_ms, is_isolated) = (self.now_ms, self.no_quorum_until_ms.is_some());
         let Some(host) = self.hosts.get_mut(name) else {
@@ -112,6 +116,8 @@ impl Simulation {
         self.deliver();
     }
 
+    /// Sends the state machine a health probe of the model database, and tracks how long it has
+    /// been unhealthy.
     fn probe(&mut self, name: &NodeName) {
         let Some(host) = self.hosts.get(name) else {
             return;
@@ -142,6 +148,7 @@ impl Simulation {
     /// Passes one input to the host's state machine and performs the resulting actions.
     pub fn send(&mut self, name: &NodeName, input: Input) {
         let now = Now {
+            // A constant boot ID, because model hosts never reboot.
             boot: Digest::from_bytes([1; 32]),
             ms: self.now_ms,
         };
@@ -175,6 +182,7 @@ impl Simulation {
         }
     }
 
+    /// Returns the database's state as its host would report it.
     pub fn database(&self, host: &Host) -> Database {
         let healthy = host.running.is_some_and(|runs| self.is_healthy(host, runs));
         let version = host.running.and_then(|runs| self.versions.get(&runs));
@@ -219,6 +227,7 @@ impl Simulation {
         if let Some(failure) = self.injected_failure(name, effect) {
             return Err(failure);
         }
+        // `Fault::HostLost` takes down the first host that stops its database.
         let is_lost = fault == Fault::HostLost
             && matches!(effect, Effect::Stop { .. })
             && !self.fault_injected;
@@ -283,7 +292,9 @@ impl Simulation {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Returns each healthy peer's `last_seen` value for this host. It increases with each start.
+    /// Returns when each healthy peer last saw this node's database. The start count stands in for
+    /// a timestamp, so the value increases after a restart. With `Fault::NeverRejoins`, peers never
+    /// see the new binary.
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let is_unseen =
             |host: &Host| self.fault == Fault::NeverRejoins && host.running == self.target;
@@ -323,7 +334,10 @@ impl Simulation {
             _ => return None,
         };
         let work = self.hosts.get(name)?.machine.ledger.work.as_ref()?;
+        // Apart from a failed download, faults apply only once the leader has allowed (granted) the
+        // node's update.
         let is_affected = work.intent.grant.is_some() || self.fault == Fault::NotFetched;
+        // `is_answered` means that the work has already finished.
         if !is_affected || work.is_rollback() || work.is_answered() {
             return None;
         }

@@ -29,6 +29,7 @@ use crate::state_machine::state::{Reply, State};
 
 /// Larger clusters take too long to simulate.
 pub const NODES_MAX: usize = 50;
+/// The simulated time that passes in each step.
 const STEP_MS: u64 = 250;
 /// The limit on simulated time. A plan's timeouts expire before it.
 const DURATION_MAX_MS: u64 = 4 * 3_600_000;
@@ -82,6 +83,7 @@ struct Simulation {
     plan: PlanId,
     /// The digest of the plan's release, or `None` if the plan installs nothing.
     target: Option<Digest>,
+    /// The version of each known binary.
     versions: BTreeMap<Digest, String>,
     hosts: BTreeMap<NodeName, Host>,
     /// Messages from hosts that the leader has not handled yet.
@@ -145,7 +147,8 @@ pub fn simulate(
 ) -> Result<Outcome, Refusal> {
     let mut simulation = Simulation::new(state, healthy, fault)?;
     let mut spec = spec.clone();
-    // Do not wait for an operator, a maintenance window or a backup.
+    // Do not pause after canary nodes, or wait for a maintenance window or for database backups
+    // (`snapshot`).
     (spec.strategy.canary, spec.strategy.window) = (0, None);
     spec.strategy.snapshot = false;
     simulation.target = spec.release.as_ref().map(|release| release.sha256);
@@ -153,6 +156,7 @@ pub fn simulate(
         let version = release.version.to_string();
         simulation.versions.insert(release.sha256, version);
     }
+    // Create and start the plan, then run it.
     let created = simulation.submit(Command::CreatePlan(spec))?;
     let Reply::Plan { id: plan, .. } = created else {
         return Err(internal_error("creating a plan returned no plan ID"));
@@ -204,6 +208,7 @@ impl Simulation {
         for name in names {
             let node = state.node_mut(&name)?;
             let runs = node.database.digest.or(node.database.installed);
+            // If the host has reported no binary, any digest that is unique to the node will do.
             let runs = runs.unwrap_or_else(|| Digest::of(name.as_str().as_bytes()));
             if let Some(version) = &node.database.version {
                 versions.insert(runs, version.clone());

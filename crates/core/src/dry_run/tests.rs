@@ -1,4 +1,5 @@
-//! Tests the predicted outcome of a plan for each fault.
+//! Tests the outcome that a dry run predicts for each injected fault, when it simulates an update
+//! of three nodes from 1.0.0 to 1.1.0.
 
 use std::collections::BTreeMap;
 

@@ -68,8 +68,8 @@ pub enum Goal {
         /// Copy the data directory before the target starts, and restore the copy in a rollback.
         #[serde(default)]
         back_up_data: bool,
-        /// The target ran here before the update that is being undone, and starts with the settings
-        /// that it had then.
+        /// The update belongs to a plan that undoes an earlier update. The target ran here before,
+        /// and starts with the settings that it had then.
         #[serde(default)]
         #[serde(rename = "returns")]
         is_rollback_plan: bool,

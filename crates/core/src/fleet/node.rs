@@ -34,8 +34,8 @@ pub struct Node {
     /// SHA-256 of its member's public key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// The node is observe-only: it was adopted but not armed, so its database is never touched.
-    /// Stored as `watched`.
+    /// The daemon monitors the database but never changes it, because an operator has not run `node
+    /// arm` yet. Stored as `watched`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "watched")]
     pub observe_only: bool,

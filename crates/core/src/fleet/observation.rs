@@ -41,7 +41,8 @@ pub struct Database {
 }
 
 impl Database {
-    /// Returns whether the database is healthy, runs `wanted` and reports its version.
+    /// Returns whether the database is healthy, runs the `expected` binary and reports that
+    /// binary's version.
     pub fn serves(&self, wanted: &Binary) -> bool {
         let version = self.version.as_deref();
         let version = version.is_some_and(|reported| version::is_same(reported, &wanted.version));
@@ -49,6 +50,7 @@ impl Database {
     }
 }
 
+/// The event that an `Observation` reports.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Report {
     /// The preflight checks passed. `rollback_target` is the binary that a rollback would restore.
@@ -92,8 +94,8 @@ pub enum IntentResult {
     GrantReturned {
         reason: String,
     },
-    /// The rollback was granted for an unhealthy node, but the host found it healthy and did
-    /// nothing. The node now needs a regular slot in the disruption budget.
+    /// The leader allowed the rollback because the node was unhealthy, but the host found it
+    /// healthy and did nothing. The rollback now counts against the limit on unavailable nodes.
     Recovered,
     /// The node is back in rotation after a drain.
     Undrained,
@@ -118,6 +120,7 @@ pub enum Rejoin {
     SelfCheck,
 }
 
+/// An event that a host reports outside any generation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Notice {
     /// The running process or the installed file differs from what the host's ledger records.

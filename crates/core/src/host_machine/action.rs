@@ -1,10 +1,12 @@
-//! Outputs of the host state machine.
+//! The outputs of the host state machine (`advance`), which decides each step of a node's update
+//! but performs no I/O.
 //!
-//! An `Action` is an instruction to the driver. An `Effect` is one operation on the host, which the
-//! executor performs. Only `advance` decides when an effect runs and what follows it.
+//! An `Action` is an instruction to the *driver*, the daemon's loop around `advance`. An `Effect`
+//! is one operation on the host, which the executor performs. Only `advance` decides when an effect
+//! runs and what follows it.
 //!
-//! The *ledger* is the host's durable state. The *driver* is the daemon's loop around `advance`. A
-//! permit is a short lease from the leader for a disruptive step.
+//! The *ledger* is the host's durable state, and its *outbox* holds the reports that the cluster
+//! has not acknowledged yet.
 
 use serde::{Deserialize, Serialize};
 

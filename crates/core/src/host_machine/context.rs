@@ -1,11 +1,12 @@
-//! One call of `advance`: handle the input, drive the work as far as possible, and send reports.
+//! The main loop of the host state machine, which decides each step of a node's update. One call of
+//! `advance` handles an input, drives the work as far as possible, and sends reports.
 //!
-//! This file has the main loop and shared helpers. The sibling modules add the individual steps as
-//! further methods of `StepContext`.
+//! The sibling modules add the individual steps as further methods of `StepContext`.
 //!
 //! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. The *ledger* is the host's durable state. A *permit* is a short lease that a host needs
-//! from the leader before it drains or restarts its database.
+//! node. The *ledger* is the host's durable state, and `Memory` is the state that a daemon restart
+//! loses. An *effect* is one operation on the host, such as stopping the database. A *permit* is a
+//! short lease that a host needs from the leader before it drains or restarts its database.
 
 use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};
@@ -173,6 +174,8 @@ impl StepContext<'_> {
             self.request_probe();
             return Flow::Wait;
         }
+        // Recovery while the host has no contact with the cluster takes priority over assigned
+        // work.
         match self.drive_recovery() {
             Some(flow) => flow,
             None if self.now.ms < self.memory.retry_at_ms => Flow::Wait,
@@ -228,6 +231,7 @@ impl StepContext<'_> {
     /// clients never read an incomplete database.
     pub fn set_ready(&mut self, ready: bool) {
         let ready = ready && self.ledger.missing_data.is_none();
+        // Once clients can write again, the data no longer counts as unchanged (quiesced).
         self.ledger.is_quiesced &= !ready;
         if self.ledger.ready != ready {
             self.ledger.ready = ready;

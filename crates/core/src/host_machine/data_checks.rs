@@ -1,4 +1,5 @@
-//! Schedules the data checks within a node's update.
+//! Schedules the checks that detect data loss during a node's update. The top row shows the
+//! update's steps, and the row below it the `DataEffect` that runs in each.
 //!
 //! ```text
 //! Staging     BackingUp              Restarting           Verifying
@@ -7,9 +8,10 @@
 //!                                                            +-> less data: fail, stay drained
 //! ```
 //!
-//! An *inventory* is a count of the database's data, taken before and after the restart. Writes
-//! that peers replicate to the node in between are stored (held) and replayed afterwards. The
-//! *ledger* is the host's durable state.
+//! A *rehearsal* is a trial run of the new binary on a copy of the data. An *inventory* is a count
+//! of the database's data, taken before and after the restart. Writes that peers replicate to the
+//! node in between are stored (held) and replayed afterwards. The *ledger* is the host's durable
+//! state.
 //!
 //! The host crate's `protection` module implements the effects. If the node's assigned work (its
 //! intent) has no data policy, they are all skipped.
@@ -97,6 +99,7 @@ impl DataEffect {
 }
 
 impl Ledger {
+    /// Appends the operator's options to `missing`, a description of the lost data.
     pub fn missing_data_advice(&self, missing: &str) -> String {
         format!(
             "{missing}; the node stays out of rotation. Run `aegis-updates rollback`, or cancel the plan and run \
@@ -138,7 +141,8 @@ impl StepContext<'_> {
         Some(self.run_for_work(Effect::Data(DataEffect::Protect(data_task))))
     }
 
-    /// Runs when the restarted database is healthy. Returns `None` when clients may return.
+    /// Compares the inventory and then replays the stored writes, once the restarted database is
+    /// healthy. Returns `None` when clients may return.
     pub fn verify_data(&mut self, work: &Work) -> Option<Flow> {
         let compares = work
             .protection
@@ -157,6 +161,7 @@ impl StepContext<'_> {
             };
             return Some(self.run_for_work(Effect::Data(effect)));
         };
+        // The comparison found less data than before.
         if compares && failure.kind == FailureKind::Permanent {
             self.ledger.missing_data = Some(failure.detail.clone());
             return Some(self.fail_with_effect_error(
@@ -165,6 +170,7 @@ impl StepContext<'_> {
                 failure,
             ));
         }
+        // Any other failure is retried until the deadline.
         let deadlines = &work.intent.deadlines;
         if self.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
             return Some(self.fail_with_effect_error(
@@ -188,6 +194,7 @@ impl StepContext<'_> {
 
     /// Returns what must still happen before a node whose update failed returns to rotation.
     pub fn overdue_data_effect(&self) -> Option<DataEffect> {
+        // `past_commit_point` means that the database may have been restarted.
         let restarted = self.work().filter(|work| work.past_commit_point);
         match restarted.and_then(|work| work.protection) {
             Some(Protection {
@@ -238,6 +245,8 @@ fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
             url,
             back_up_data,
             ..
+        // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
+        // restart.
         } => (target, url.is_none() && !intent.restart, *back_up_data),
         Goal::Update {
             target,

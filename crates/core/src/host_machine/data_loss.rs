@@ -54,6 +54,8 @@ impl StepContext<'_> {
         let Database {
             digest, installed, ..
         } = probe.database;
+        // Forget the copy only on a probe taken after the last change to the host, with no binary
+        // swap outstanding.
         let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
         if digest.or(installed) != Some(copied.binary) {
             copied.is_outdated |= self.ledger.ready && probe.reports_healthy;

@@ -51,6 +51,7 @@ impl StepContext<'_> {
                     timeout: deadlines.drain,
                 })
             }
+            // These modes do not wait for open connections.
             1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
                 self.enter(next)
             }
@@ -101,6 +102,7 @@ impl StepContext<'_> {
         self.fail_with_effect_error(step, class, failure)
     }
 
+    /// Flushes the database (part 0), then moves on to `BackingUp`.
     pub fn drive_flushing(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         if probe.is_down() {
             return self.enter(Step::BackingUp);
@@ -145,6 +147,7 @@ impl StepContext<'_> {
         }
         let is_prepared = self.memory.verified_binary == Some(wanted);
         match (work.part, &work.intent.goal) {
+            // Save the rollback target, unless both files are already in place.
             (
                 0,
                 Goal::Update {
@@ -162,8 +165,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Writes `wanted` beside the install path. The ledger records the file first, so that it is
-    /// cleaned up even after a crash.
+    /// Writes the binary with `target_digest` beside the install path. The ledger records the file
+    /// first, so that it is cleaned up even after a crash.
     pub fn prepare(&mut self, work: &Work, wanted: Digest) -> Flow {
         self.ledger.prepared = Some(wanted);
         self.run_for_work(Effect::Prepare {

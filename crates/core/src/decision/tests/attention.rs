@@ -1,7 +1,9 @@
-//! Tests of the explanations and suggested commands that `explain` gives an operator.
+//! Tests of the explanations and suggested commands that `explain` gives an operator. Each is a
+//! `Wait`, computed from an in-memory cluster state (`Fixture`).
 //!
-//! In the fixture, node 2 is named `n2`, and node 1 is the leader. A plan is in progress unless a
-//! test changes its status. The code `host_silent` means that a host is unreachable.
+//! In the fixture, node 2 is named `n2`, and node 1 is the leader. An update from 1.0.0 to 1.1.0 is
+//! in progress unless a test changes its status. Durations are in milliseconds. The code
+//! `host_silent` means that a host is unreachable.
 
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
@@ -47,7 +49,8 @@ fn set_running(fixture: &mut Fixture, number: u64, version: &str, digest: &[u8])
     (sample.version, sample.digest) = (Some(version.to_owned()), Some(digest));
 }
 
-/// The checks that block the next node all mean only that another node is in progress.
+/// While `n2` is in progress, several safety checks block the next node. `explain` reports only
+/// `n2`.
 #[test]
 fn explain_shows_active_node_instead_of_checks() {
     assert_eq!(
@@ -94,6 +97,7 @@ fn explain_shows_health_error_and_rollback_deadline() {
         wait.next.as_deref(),
         Some("the node is rolled back to 1.0.0, unless it recovers first")
     );
+    // The default verify deadline is 120 s.
     assert_eq!(wait.left_ms, Some(120_000));
     fixture.plan().strategy.on_node_failure = OnNodeFailure::Pause;
     let next = single_wait(&fixture).next.unwrap();
@@ -108,6 +112,7 @@ fn explain_reports_unreachable_next_node() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.set_unreachable(2, 20_000);
     let wait = single_wait(&fixture);
+    // 20 s of the default `unreachable_after` (300 s) have passed.
     assert_eq!(
         (wait.code.as_str(), wait.left_ms),
         ("host_silent", Some(280_000))
@@ -167,8 +172,8 @@ fn resume_is_suggested_only_if_it_helps() {
     assert!(commands(&single_wait(&fixture)).contains(&resume));
 }
 
-/// An unreachable host may still be running. If it were declared off, it could restart its database
-/// while another is down.
+/// `--host-is-off` declares that an unreachable host is powered off. If the host were in fact
+/// running, it could restart its database while another is down.
 #[test]
 fn host_is_off_flag_is_never_suggested() {
     let mut fixture = in_step(Step::Restarting);

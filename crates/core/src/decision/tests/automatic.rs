@@ -1,6 +1,9 @@
 //! Tests of automatic rolls (rolling updates) and rollbacks, and of how `explain` reports new,
 //! revoked and disputed releases. Automatic plans start only in the update window, only once, and
 //! only while every node is healthy.
+//!
+//! The tests call the leader's decision logic on an in-memory cluster state (`Fixture`). Its
+//! `repositories` table holds one release repository, under the key `()`.
 
 use std::collections::BTreeSet;
 
@@ -79,7 +82,7 @@ fn automatic_roll_starts_once_inside_window() {
     assert!(!starts_roll(&fixture), "a release is attempted only once");
 }
 
-/// A signer can limit a release to a cohort, or delay it.
+/// A release's signer can limit it to a cohort (a named group of clusters), or delay it.
 #[test]
 fn automatic_roll_follows_signer_advice() {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
@@ -137,10 +140,12 @@ fn older_cluster_rolls_intermediate_release_first() {
 
 #[test]
 fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
+    // Node 2 or 3 is unhealthy, unreachable or externally changed; a node may not be updated or is
+    // already out of service; the release is quarantined (blocked).
     let faults: [fn(&mut Fixture); 6] = [
         |fixture| fixture.set_unhealthy(2, 1_000),
         |fixture| fixture.set_unreachable(3, 5_000),
-        |fixture| fixture.node(2).drift = Some("somebody was here".to_owned()),
+        |fixture| fixture.node(2).drift = Some("the binary was replaced".to_owned()),
         |fixture| fixture.node(1).observe_only = true,
         |fixture| fixture.give_slot(2),
         |fixture| {
@@ -271,6 +276,7 @@ fn no_automatic_rollback_to_revoked_release() {
     assert_eq!(fixture.decide().proposal, None);
 }
 
+/// A release is disputed if an independent builder produced a different binary from its source.
 #[test]
 fn builder_dispute_is_reported_until_quarantine() {
     let mut fixture = idle_cluster(None);
@@ -293,6 +299,7 @@ fn builder_dispute_is_reported_until_quarantine() {
         },
     )]
     .into();
+    // The journal records a dispute only when it first appears.
     assert!(matches!(
         change_facts(&repository_state, &metadata)[..],
         [Fact::BuildersDisagree { .. }]

@@ -1,5 +1,6 @@
-//! Tests that a CA rotation advances once every member has completed the phase, regardless of
-//! active plans.
+//! Tests that the leader advances a rotation of the certificate authority (CA) only once every
+//! member has completed the current phase, regardless of active plans. It runs on an in-memory
+//! cluster state (`Fixture`).
 
 use super::fixture::{Fixture, name};
 use crate::base::digest::Digest;
@@ -22,6 +23,7 @@ fn rotation_waits_for_unreachable_or_lagging_members() {
         certificate_pem: String::new(),
         step,
     });
+    // Every member has completed the phase, so the rotation advances.
     for number in 1..=3 {
         fixture.host(number).ca_rotation_step = Some(step);
     }
@@ -30,6 +32,7 @@ fn rotation_waits_for_unreachable_or_lagging_members() {
         ready: [1, 2, 3].map(name).into(),
     });
     assert_eq!(fixture.decide().proposal, Some(advance));
+    // `n2` is one phase behind and `n3` is unreachable, so it waits for both.
     fixture.host(2).ca_rotation_step = Some(before);
     fixture.set_unreachable(3, 0);
     assert_eq!(fixture.decide().proposal, None);

@@ -97,13 +97,15 @@ fn set_elapsed(fixture: &mut Fixture, spent: u64) {
 fn step_fails_after_deadline_plus_reconnect_grace() {
     let updating = |step| Status::Updating { step };
     let back = |step| Status::RollingBack { step };
-    // Each case is a status, the sum of the `deadlines()` that apply to it, and the failure class.
+    // Each case is a status, the total time in ms that `deadlines()` allows for it, and the failure
+    // class.
     let cases = [
         (Status::Pending, 1_000_001, Class::StagingFailed),
         (Status::Staging, 1_000_001, Class::StagingFailed),
         (updating(None), 2 * PERMIT_WAIT.0, Class::DrainFailed),
         (
             updating(Some(Step::Draining)),
+            // drain_grace + drain
             2_000_110,
             Class::DrainFailed,
         ),
@@ -119,11 +121,13 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
         ),
         (
             updating(Some(Step::Swapping)),
+            // backup + drain_grace + the wait for the restart permit
             1_010_000 + 1_000_010 + PERMIT_WAIT.0,
             Class::ApplyFailed,
         ),
         (
             updating(Some(Step::Restarting)),
+            // stop + three attempts at start
             7_100_000,
             Class::LauncherActivationFailed,
         ),
@@ -134,11 +138,13 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
         ),
         (
             updating(Some(Step::Rejoining)),
+            // rejoin + ready_settle
             8_000_001,
             Class::RejoinFailed,
         ),
         (
             updating(Some(Step::Soaking)),
+            // `Deadlines::soaking_max`
             100_000_010,
             Class::HealthGateFailed,
         ),
@@ -182,7 +188,8 @@ fn deadline_ignores_finished_unreachable_and_paused_nodes() {
     assert_eq!(failed_node(&paused), None);
 }
 
-/// Returns a restart permit for `n2`, which keeps a pause from reverting the node.
+/// Returns a restart permit for `n2`. Without one, a pause would abandon the node's update instead
+/// of letting it finish.
 fn restart_permit(fixture: &Fixture) -> Permit {
     Permit {
         generation: fixture.state.node(&name(2)).expect("a node").generation,
@@ -225,6 +232,7 @@ fn reachability_changes_are_recorded_once() {
         );
         Command::RecordUnreachable(record)
     };
+    // A host counts as unreachable only after `ISOLATED_AFTER`.
     fixture.set_unreachable(2, ISOLATED_AFTER.0);
     assert_eq!(fixture.decide().proposal, None);
     fixture.set_unreachable(2, ISOLATED_AFTER.0 + 1);
@@ -246,6 +254,8 @@ fn reachability_changes_are_recorded_once() {
 fn data_copy_extends_restart_deadline() {
     let step = Some(Step::Restarting);
     let mut fixture = with_status(Status::Updating { step });
+    // The elapsed time (90,000 s) exceeds the restart deadline, but not the time allowed for the
+    // copy.
     fixture.plan().strategy.deadlines.backup = Millis::seconds(100_000);
     fixture.state.head.clock.run_ms += 90_000_000;
     assert!(failed_node(&fixture).is_some());

@@ -1,8 +1,10 @@
-//! The fixture for decision tests: a cluster in which every safety check passes. All nodes are
-//! healthy and staged, and one plan is in progress.
+//! The fixture for tests of the leader's decisions: an in-memory cluster in which every safety
+//! check passes. An update from 1.0.0 to 1.1.0 is in progress, and every node is healthy and has
+//! downloaded (staged) the release.
 //!
 //! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once.
+//! the limit on how many nodes may be out of service at once. Methods identify a node by its
+//! number.
 
 use std::collections::BTreeSet;
 
@@ -139,7 +141,7 @@ impl Fixture {
         self.view.hosts.entry(name(number)).or_default()
     }
 
-    /// Marks the node's database as unhealthy for the last `since_ms`. Its host stays reachable.
+    /// Marks the node's database as unhealthy for the last `duration_ms`. Its host stays reachable.
     pub fn set_unhealthy(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
             unhealthy_for: Some(Millis(since_ms)),
@@ -147,7 +149,7 @@ impl Fixture {
         };
     }
 
-    /// Marks the node's host as unreachable for the last `since_ms`.
+    /// Marks the node's host as unreachable for the last `duration_ms`.
     pub fn set_unreachable(&mut self, number: u64, since_ms: u64) {
         *self.host(number) = Host {
             liveness: Liveness::Unreachable {
@@ -172,7 +174,8 @@ impl Fixture {
         });
     }
 
-    /// Marks these nodes as updated.
+    /// Marks these nodes as updated. `permitted` records that a node was allowed to leave rotation,
+    /// so a rollback includes it.
     pub fn mark_updated(&mut self, numbers: impl IntoIterator<Item = u64>) {
         for number in numbers {
             self.progress(number).status = progress::Status::Updated;

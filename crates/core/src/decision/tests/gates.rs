@@ -2,9 +2,12 @@
 //! condition.
 //!
 //! A *grant* is the leader's decision to let one node be disrupted. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once. The `outsiders` check blocks an
-//! update while another node is unhealthy or unknown. In the fixture, node 2 is named `n2`, and
-//! node 1 is the leader.
+//! the limit on how many nodes may be out of service at once. In the in-memory fixture, node 2 is
+//! named `n2`, and node 1 is the leader.
+//!
+//! A blocked check appears as the wait code `gate_NAME`. `quorum` needs a recent response from a
+//! Raft majority, `members` enough caught-up voters, `databases` enough healthy databases, and
+//! `outsiders` no other node that is unhealthy or unknown.
 
 use super::fixture::{Fixture, name};
 use crate::base::duration::Millis;
@@ -71,6 +74,8 @@ fn members_check_excludes_candidate_and_slot_holders() {
         }
         fixture
     };
+    // Three of five voters must remain. `n2` is the candidate, so only one more may be lagging or
+    // hold a slot.
     assert_eq!(five(&[4], &[]).next_granted_node().as_deref(), Some("n2"));
     assert_eq!(five(&[], &[3]).next_granted_node().as_deref(), Some("n2"));
     assert_eq!(five(&[4, 5], &[]).waits(), ["gate_members"]);

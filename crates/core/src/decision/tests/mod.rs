@@ -1,5 +1,6 @@
-//! Unit tests of single decisions. `fixture` builds a healthy cluster, and each test changes one
-//! condition. The simulation tests cover sequences of decisions.
+//! Unit tests of the leader's decision logic, one decision at a time. `fixture` builds a healthy
+//! in-memory cluster, and each test changes one condition. The simulation tests cover sequences of
+//! decisions.
 
 mod fixture;
 

@@ -52,6 +52,7 @@ fn zone_waits_for_previous_zone_including_leader() {
     }
     fixture.mark_updated([2]);
     assert_eq!(fixture.decide().handoff, Some(MemberId(2)));
+    // While `n1` is in progress, zone `b` (the next wave) must not start.
     fixture.progress(1).status = Status::Updating { step: None };
     fixture.give_slot(1);
     let waits = fixture.waits();
@@ -69,6 +70,7 @@ fn handoff_prefers_updated_caught_up_voter_without_slot() {
         fixture.mark_updated([2, 3, 4, 5]);
         fixture
     };
+    // A lagging voter is passed over.
     let mut fixture = last();
     fixture.set_lagging(2);
     assert_eq!(fixture.decide().handoff, Some(MemberId(3)));
@@ -77,6 +79,7 @@ fn handoff_prefers_updated_caught_up_voter_without_slot() {
     fixture.mark_updated([3]);
     fixture.set_unhealthy(1, 0);
     assert_eq!(fixture.decide().handoff, Some(MemberId(3)));
+    // So is a voter that holds a slot.
     let mut fixture = last();
     fixture.plan().strategy.max_unavailable = 2;
     fixture.give_slot(2);
@@ -85,6 +88,8 @@ fn handoff_prefers_updated_caught_up_voter_without_slot() {
 
 #[test]
 fn failed_handoff_is_recorded_then_leader_is_granted() {
+    // No voter can take over: both followers hold slots. The relaxed limits and the two-voter
+    // membership keep the safety checks from blocking first.
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([2, 3]);
     for number in [2, 3] {
@@ -98,10 +103,12 @@ fn failed_handoff_is_recorded_then_leader_is_granted() {
         reason: "no other voter is caught up and free".to_owned(),
     });
     assert_eq!(fixture.decide().proposal, Some(recorded));
+    // After a failed handoff, the leader's node is updated anyway.
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([2, 3]);
     fixture.state.head.term.handoff_failed = true;
     assert_eq!(fixture.next_granted_node().as_deref(), Some("n1"));
+    // A sole voter needs no handoff.
     let mut alone = Fixture::with_nodes(3);
     alone.mark_updated([2, 3]);
     alone
@@ -152,18 +159,21 @@ fn stale_grant_is_renewed_if_host_is_reachable() {
         fixture
     };
     let (fresh, old) = (GRANT_AGE_MAX.0, GRANT_AGE_MAX.0 + 1);
+    // A grant is renewed if it is too old or from an earlier term.
     assert_eq!(granted(fresh).next_granted_node(), None);
     assert_eq!(granted(old).next_granted_node().as_deref(), Some("n2"));
     let mut next_term = granted(0);
     next_term.view.term += 1;
     next_term.state.head.term.number += 1;
     assert_eq!(next_term.next_granted_node().as_deref(), Some("n2"));
+    // It is not renewed if the host is unreachable or a safety check fails.
     let mut unreachable = granted(old);
     unreachable.set_unreachable(2, 1);
     assert_eq!(unreachable.next_granted_node(), None);
     let mut blocked = granted(old);
     blocked.set_unhealthy(3, 0);
     assert_eq!(blocked.next_granted_node(), None);
+    // Nor is it renewed if the host has used it or has reported a result.
     let mut permitted = granted(old);
     let generation = permitted.node(2).generation;
     permitted.node(2).open_permits = vec![Permit {
@@ -206,6 +216,7 @@ fn commit_point_decides_between_revert_and_rollback() {
     assert!(matches!(reverted, Some(Command::RevertNode(_))));
 }
 
+/// `n2` is `Updating` but has no slot, as after an operator's `node release-slot`.
 #[test]
 fn released_node_is_granted_again_once_reachable() {
     for (is_reachable, granted) in [(false, None), (true, Some("n2"))] {

@@ -85,6 +85,8 @@ fn rollback_permit_checks_databases_unless_node_is_unhealthy() {
     assert_eq!(blocking_gate(&fixture, 2), Some(Gate::Quorum));
 }
 
+/// The cache barrier delays a restart until the other members have applied the log up to the latest
+/// cache invalidation. Here `n3` has applied index 6.
 #[test]
 fn cache_barrier_waits_for_lagging_members_until_timeout() {
     let behind = || {
@@ -96,9 +98,11 @@ fn cache_barrier_waits_for_lagging_members_until_timeout() {
         cache_barrier(&fixture.state, &fixture.view, &name(2), required_index).is_err()
     };
     assert!(waits(&behind(), 7) && !waits(&behind(), 6));
+    // An unreachable member is ignored.
     let mut unreachable = behind();
     unreachable.view.hosts.get_mut(&name(3)).unwrap().liveness = Liveness::Unknown;
     assert!(!waits(&unreachable, 7));
+    // The timeout counts only in the `Swapping` step.
     let mut late = behind();
     late.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
     assert!(

@@ -1,8 +1,10 @@
-//! Tests of database quorum loss, and of nodes that stay unhealthy or unreachable.
+//! Tests of how the leader handles a loss of database quorum (too few databases serving), and nodes
+//! that stay unhealthy or unreachable.
 //!
-//! In the fixture, node 2 is named `n2`, and node 1 is the leader. A *slot* is a node's share of
-//! the limit on how many nodes may be out of service at once. The *notice* is the time that an
-//! operator has to intervene before a loss of quorum rolls back every node.
+//! In the in-memory fixture, node 2 is named `n2`, and node 1 is the leader. A *slot* is a node's
+//! share of the limit on how many nodes may be out of service at once. The *notice* is the time
+//! that an operator has to intervene before a loss of quorum rolls back every node. To *give up* on
+//! a host is to propose `HandleUnreachable`, which pauses the plan or skips the node.
 
 use super::fixture::{Fixture, GRACE_MS, name};
 use crate::base::duration::Millis;
@@ -73,10 +75,12 @@ fn loss_threshold_is_capped_at_majority() {
     fixture.set_unhealthy(4, PAST_GRACE_MS);
     fixture.set_unhealthy(5, PAST_GRACE_MS);
     assert_eq!(lost(&fixture), None);
+    // A `min_available` above the majority does not raise the threshold.
     fixture.plan().strategy.min_available = Some(4);
     assert_eq!(lost(&fixture), None);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
     assert_eq!(lost(&fixture).map(|lost| lost.len()), Some(3));
+    // One below the majority lowers it.
     fixture.plan().strategy.min_available = Some(1);
     assert_eq!(lost(&fixture), None);
 }
@@ -114,6 +118,7 @@ fn unhealthy_updated_node_fails_except_during_quorum_loss() {
     fixture.set_unhealthy(2, grace.0 + 1);
     let failed = matches!(fixture.decide().proposal, Some(Command::FailNode(FailNode { node, .. })) if node == name(2));
     assert!(failed);
+    // With a second database down, the quorum-loss handling applies instead.
     fixture.set_unhealthy(3, 1);
     assert!(!matches!(
         fixture.decide().proposal,
@@ -128,6 +133,7 @@ fn failure_during_notice_keeps_full_rollback() {
         let mut fixture = Fixture::with_nodes(3);
         fixture.mark_updated([2, 3]);
         fixture.plan().strategy.on_node_failure = strategy;
+        // Each commit takes one second, so the notice expires at the second one.
         fixture.plan().rollback_notice_until_run_ms = Some(2_000);
         let grace = fixture.plan().strategy.deadlines.health_grace;
         fixture.set_unhealthy(2, grace.0 + 1);
@@ -139,6 +145,7 @@ fn failure_during_notice_keeps_full_rollback() {
             fixture.plan().rollback_notice_until_run_ms,
         );
         assert_eq!(noticed, (Status::InProgress, Some(2_000)), "{strategy:?}");
+        // The notice expires, and every node is rolled back whatever the strategy.
         fixture.commit(Command::Tick(Tick { previous_ms: 1 }));
         let rollback_scope = fixture.plan().rollback.clone().map(|cause| cause.scope);
         assert_eq!(rollback_scope, Some(Scope::All), "{strategy:?}");
@@ -151,11 +158,13 @@ fn unreachable_host_is_given_up_after_timeout() {
     let mut fixture = Fixture::with_nodes(3);
     let after = fixture.plan().strategy.unreachable_after;
     fixture.set_unreachable(2, after.0);
+    // Mark the outage as already recorded, or the leader would propose that first.
     fixture.progress(2).unreachable_since_run_ms = Some(1);
     assert_eq!(fixture.decide().proposal, None);
     fixture.set_unreachable(2, after.0 + 1);
     let given_up = matches!(fixture.decide().proposal, Some(Command::HandleUnreachable(HandleUnreachable { node, .. })) if node == name(2));
     assert!(given_up);
+    // A rollback never gives up on a host.
     fixture.begin_rollback();
     assert_eq!(fixture.decide().proposal, None);
     assert!(after > Millis::seconds(60));

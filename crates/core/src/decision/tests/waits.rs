@@ -22,6 +22,7 @@ fn commands(wait: Wait) -> Vec<String> {
     wait.help.into_iter().map(|help| help.command).collect()
 }
 
+/// The rollback notice is the time that an operator has to intervene before an automatic rollback.
 #[test]
 fn cancellation_or_rollback_notice_stops_grants() {
     let mut fixture = Fixture::with_nodes(3);
@@ -101,6 +102,7 @@ fn waits_are_reported_alongside_a_grant() {
     let decision = fixture.decide();
     assert!(decision.proposal.is_some());
     assert_eq!(decision.waits.len(), 1, "expected a wait for n4");
+    // The same holds in a rollback: `n2` is in progress while `n3` gets a grant.
     let mut rollback = Fixture::with_nodes(3);
     rollback.mark_updated([2, 3]);
     rollback.begin_rollback();
