@@ -1,13 +1,13 @@
 //! State snapshots, which prove that a majority of the members held the same operator-managed state
-//! at one Raft log index. They are unrelated to Raft snapshots.
+//! (settings, plans, tokens and so on) at one Raft log index. They are unrelated to Raft snapshots.
 //!
-//! While a write fence blocks changes, each member hashes its own state and signs the digest. The
-//! snapshot is committed when a majority agrees. This module defines the types, and
+//! While a write fence blocks changes to that state, each member hashes its own copy and signs the
+//! digest. The snapshot is committed when a majority agrees. This module defines the types, and
 //! `state_machine::snapshots` implements the protocol.
 //!
 //! The *identity epoch* is a counter that increases when the members, the administrators or the
 //! trusted repository change. `run_ms` is the replicated clock for deadlines, which nearly stops
-//! while the cluster has no quorum.
+//! while the cluster has no quorum. The *journal* is the hash-chained audit log.
 
 use std::collections::BTreeMap;
 
@@ -18,10 +18,12 @@ use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, SnapshotId};
 use crate::releases::certificate::verify_signature;
 
+/// One state snapshot, from its proposal to its outcome.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Snapshot {
     pub id: SnapshotId,
-    /// The snapshot epoch that this snapshot ends. Snapshot epochs only increase.
+    /// The snapshot epoch: a sequence number that the proposer may choose, and that must exceed
+    /// those of earlier snapshots.
     pub epoch: u64,
     pub proposer: String,
     /// The identity epoch in which the snapshot was proposed. It cannot complete in a later one.
@@ -56,6 +58,7 @@ pub enum Status {
         index: u64,
         until_run_ms: u64,
     },
+    /// A majority reported `digest` for the state at log entry `index`.
     Committed {
         index: u64,
         digest: Digest,
@@ -95,6 +98,7 @@ pub fn statement(cluster: &str, snapshot: SnapshotId, epoch: u64, state_digest: 
 }
 
 impl Snapshot {
+    /// Returns whether the snapshot has neither been committed nor aborted.
     pub const fn is_open(&self) -> bool {
         matches!(self.status, Status::Waiting { .. } | Status::Fenced { .. })
     }
@@ -109,6 +113,7 @@ impl Snapshot {
         missing.map(|(node, _)| node)
     }
 
+    /// Returns whether the snapshot is open and this node's requested backup does not exist yet.
     pub fn awaits_backup_of(&self, node: &NodeName) -> bool {
         self.is_open() && self.backups.get(node) == Some(&None)
     }

@@ -1,5 +1,5 @@
-//! A release's provenance: what it was built from, and the release ID derived from that and from
-//! the binary.
+//! Records what a release was built from (its provenance), and derives the release ID from those
+//! inputs and the binary's digest.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,7 @@ pub struct Provenance {
 }
 
 impl Provenance {
+    /// Builds the record and computes its release ID. `binary` is the binary's SHA-256 digest.
     pub fn new(
         product: &str,
         source: String,

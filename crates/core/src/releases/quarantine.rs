@@ -1,5 +1,5 @@
-//! Quarantined releases, which no plan may install. They are identified by the digest of their
-//! binary.
+//! The records of quarantined releases, which no plan (rolling update) may install. A release is
+//! identified by the digest of its binary.
 
 use std::fmt;
 
@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::ids::PlanId;
 
+/// The quarantine of one release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quarantine {
     pub sha256: Digest,
@@ -15,9 +16,11 @@ pub struct Quarantine {
     pub cause: Cause,
     /// The explanation from the operator, the publisher or the failed plan.
     pub reason: String,
+    /// When the quarantine started, in Unix milliseconds.
     pub since_wall_ms: u64,
 }
 
+/// Why a release is quarantined.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Cause {
     /// The release never became healthy on a node of this plan.

@@ -48,7 +48,7 @@ pub struct Metadata {
     /// intermediate ones that older clusters need.
     #[serde(default)]
     pub offers: Vec<Release>,
-    /// The signer's advice on rolling some of the offered releases automatically.
+    /// The signer's restrictions on automatic rolls, keyed by the digest of an offered release.
     #[serde(default)]
     pub advice: BTreeMap<Digest, Advice>,
 }
@@ -66,6 +66,7 @@ pub struct Dispute {
 pub struct Advice {
     /// Limits the release to clusters in this cohort.
     pub cohort: Option<String>,
+    /// The earliest time for an automatic roll, in Unix milliseconds.
     pub not_before_wall_ms: Option<u64>,
 }
 

@@ -51,6 +51,7 @@ use crate::plans::progress::InvalidNodeTransition;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Outcome {
     pub result: Result<Reply, Refusal>,
+    /// The entry's facts, as hash-chained journal records.
     pub facts: Vec<Record>,
 }
 
@@ -81,6 +82,8 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     // Read this before the entry changes anything: it shows whether ticks were due every second
     // during the gap.
     let ticks_due = state.has_pending_deadline();
+    // Advance the clocks. Run time gains at most `RUN_STEP_MAX` per entry, so an outage does not
+    // use up deadlines.
     state.head.clock.run_ms += (*elapsed_ms)
         .min(run_ms.unwrap_or(RUN_STEP_MAX.0))
         .min(RUN_STEP_MAX.0);
@@ -92,6 +95,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         reason: reason.as_deref(),
         facts: Vec::new(),
     };
+    // A retried request returns its stored reply without running again.
     let mut key_to_store = None;
     if let Some(request) = request {
         match idempotency::look_up(state, actor, request, command.class()) {
@@ -111,6 +115,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     } else {
         Ok(())
     };
+    // Run the shared checks, then the command.
     let result = gap_check
         .and_then(|()| check_token(state, actor))
         .and_then(|()| admit(state, reason.as_deref(), command))

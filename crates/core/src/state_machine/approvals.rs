@@ -29,6 +29,7 @@ pub fn are_required(state: &State) -> bool {
 
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
 pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
+    // A plan without `requested_nodes` covers every node.
     let is_touched = |scope: &&Scope| {
         let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(&scope.nodes))

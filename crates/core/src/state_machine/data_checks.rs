@@ -14,7 +14,8 @@ use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
 
-/// Notes stay in the replicated state for as long as the plan does.
+/// The most findings (notes) kept per node. They stay in the replicated state for as long as the
+/// plan does, so their number and length are limited.
 const NOTES_MAX: usize = 16;
 const NOTE_CHARS_MAX: usize = 400;
 
@@ -33,7 +34,8 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolled_back: bool) -> Option<Data
     })
 }
 
-/// Records a host's findings, and pauses the plan if replicated writes were dropped.
+/// Records a host's findings. Also pauses the plan if `pause` is set, which means that the host
+/// dropped replicated writes.
 pub fn record(
     state: &mut State,
     context: &mut Context<'_>,

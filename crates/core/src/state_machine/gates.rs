@@ -68,6 +68,7 @@ pub fn for_update(
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
     blocked.retain(|blocked| !plan.overridden.contains(&blocked.gate));
+    // An operator's hold or a closed update window is listed first.
     blocked.splice(..0, hold_gates::check_hold_and_window(state, plan).err());
     blocked
 }
@@ -115,7 +116,8 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
     Err(BlockedGate::new(Gate::Slot, detail))
 }
 
-/// Limits grants to the canary nodes until an operator has confirmed them.
+/// Limits grants to the canary nodes (the first `strategy.canary` to be updated) until an operator
+/// has confirmed them.
 ///
 /// A plan pauses for that confirmation only when no node is in progress. Without this limit, a plan
 /// that updates two nodes at a time would never pause.
@@ -127,6 +129,7 @@ fn check_canary_limit(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> 
     let is_canary = |(name, node): &(&NodeName, &Progress)| match node.status {
         _ if **name == candidate.name => false,
         Status::Updating { .. } => true,
+        // A node that was already on the target had no permit, and tested nothing.
         Status::Updated => node.permitted,
         _ => false,
     };

@@ -1,4 +1,4 @@
-//! The checks through which an operator delays a plan: holds and update windows.
+//! The checks (gates) through which an operator delays a plan: holds and update windows.
 //!
 //! A hold blocks all plans until it is released or expires. A window limits one plan to certain
 //! hours.
@@ -38,8 +38,8 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
             Status::Pending | Status::Staging | Status::Staged
         )
     };
-    // Count at least one node: a node that is granted again is no longer waiting, but still needs
-    // the time.
+    // Count at least one node: a node whose update is started again is no longer waiting, but still
+    // needs the time.
     let left = plan.nodes.values().filter(is_waiting).count().max(1);
     let has_started = plan.cost.first_drain_run_ms.is_some();
     let needed = plan

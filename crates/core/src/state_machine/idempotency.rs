@@ -12,7 +12,7 @@ pub enum KeyLookup {
     /// The command must not run. Holds the stored reply, or a refusal if the key was reused or the
     /// table is full.
     Resolved(Result<Reply, Refusal>),
-    /// The command must run. `keep` is false if there is no room to store its reply.
+    /// The command must run. `store_reply` is false if there is no room to store its reply.
     New { keep: bool },
 }
 
@@ -41,6 +41,7 @@ pub fn look_up(
             Err(Refusal::KeyReused { key })
         });
     }
+    // The key is new. Find the limit that it would exceed, if any.
     let actor_key_count = state.requests.keys().filter(|(by, _)| by == actor).count();
     let limit = match actor_key_count >= REQUEST_KEYS_PER_PRINCIPAL_MAX {
         true => REQUEST_KEYS_PER_PRINCIPAL_MAX,

@@ -13,6 +13,7 @@ use crate::access::token::{Permission, Token};
 use crate::base::digest::Digest;
 use crate::base::version;
 
+/// The row kinds (key prefixes) of the operator-managed tables.
 const KINDS: [&str; 6] = [
     "plan",
     "token",
@@ -21,6 +22,7 @@ const KINDS: [&str; 6] = [
     "scope",
     "floor",
 ];
+/// The key of the row that holds `Settings`.
 const SETTINGS: &str = "settings";
 
 /// The operator-managed fields of the cluster metadata.
@@ -32,6 +34,7 @@ struct Settings {
     cache_floor: u64,
 }
 
+/// Returns the operator-managed state as encoded key-value rows.
 pub fn rows(state: &State) -> Result<Vec<Stored>, String> {
     let settings = Settings {
         cluster: state.head.cluster.clone(),

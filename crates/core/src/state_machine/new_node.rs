@@ -10,15 +10,22 @@ use crate::fleet::observation::Database;
 
 /// The addresses and attributes that a host supplies when it forms or joins a cluster.
 pub struct NewNode<'a> {
+    /// The database's address.
     pub address: &'a str,
+    /// The address of the daemon's HTTP API.
     pub api: &'a str,
+    /// The address for Raft traffic.
     pub peer: &'a str,
     pub zone: &'a Option<String>,
+    /// SHA-256 of the member's public key.
     pub key: Option<Digest>,
+    /// Whether plans must leave the node alone until an operator enables updates.
     pub observe_only: bool,
 }
 
+/// Adds the node to the state, with no work assigned and nothing known about its database.
 pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_node: &NewNode<'_>) {
+    // The incarnation increases each time the cluster is recovered from a single member.
     let incarnation = state
         .head
         .cluster

@@ -74,6 +74,7 @@ pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<No
     passed(state)
         .filter(|irreversible| irreversible.version <= release.version)
         .any(|irreversible| {
+            // Look for a selected node that is still on an older or unknown version.
             let selected = state
                 .nodes
                 .values()

@@ -28,6 +28,7 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
         node: name(),
         newest: node.generation.to_string(),
     };
+    // The node must have an unfinished, disruptive intent of the requested generation.
     let intent = node
         .intent
         .as_ref()
@@ -39,6 +40,7 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
     if node.result.is_some() {
         return Err(Refusal::PermitAnswered { node: name() });
     }
+    // A restart must follow a drain, and each attempt must be newer than the last.
     if permit.kind == PermitKind::Restart && node.open_permit(PermitKind::Drain).is_none() {
         return Err(Refusal::PermitOutOfOrder { node: name() });
     }
@@ -48,6 +50,7 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
     {
         return Err(Refusal::PermitRepeated { node: name() });
     }
+    // The plan must still be running in the intent's direction.
     let plan = state.plan(intent.plan)?;
     let fits = |status: &Status| match intent.goal {
         Goal::Update { .. } | Goal::Drain => matches!(status, Status::Updating { .. }),
@@ -101,6 +104,7 @@ fn check_hard_fork_barriers(
     };
     let fork_digest = fork_digest.and_then(|update| Some(update.release.as_ref()?.sha256));
     let starts_new = goal.target_binary().map(|binary| binary.digest) == fork_digest;
+    // Whether another node has yet to reach the barrier for this kind of permit.
     let is_behind = |(name, progress): &(&NodeName, &Progress)| match kind {
         PermitKind::Drain => false,
         PermitKind::Restart => {
@@ -117,6 +121,7 @@ fn check_hard_fork_barriers(
                 .nodes
                 .get(*name)
                 .and_then(Node::possibly_running_digest);
+            // The other node may be running a binary from the opposite side of the fork.
             running_digest.is_some() && (running_digest == fork_digest) != starts_new
         }
     };

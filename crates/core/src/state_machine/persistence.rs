@@ -78,6 +78,8 @@ pub fn digest(state: &State) -> Result<Digest, String> {
     Ok(digest_of(all_rows(state)?))
 }
 
+/// Hashes the rows in the given order. Each key and value is prefixed with its length, so that
+/// their boundaries are unambiguous.
 pub fn digest_of(rows: Vec<Stored>) -> Digest {
     let mut bytes = Vec::new();
     for (key, value) in rows {

@@ -20,6 +20,7 @@ impl Row for Plan {
     }
 
     fn name(key: &PlanId) -> String {
+        // Zero-padded, so that keys sort in numeric order.
         format!("{:020}", key.0)
     }
 
@@ -32,7 +33,8 @@ impl Row for Plan {
     }
 
     /// Writes a small plan whole. For a large plan, writes it without its nodes, followed by the
-    /// node rows that were added, changed or removed.
+    /// node rows that were added, changed or removed. Keys are relative to the plan's key, so the
+    /// empty key is the plan itself.
     fn changes(before: Option<&Self>, current: Option<&Self>) -> Result<Vec<Change>, String> {
         let mut without_nodes = current.filter(|plan| plan.has_parts()).cloned();
         let nodes = without_nodes
@@ -43,6 +45,8 @@ impl Row for Plan {
             without_nodes.as_ref().or(current).map(encode).transpose()?,
         )];
         let part = |name: &NodeName| format!("/{name}").into_bytes();
+        // Merge the old and new nodes in name order. `unshared_rows` skips the storage that the two
+        // copy-on-write maps still share.
         let before = before.map_or_else(Map::default, |plan| plan.nodes.clone());
         let mut previous = before.unshared_rows(&nodes).peekable();
         for (name, node) in nodes.unshared_rows(&before) {
@@ -53,6 +57,7 @@ impl Row for Plan {
             while let Some((removed, _)) = previous.next_if(|(old, _)| *old < name) {
                 changes.push((part(removed), None));
             }
+            // The node existed before, so it is overwritten and not deleted.
             previous.next_if(|(old, _)| *old == name);
             changes.push((part(name), Some(encode(node)?)));
         }

@@ -37,6 +37,7 @@ pub fn add_plan(
     let id = PlanId(state.head.plans_created);
     let version = release.as_ref().map(|release| release.version.to_string());
     // Hard forks and irreversible plans must start before the members or administrators change.
+    // They store the identity epoch, which counts those changes.
     let is_fenced = release
         .as_ref()
         .is_some_and(|release| strategy.hard_fork || release.prevents_rollback());
@@ -109,6 +110,7 @@ pub fn start(
 ) -> Result<(), Refusal> {
     let (run_ms, wall_ms) = (state.run_ms(), state.head.clock.wall_ms);
     let strategy = rollback_preference::strategy(state, state.plan(id)?);
+    // From cluster version 2, plans check by default that no data would be lost.
     let has_data_checks = state.head.version >= Cluster::SECOND;
     transition_plan(state, context, id, |plan| {
         plan.execute()?;

@@ -1,12 +1,15 @@
-//! The preconditions of a plan until its first node is updated.
+//! The conditions that a plan must meet before it updates its first node.
 //!
-//! Depending on the plan, the cluster must still match the preview, the identity epoch must not
-//! have changed, and a state snapshot with database backups must be complete.
+//! Depending on the plan:
 //!
-//! The preview is the dry run that the operator confirmed. The identity epoch counts changes to the
-//! members, administrators and trusted repository. A state snapshot is a majority-signed digest of
-//! the cluster state. A grant is the leader's decision to disrupt a node, and a hard fork is an
-//! update whose old and new versions must never run together.
+//! - The cluster must still match the preview that the operator confirmed.
+//! - The identity epoch, which counts changes to the members, administrators and trusted
+//!   repository, must not have changed.
+//! - A state snapshot (a majority-signed digest of the cluster state) with database backups must be
+//!   complete.
+//!
+//! A grant is the leader's decision to disrupt a node, and a hard fork is an update whose old and
+//! new versions must never run together.
 
 use std::collections::BTreeSet;
 
@@ -85,11 +88,13 @@ pub fn take_snapshot(
     if !plan.strategy.snapshot || plan.overridden.contains(&Gate::Snapshot) {
         return Ok(());
     }
+    // Back up the nodes that have fetched the release and have not been disrupted yet.
     let staged = plan
         .nodes
         .iter()
         .filter(|(_, node)| node.status == progress::Status::Staged && !node.permitted);
     let databases: BTreeSet<NodeName> = staged.map(|(name, _)| name.clone()).collect();
+    // If the plan already has a snapshot, check that it is still usable.
     if let Some(id) = plan.snapshot {
         let Some(snapshot) = state.snapshots.get(&id).cloned() else {
             return Ok(());
@@ -114,6 +119,7 @@ pub fn take_snapshot(
         // snapshot.
         state.plan_mut(plan.id)?.snapshot = None;
     }
+    // Propose one when nothing else delays the first node.
     let is_due = plan.is_advancing()
         && plan.all_staged()
         && hold_gates::check_hold_and_window(state, plan).is_ok();

@@ -1,7 +1,7 @@
 //! Quarantines releases that failed, were revoked, or were blocked by an operator.
 //!
-//! No plan can start with a quarantined release, and `settle` stops or rolls back a plan that is
-//! installing one.
+//! No plan can start with a quarantined release. `settle`, which runs after every command, stops or
+//! rolls back a plan that is installing one.
 
 use std::collections::BTreeMap;
 
@@ -100,6 +100,7 @@ pub fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>, id: Pl
 /// Describes the failure if the release caused it, and not the host, the network, an operator or
 /// the rollback target.
 fn release_failure(plan: &Plan) -> Option<String> {
+    // The database was unhealthy on the new binary, or failed to start.
     let is_release_fault = |class: Class| {
         matches!(
             class,

@@ -30,6 +30,7 @@ pub fn handle_quorum_loss(
         return Ok(());
     }
     match plan.status {
+        // A running plan, unless an earlier loss already started the notice period.
         Status::InProgress if plan.rollback_notice_until_run_ms.is_none() => {
             context.facts.push(Fact::QuorumLost {
                 plan: id,

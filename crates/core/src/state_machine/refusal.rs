@@ -55,6 +55,8 @@ pub struct UnsupportedMember {
     pub supports: Option<version::Supported>,
 }
 
+/// Declares `Refusal`. Each entry is `#[error(message)] Name { fields } = code, Kind, Audience,
+/// remedy;`.
 macro_rules! refusals {
     ($($(#[$meta:meta])* $name:ident $({ $($field:ident: $type:ty),* })?
         = $code:literal, $kind:ident, $met_by:ident, $remedy:literal;)*) => {
@@ -78,12 +80,13 @@ macro_rules! refusals {
                 match self { $(Self::$name { .. } => Kind::$kind,)* }
             }
 
+            /// Returns the party that normally receives this refusal.
             pub const fn met_by(&self) -> Audience {
                 match self { $(Self::$name { .. } => Audience::$met_by,)* }
             }
 
             /// Returns advice on what to do next.
-            #[allow(unused_variables, reason = "few of them say a field")]
+            #[allow(unused_variables, reason = "few remedies mention a field")]
             pub fn remedy(&self) -> String {
                 match self { $(Self::$name $({ $($field),* })? => format_args!($remedy).to_string(),)* }
             }

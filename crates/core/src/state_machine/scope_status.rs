@@ -57,6 +57,8 @@ pub const EDGES: &[(&str, &str, &str)] = &[
 ///
 /// A host's binary can be changed externally, so a report can change the residency in any state. A
 /// new update compares the scope with a different release, and starts over.
+///
+/// Each state is named `Residency_Transition`; the table is the product of the two state machines.
 #[cfg(any(test, feature = "testing"))]
 #[rustfmt::skip]
 pub const PRODUCT: &[(&str, &str, &str)] = &[

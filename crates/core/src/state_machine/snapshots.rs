@@ -54,6 +54,7 @@ pub fn fenced_at(state: &State, index: u64) -> Option<SnapshotId> {
 ///
 /// Runs after every accepted command, and depends only on the current state.
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
+    // Propose a snapshot after enough identity epochs or plans.
     let since = state.head.snapshot_identity_epoch;
     let epochs = state.head.identity_epoch.saturating_sub(since);
     let cluster = state.head.cluster.as_ref();
@@ -71,12 +72,15 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         // No other snapshot is open, so the proposal cannot be refused.
         let _ = next.open(state, context, "the cluster".to_owned());
     }
+    // End the snapshots that are decided or overdue.
     let open: Vec<Snapshot> = state.snapshots.open().cloned().collect();
     for snapshot in &open {
         if let Some(status) = final_status(state, snapshot) {
             end(state, context, snapshot, status);
         }
     }
+    // Raise the fence for the oldest waiting snapshot, if the cluster is idle and its database
+    // backups exist. A node holds a slot while a plan may have it out of service.
     let is_idle = !open.is_empty()
         && fence(state).is_none()
         && state.nodes.values().all(|node| node.slot.is_none())
@@ -121,6 +125,7 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
         }
         _ => return None,
     };
+    // Count the voters that reported each digest.
     let voters = &state.head.membership.voters;
     let needed = majority(voters.len());
     let mut counted: BTreeMap<Digest, usize> = BTreeMap::new();
@@ -178,8 +183,8 @@ pub fn end(state: &mut State, context: &mut Context<'_>, snapshot: &Snapshot, st
     }
 }
 
-/// Returns a fact that lists the members that agree on the digest, followed by one fact for each
-/// member that differs.
+/// Returns the audit events (journal facts) for a completed snapshot: one that lists the members
+/// that agree on the digest, followed by one for each member that differs.
 fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<Fact> {
     let agrees = |node: &NodeName| snapshot.reported_digests.get(node) == Some(&digest);
     let (members, others): (Vec<_>, Vec<_>) =
@@ -221,6 +226,7 @@ fn prune_history(state: &mut State) {
         .values()
         .flat_map(|known| &known.metadata.offers);
     let mut offered: BTreeSet<Digest> = offers.map(|release| release.sha256).collect();
+    // `remove` is true only once per release, which selects its newest plan.
     let must_keep = |plan: &&Plan| {
         plan.past_point_of_no_return
             || plan

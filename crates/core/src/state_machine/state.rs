@@ -31,6 +31,7 @@ use crate::releases::repository::Repository;
 use crate::scopes::Scope;
 use crate::snapshots::Snapshot;
 
+/// Declares `State` with one `Table` per entry, and the methods that list all tables.
 macro_rules! state {
     ($($table:ident: $row:ty,)*) => {
         #[derive(Debug, Clone, Default, PartialEq)]
@@ -67,6 +68,7 @@ state! {
 /// The part of the state that is not in a table. It is stored as one row.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClusterMeta {
+    /// `None` until the cluster is formed.
     pub cluster: Option<Cluster>,
     pub clock: Clock,
     pub term: Term,
@@ -74,16 +76,19 @@ pub struct ClusterMeta {
     /// The number of plans created so far, which is also the newest plan's ID.
     #[serde(rename = "next_plan")]
     pub plans_created: u64,
+    /// The member ID for the next host that joins.
     pub next_member: u64,
     /// The index of the last applied log entry.
     pub applied: u64,
+    /// The end of the journal, which is the hash-chained audit log.
     pub journal: JournalHead,
+    /// The cluster version, which determines the commands and formats that members may use.
     #[serde(default)]
     pub version: version::Cluster,
     #[serde(default)]
     #[serde(rename = "next_snapshot")]
     pub snapshots_proposed: u64,
-    /// The snapshot epoch of the newest completed state snapshot.
+    /// The sequence number (snapshot epoch) of the newest completed state snapshot.
     #[serde(default)]
     pub snapshot_epoch: u64,
     /// Increases when the members, the administrators or the trusted repository change.
@@ -103,7 +108,8 @@ pub struct ClusterMeta {
     #[serde(default)]
     #[serde(rename = "snapshot_plan")]
     pub plans_at_last_snapshot: u64,
-    /// The minimum cache epoch of all keys. A key can have a higher one in `floors`.
+    /// The minimum cache epoch of all keys: cached values from an earlier epoch are not served. A
+    /// key can have a higher minimum in `floors`.
     #[serde(default)]
     pub cache_floor: u64,
     /// The log index of the newest cache invalidation.
@@ -114,7 +120,8 @@ pub struct ClusterMeta {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "authority")]
     pub ca_rotation: Option<CaRotation>,
-    /// The holds on rolling updates, by holder. May include expired ones.
+    /// The operators' temporary stops (holds) on rolling updates, by holder. May include expired
+    /// ones.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub holds: BTreeMap<String, Hold>,
     /// The number of rollbacks started, by failure class. The counts only increase, even when old
@@ -131,6 +138,7 @@ pub struct ClusterMeta {
     pub migrated_at: Option<u64>,
 }
 
+/// The cluster's identity and settings.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Cluster {
     pub id: String,
@@ -163,6 +171,7 @@ pub struct Term {
     pub handoff_failed: bool,
 }
 
+/// The Raft membership. `members` includes the voters and the learners.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     pub voters: BTreeSet<MemberId>,
@@ -261,11 +270,11 @@ impl State {
         self.active_plans().map(|plan| plan.id).collect()
     }
 
-    /// Returns whether a run-time deadline is pending, in which case the leader commits a tick
-    /// every second.
+    /// Returns whether a run-time deadline is pending, in which case the leader commits an entry
+    /// every second to advance the clocks.
     ///
-    /// That is the case while a plan is running, a rollback notice is counting down, a node of an
-    /// active plan may be down, or a state snapshot is open.
+    /// That is the case while a plan is running, an automatic rollback is scheduled after a quorum
+    /// loss, a node of an active plan may be down, or a state snapshot is open.
     pub fn has_pending_deadline(&self) -> bool {
         let is_running = |plan: &Plan| {
             let moving = matches!(plan.status, Status::InProgress | Status::RollingBack);
@@ -309,7 +318,7 @@ impl State {
         self.name_with_hint(actor, None)
     }
 
-    /// Like `name_of`, but checks the node `likely` first to avoid a scan of all nodes.
+    /// Like `name_of`, but checks `likely_node` first to avoid a scan of all nodes.
     pub fn name_with_hint(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
         let likely = likely.and_then(|name| self.nodes.get(name));
         let mut nodes = likely.into_iter().chain(self.nodes.values());

@@ -31,6 +31,8 @@ impl State {
     }
 }
 
+/// Declares one `StoredText` method per message. `v1` is the frozen wording of cluster version 1,
+/// and `v2` is the current wording.
 macro_rules! messages {
     ($($visibility:vis $name:ident($($argument:ident),*) { v1: $v1:literal, v2: $v2:literal, })*) => {
         impl StoredText {

@@ -50,6 +50,8 @@ pub struct Position {
 /// at most `RUN_STEP_MAX` past the last applied entry, however many entries are pending. Otherwise
 /// the entries queued during an outage would exhaust the hosts' deadlines as soon as they commit.
 pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
+    // Earlier unapplied entries already cover this much time. The new entry gets what remains of
+    // the step.
     let pending_ms = since_applied_ms.saturating_sub(elapsed_ms);
     let counts_ms = since_applied_ms
         .min(RUN_STEP_MAX.0)
@@ -65,7 +67,8 @@ mod tests {
     /// applied.
     #[test]
     fn run_time_advances_one_step_past_last_applied_entry() {
-        // No entry is pending, so there is no cap. `apply` limits the step itself.
+        // `RUN_STEP_MAX` is 2 s. Here no entry is pending, so there is no cap; `apply` limits the
+        // step itself.
         for elapsed_ms in [0, 900, 2_000, 60_000] {
             assert_eq!(run_ms(elapsed_ms, elapsed_ms), None);
         }

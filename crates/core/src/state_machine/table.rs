@@ -53,6 +53,8 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
     }
 }
 
+/// The rows of one type, by key. Reads go through `Deref`; writes use the methods below, which
+/// track changes.
 #[derive(Debug, Clone)]
 pub struct Table<R: Row> {
     rows: Map<R::Key, R>,
@@ -74,6 +76,7 @@ impl<R: Row> Table<R> {
     }
 
     pub fn get_mut(&mut self, key: &R::Key) -> Option<&mut R> {
+        // Do not mark a missing row as changed.
         self.rows.get(key)?;
         self.touch(key);
         // The caller may reopen the row.
@@ -82,6 +85,7 @@ impl<R: Row> Table<R> {
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut R> {
+        // The caller may change or reopen any row.
         self.rows.clone().keys().for_each(|key| self.touch(key));
         self.open.extend(self.rows.keys().cloned());
         self.rows.values_mut()
@@ -167,6 +171,7 @@ pub trait Rows {
     /// Returns the rows that changed since the last call.
     fn take_changes(&mut self) -> Result<Vec<Change>, String>;
 
+    /// Returns every row in its stored form.
     fn all(&self) -> Result<Vec<Stored>, String>;
 
     /// Loads a stored row, and returns the key that its content implies. Rows must be loaded in key
@@ -204,6 +209,8 @@ impl<R: Row> Rows for Table<R> {
     }
 
     fn read(&mut self, key: &str, value: &[u8]) -> Result<Vec<u8>, String> {
+        // In key order, a row's parts directly follow the row. Check whether this is a part of the
+        // last row.
         if let Some(last) = self.rows.keys().next_back().cloned()
             && let Some(name) = key.strip_prefix(&format!("{}/{}/", R::KIND, R::name(&last)))
             && let Some(row) = self.rows.get_mut(&last)

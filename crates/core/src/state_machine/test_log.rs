@@ -30,6 +30,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::submission::{Position, Submission};
 
+/// The ID of the first plan that a test creates.
 pub const PLAN: PlanId = PlanId(1);
 /// The wall time at which every test starts, in Unix milliseconds.
 pub const START_WALL_MS: u64 = 1_795_000_000_000;
@@ -51,6 +52,7 @@ impl TestCluster {
     pub fn with_nodes(nodes: u64) -> Self {
         let mut cluster = Self {
             state: State::default(),
+            // An arbitrary term.
             term: 7,
             wall_ms: START_WALL_MS,
             facts: Vec::new(),
@@ -155,6 +157,7 @@ impl TestCluster {
         self.fork().apply_as_member(number, command).err()
     }
 
+    /// Returns an independent copy of the cluster.
     pub fn fork(&self) -> Self {
         Self {
             state: self.state.clone(),
@@ -176,7 +179,7 @@ impl TestCluster {
         self.apply_as_member(number, Command::Observe(seen))
     }
 
-    /// Reports the result of the node's newest generation. `acted` means that the host acted on its
+    /// Reports the result of the node's newest generation. `acted` means that the host used its
     /// restart permit.
     pub fn report_result(
         &mut self,
@@ -193,8 +196,8 @@ impl TestCluster {
         )
     }
 
-    /// Grants the node's update and accepts its drain and restart permits, which takes it past its
-    /// commit point.
+    /// Grants the node's update and accepts its drain and restart permits. From then on, only a
+    /// rollback undoes the update.
     pub fn start_update(&mut self, number: u64) {
         self.apply_as_leader(self.grant(number, Purpose::Update, &[]));
         self.permit(number, PermitKind::Drain).unwrap();
@@ -264,7 +267,10 @@ impl TestCluster {
     }
 
     pub fn plan(&mut self) -> &mut Plan {
-        self.state.plans.get_mut(&PLAN).expect("the plan")
+        self.state
+            .plans
+            .get_mut(&PLAN)
+            .expect("the test should have created the plan")
     }
 
     pub fn status(&self) -> Status {
@@ -303,8 +309,11 @@ impl TestCluster {
     }
 }
 
+/// Returns the name of node `number`.
 pub fn name(number: u64) -> NodeName {
-    format!("n{number}").parse().expect("a name")
+    format!("n{number}")
+        .parse()
+        .expect("`n` followed by a number is a valid node name")
 }
 
 pub fn old_binary() -> Binary {
@@ -318,6 +327,7 @@ pub fn new_binary() -> Binary {
     release().binary()
 }
 
+/// Returns the status of a healthy database that runs `binary`.
 pub fn healthy(binary: Binary) -> Database {
     Database {
         digest: Some(binary.digest),
@@ -328,6 +338,7 @@ pub fn healthy(binary: Binary) -> Database {
     }
 }
 
+/// Returns the result of a successful update.
 pub fn updated() -> IntentResult {
     let rejoin = Rejoin::Peers;
     IntentResult::Updated { rejoin }
@@ -335,7 +346,7 @@ pub fn updated() -> IntentResult {
 
 pub fn release() -> Release {
     Release {
-        version: "1.1.0".parse().expect("a version"),
+        version: "1.1.0".parse().expect("the literal is a valid version"),
         url: format!("{ALLOWED_URL}new"),
         sha256: Digest::of(b"new"),
         upgrades_from: None,
@@ -355,6 +366,7 @@ pub fn spec(strategy: Strategy) -> Spec {
     }
 }
 
+/// Returns the command that starts `PLAN`.
 pub fn execute() -> Command {
     Command::ExecutePlan(ExecutePlan {
         plan: PLAN,

@@ -64,6 +64,7 @@ pub trait Apply {
         !matches!(self.proposer(), Proposer::Leader)
     }
 
+    /// Returns how the write fence and the limit on idempotency keys treat this command.
     fn class(&self) -> Class {
         Class::Ordinary
     }

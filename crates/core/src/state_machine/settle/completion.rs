@@ -16,7 +16,8 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::State;
 use crate::state_machine::transitions::transition_plan;
 
-/// Ends the plan if no node is in progress and no work remains.
+/// Ends the plan if no node is in progress and no work remains. `host` is the node whose host
+/// proposed the current entry, if any.
 pub(super) fn end_if_finished(
     state: &mut State,
     context: &mut Context<'_>,
@@ -29,6 +30,8 @@ pub(super) fn end_if_finished(
     if reported.is_some_and(|(progress, node)| is_updating(progress, node)) {
         return Ok(());
     }
+    // Keep going while work remains, unless a node needs an operator or the plan is being
+    // cancelled. Always wait for the nodes in progress.
     let broken = names_with_status(plan, |status| {
         matches!(status, progress::Status::NeedsOperator { .. })
     });
@@ -38,6 +41,7 @@ pub(super) fn end_if_finished(
     {
         return Ok(());
     }
+    // No host is working, so choose the final status.
     if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
         let why = state.stored_text().needs_operator(format_names(&broken));
         return transition_plan(state, context, id, |plan| {
@@ -77,6 +81,7 @@ const fn is_finished(node: &Progress) -> bool {
 /// Ends a plan whose nodes are all updated or skipped. Any skipped node makes it `Failed`, because
 /// the versions are mixed.
 fn end_forward(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Result<(), Refusal> {
+    // Quorum was lost, and an automatic rollback is scheduled.
     if plan.rollback_notice_until_run_ms.is_some() {
         return Ok(());
     }
@@ -101,6 +106,7 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
     {
         return Ok(());
     }
+    // Find the nodes that may still run the new release.
     let is_left_on_new = |(name, node): &(&NodeName, &Progress)| {
         let stays_on_new = matches!(
             node.status,

@@ -43,6 +43,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>, host: Option<&NodeNa
     snapshots::settle(state, context);
 }
 
+/// Runs the rules on one plan in order, and cleans up if the plan has ended.
 fn settle_plan(state: &mut State, context: &mut Context<'_>, id: PlanId, host: Option<&NodeName>) {
     let rules: [Rule<'_>; _] = [
         &stop_if_quarantined,
@@ -158,6 +159,7 @@ fn fail_diverged_nodes(
             .rollback_target
             .as_ref()
             .map(|rollback_target| rollback_target.digest);
+        // A node that is back on its previous binary is taken to have failed its health checks.
         let class = if rollback_target == Some(current_digest) {
             Class::HealthGateFailed
         } else {
@@ -203,6 +205,7 @@ fn handle_node_failures(
     {
         return Ok(());
     }
+    // A failure is new if no rollback covers the node yet.
     let new_failure = |name: &NodeName, node: &Progress| match &node.status {
         progress::Status::Failed { class, detail } if !plan.rolls_back(name) => {
             Some((*class, detail.clone()))
@@ -219,6 +222,7 @@ fn handle_node_failures(
     let Some((name, class, detail)) = failed.first().cloned() else {
         return Ok(());
     };
+    // Fail the plan if there is nothing to roll back, or no way to do it.
     if is_untouched(state, plan) || data_checks::is_only_staging(plan) || !plan.can_roll_back() {
         return transition_plan(state, context, plan.id, |plan| {
             plan.fail(format!("{name}: {detail}"))
@@ -229,6 +233,7 @@ fn handle_node_failures(
         // intervenes. One node's failure must not reduce that to a partial rollback.
         return Ok(());
     }
+    // Otherwise follow the plan's strategy.
     let why = format!("{name} failed: {detail}");
     let cause = |scope| RollbackCause {
         scope,

@@ -1,4 +1,5 @@
-//! Creates an access token or a join token. Only the hash of its secret enters the Raft log.
+//! The command that creates an API access token, or a join token with which a host joins the
+//! cluster. Only the hash of the secret enters the Raft log.
 //!
 //! Creating an administrator's token advances the identity epoch, the counter of changes to members
 //! and administrators. This file also evicts invalid tokens, and protects privileged ones from
@@ -21,6 +22,7 @@ use crate::state_machine::state::{Reply, State};
 pub struct CreateToken {
     pub id: String,
     pub hash: Digest,
+    /// What the token allows: a role, or joining the cluster.
     pub grants: Permission,
     pub ttl_ms: u64,
     /// The holder's public key, which verifies their approvals.
@@ -97,10 +99,11 @@ pub fn check_no_takeover(
     token: &Token,
 ) -> Result<(), Refusal> {
     let now = state.head.clock.wall_ms;
+    // Only an approver's token has a key.
     let is_privileged = token.key.is_some() || token.permission == Permission::Role(Role::Admin);
     let is_past_undo_window =
         |ended: &TokenEvent| ended.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
-    // A token that is revoked but has no `ended` record was revoked by `ReplaceAdmin`.
+    // A revoked token without a `revocation` record was revoked by `ReplaceAdmin`.
     let is_gone = token.expires_wall_ms <= now
         || (token.revoked && token.revocation.as_ref().is_none_or(is_past_undo_window));
     match context.actor {
@@ -124,6 +127,7 @@ fn tokens_to_evict(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
     };
     let makes_room =
         |invalid_ids: &Vec<String>| state.tokens.len() - invalid_ids.len() < TOKENS_MAX;
+    // Try evicting only the invalid join tokens first, then all invalid tokens.
     let kinds: [fn(&Token) -> bool; 2] = [|token| token.permission == Permission::Join, |_| true];
     kinds
         .into_iter()

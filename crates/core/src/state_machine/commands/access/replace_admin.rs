@@ -56,6 +56,7 @@ impl TokenLineage {
             ids: BTreeSet::from([old.to_owned()]),
             now,
         };
+        // Add the tokens that the lineage created, until no new one is found.
         loop {
             let created = state
                 .tokens
@@ -100,6 +101,7 @@ impl Apply for ReplaceAdmin {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { old, new, .. } = self;
         let lineage = TokenLineage::collect(state, old, state.head.clock.wall_ms);
+        // Both tokens must be valid administrator tokens.
         let admin = |id: &String| {
             let token = state.tokens.get(id);
             token.filter(|token| token.permission == Permission::Role(Role::Admin))
@@ -109,6 +111,8 @@ impl Apply for ReplaceAdmin {
         if !admin(new).is_some_and(|token| lineage.is_valid_without_changes(token)) {
             return Err(Refusal::NoAdmin { id: new.clone() });
         }
+        // A majority of the approvers' keys must have signed. The outgoing administrator's key does
+        // not count.
         let tokens = state.tokens.values();
         let others = tokens
             .filter(|token| lineage.is_valid_without_changes(token) && token.key != outgoing.key);
@@ -134,6 +138,8 @@ impl Apply for ReplaceAdmin {
                 by,
             });
         }
+        // Queue the replacement for `settle`. If no future epoch was named, start a new one so that
+        // it takes effect in this entry.
         state.head.admins_replaced += 1;
         let is_later = |epoch: &u64| *epoch > state.head.identity_epoch;
         let epoch = self.at_epoch.filter(is_later).inspect(|&epoch| {
@@ -167,6 +173,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
         wall_ms,
     } in due
     {
+        // Revoke the lineage's tokens, and restore the tokens that it revoked.
         let lineage = TokenLineage::collect(state, &old, wall_ms);
         let mut undone = Vec::new();
         for token in state.tokens.values_mut() {

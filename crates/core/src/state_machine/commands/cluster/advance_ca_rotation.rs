@@ -1,5 +1,5 @@
-//! Advances the rotation of the cluster's CA to its next phase, once every member has completed the
-//! current one.
+//! Advances the rotation of the cluster's certificate authority (CA) to its next phase, once every
+//! member has completed the current one.
 //!
 //! This keeps members at most one phase apart, so none of them rejects another's certificate.
 
@@ -47,6 +47,7 @@ impl Apply for AdvanceCaRotation {
         if state.nodes.keys().any(|node| !ready.contains(node)) {
             return stale("a member has not completed this phase of the CA rotation");
         }
+        // There is no phase after the last one, which ends the rotation.
         let (authority, phase) = (step.ca_digest, step.phase.next());
         let certificate_pem = rotation.certificate_pem.clone();
         state.head.ca_rotation = phase.map(|phase| CaRotation {

@@ -17,12 +17,16 @@ use crate::state_machine::state::{Reply, State};
 /// The settings to change. A field that is `None` keeps its current value.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeSettings {
+    /// The URL origins from which releases may be fetched.
     pub url_allow: Option<Vec<String>>,
-    /// An empty string clears the setting.
+    /// The URL template for a release that is specified by version only. An empty string clears it.
     pub release_source: Option<String>,
-    /// An even number acts as the next lower odd number.
+    /// The maximum number of Raft voters. An even number acts as the next lower odd number.
     pub voters_max: Option<usize>,
+    /// The number of approvals that an update needs before it starts.
     pub approvals: Option<usize>,
+    /// The number of changes to members, administrators or trust between automatic state snapshots
+    /// (majority-signed digests of the cluster state). 0 disables them.
     pub snapshot_every: Option<u64>,
 }
 
@@ -65,6 +69,7 @@ impl Apply for ChangeSettings {
             approvals: approvals.unwrap_or(current.approvals),
             snapshot_every: snapshot_every.unwrap_or(current.snapshot_every),
         };
+        // The release source must be allowed by the resulting allowlist.
         let validated = Origins::parse(&changed.url_allow).and_then(|origins| {
             let source = changed.release_source.as_ref();
             source.map_or(Ok(()), |source| source::check(source, &origins))

@@ -17,8 +17,9 @@ use crate::state_machine::new_node::{NewNode, insert_node};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Cluster, Reply, State};
 
-/// The first command of a new cluster after `OpenTerm`. `address`, `api` and `peer` are the first
-/// node's database, HTTP API and Raft addresses.
+/// The first command of a new cluster, after the leader's `OpenTerm`. `cluster` is the new
+/// cluster's ID. `address`, `api` and `peer` are the first node's database, HTTP API and Raft
+/// addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormCluster {
     pub cluster: String,
@@ -31,7 +32,7 @@ pub struct FormCluster {
     /// SHA-256 of the member's public key. No other key is accepted for this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// Whether the node was adopted, and is observe-only until `ArmNode`.
+    /// Whether plans must leave the node alone until an operator enables updates with `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "watched")]
     pub observe_only: bool,
@@ -73,6 +74,7 @@ impl Apply for FormCluster {
         state.head.version = version.unwrap_or_default();
         state.head.cluster = Some(Cluster {
             id: cluster.clone(),
+            // The incarnation increases each time the cluster is recovered from a single member.
             incarnation: 1,
             settings: settings.clone(),
         });
@@ -130,6 +132,7 @@ pub struct Settings {
     pub snapshot_every: u64,
 }
 
+/// The serde default of `Settings::snapshot_every`.
 const fn snapshot_every() -> u64 {
     SNAPSHOT_EVERY
 }

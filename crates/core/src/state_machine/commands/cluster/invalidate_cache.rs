@@ -18,6 +18,7 @@ use crate::state_machine::state::{Reply, State};
 pub struct InvalidateCache {
     /// The keys to invalidate. An empty list means all keys.
     pub keys: Vec<String>,
+    /// The new floor: values with a lower epoch become invalid.
     pub epoch: u64,
 }
 
@@ -40,6 +41,7 @@ impl Apply for InvalidateCache {
         for key in keys.clone() {
             state.floors.insert(CacheFloor { key, epoch });
         }
+        // Too many per-key floors: raise the global floor far enough to absorb the lowest ones.
         if state.floors.len() > CACHE_FLOORS_MAX {
             let mut epochs: Vec<u64> = state.floors.values().map(|floor| floor.epoch).collect();
             epochs.sort_unstable();

@@ -30,7 +30,7 @@ pub struct JoinCluster {
     /// SHA-256 of the member's public key. No other key is accepted for this member.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key: Option<Digest>,
-    /// Whether the node was adopted, and is observe-only until `ArmNode`.
+    /// Whether plans must leave the node alone until an operator enables updates with `ArmNode`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "watched")]
     pub observe_only: bool,
@@ -50,8 +50,8 @@ impl Apply for JoinCluster {
             incarnation,
             cluster,
         };
-        // A spent token is bound to the nonce and node name, so that another host cannot claim this
-        // member ID with a fake retry.
+        // Recognize a retry. A used token is stored under an ID made from the nonce and node name,
+        // so that another host cannot claim this member ID with a fake retry.
         let spent = format!("{SPENT_PREFIX}{}/{}", self.nonce, self.node);
         let is_same_token = |token: &Token| token.hash == self.token;
         if state.tokens.get(&spent).is_some_and(is_same_token)
@@ -59,6 +59,7 @@ impl Apply for JoinCluster {
         {
             return Ok(joined(node.member));
         }
+        // This is a first attempt: check the token, name, addresses and node limit.
         let id = find_unused_token(state, self).ok_or(Refusal::BadJoinToken)?;
         if state.nodes.contains_key(&self.node) {
             return Err(Refusal::NameTaken {

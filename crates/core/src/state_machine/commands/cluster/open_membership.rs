@@ -83,6 +83,8 @@ pub fn check(state: &State, change: &Change) -> Result<(), Refusal> {
     check_change(state, change)
 }
 
+/// Checks the rules for each kind of change: the voter limit, the last voter, and the removal of a
+/// reachable node from an active plan.
 fn check_change(state: &State, change: &Change) -> Result<(), Refusal> {
     let membership = &state.head.membership;
     let limit = state
@@ -128,6 +130,7 @@ fn check_not_last_voter(state: &State, member: MemberId) -> Result<(), Refusal> 
     Ok(())
 }
 
+/// Describes the change for the journal (the audit log).
 fn describe(state: &State, change: &Change) -> String {
     match change {
         Change::Add { member } => match state.node_of_member(*member) {

@@ -1,4 +1,5 @@
-//! Opens a leader's term. Every other command is rejected until this one is applied.
+//! The first command that a new Raft leader proposes. It opens the leader's term, and every other
+//! command is rejected until it is applied.
 
 use serde::{Deserialize, Serialize};
 

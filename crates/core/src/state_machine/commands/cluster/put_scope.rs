@@ -36,8 +36,10 @@ impl Apply for PutScope {
             return Err(Refusal::EmptyNodes);
         }
         for node in nodes {
+            // Fails if the node does not exist.
             state.node(node)?;
         }
+        // Each approver must be a token with a signing key.
         let has_key = |id: &&String| {
             let token = state.tokens.get(*id);
             token.is_some_and(|token| token.key.is_some())

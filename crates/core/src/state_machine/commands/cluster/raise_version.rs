@@ -83,6 +83,8 @@ mod tests {
     use crate::state_machine::commands::{Change, FormCluster, Settings};
     use crate::state_machine::submission::Position;
 
+    /// Runs `action` with the context of an arbitrary log entry. Returns its result and the journal
+    /// events (facts) that it recorded.
     fn with_context<T>(action: impl FnOnce(&mut Context<'_>) -> T) -> (T, Vec<Fact>) {
         let actor = Principal::Member {
             member: MemberId(1),
@@ -131,6 +133,7 @@ mod tests {
         state
     }
 
+    /// Builds `RaiseVersion::supported` from pairs of a node name and its newest supported version.
     fn supports(newest: &[(&str, u32)]) -> BTreeMap<NodeName, Supported> {
         let to_entry = |(name, newest): &(&str, u32)| {
             let supported = Supported {
@@ -156,6 +159,7 @@ mod tests {
 
     #[test]
     fn raise_requires_support_from_every_member() {
+        // In each case, a member has not reported or does not support the target version.
         for (to, newest) in [
             (None, &[("a", 2)][..]),
             (Some(2), &[("a", 2)]),
@@ -171,6 +175,7 @@ mod tests {
             assert!(refused, "{to:?} {newest:?}: {result:?}");
             assert_eq!((state.head.version, facts), (Cluster(1), Vec::new()));
         }
+        // The raise succeeds once both support it. Repeating it needs no reports.
         let mut state = two_node_cluster();
         let (result, _) = apply_raise(&mut state, Some(2), &[("a", 2), ("b", 3)]);
         assert_eq!((result, state.head.version), (Ok(Reply::Done), Cluster(2)));

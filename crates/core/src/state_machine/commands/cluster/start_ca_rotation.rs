@@ -16,7 +16,7 @@ use crate::state_machine::state::{Reply, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StartCaRotation {
     pub certificate_pem: String,
-    /// SHA-256 of the certificate.
+    /// SHA-256 of the new CA's certificate.
     pub authority: Digest,
 }
 

@@ -30,6 +30,7 @@ pub struct Tick {
 }
 
 impl Tick {
+    /// Builds the tick that follows one that took `previous_ms` to commit.
     pub const fn after(previous_ms: u64) -> Self {
         Self { previous_ms }
     }
@@ -65,6 +66,7 @@ fn enforce_deadlines(
     run_ms: u64,
 ) -> Result<(), Refusal> {
     let id = plan.id;
+    // The rollback notice has run out, so roll back all nodes.
     if plan
         .rollback_notice_until_run_ms
         .is_some_and(|until| run_ms >= until)
@@ -77,6 +79,7 @@ fn enforce_deadlines(
         let why = plan.detail.clone().unwrap_or_default();
         return begin_automatic_rollback(state, context, id, cause, why);
     }
+    // A cancellation waits for the nodes in progress, but no longer than `rollback_deadline`.
     if plan.cancelling {
         if run_ms.saturating_sub(plan.progressed_run_ms) > plan.strategy.rollback_deadline.0 {
             let detail = state.stored_text().cancel_timed_out();
@@ -137,6 +140,7 @@ fn enforce_rollback_deadline(
         .nodes
         .iter()
         .filter(|(name, node)| {
+            // A node whose host never had permission to disrupt it (`permitted`) is unchanged.
             let is_on_old_binary = !node.permitted || done(&node.status);
             let holds_slot = state
                 .nodes

@@ -12,8 +12,11 @@ use crate::state_machine::state::{Reply, State};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UpdateAddresses {
     pub node: NodeName,
+    /// The database's address.
     pub address: String,
+    /// The address of the daemon's HTTP API.
     pub api: String,
+    /// The address for Raft traffic.
     pub peer: String,
 }
 

@@ -4,9 +4,9 @@
 //! against the replicated state. An accepted restart permit is the node's commit point, after which
 //! only a rollback undoes the update.
 //!
-//! A grant is the leader's earlier decision to disrupt the node, and the intent is the desired
-//! state that it set. The start permit is used only in a hard fork, which stops every database
-//! before it starts any.
+//! A grant is the leader's earlier decision to disrupt the node. The intent is the desired state
+//! that it set, and the generation is the intent's version. The start permit is used only in a hard
+//! fork, which stops every database before it starts any.
 
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,7 @@ impl Apply for AcceptPermit {
                 return Err(Refusal::GrantTooOld { node: name.clone() });
             }
         }
+        // The checks have passed. Record the permit, replacing an earlier attempt of the same kind.
         let plan = intent.plan;
         let target_digest = intent.goal.target_binary().map(|binary| binary.digest);
         let node = state.node_mut(name)?;

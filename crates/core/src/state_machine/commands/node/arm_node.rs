@@ -1,4 +1,5 @@
-//! Arms an adopted node, so that plans can include it. Until then the node is observe-only.
+//! Arms a node, which allows plans to update it. A node whose existing database was adopted is
+//! observe-only until then: its host only monitors the database.
 
 use serde::{Deserialize, Serialize};
 

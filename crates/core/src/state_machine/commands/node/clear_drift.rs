@@ -24,6 +24,7 @@ impl Apply for ClearDrift {
         let name = &self.node;
         let node = state.node(name)?;
         let installed = node.database.installed;
+        // The installed binary needs accepting only if it differs from the running one (`digest`).
         let accepted = installed.filter(|_| installed != node.database.digest);
         if node.drift.is_none() && accepted == node.accepted_digest {
             return Ok(Reply::Unchanged);

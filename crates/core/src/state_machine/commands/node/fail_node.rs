@@ -27,6 +27,7 @@ pub struct FailNode {
     /// The node's generation when the leader decided.
     #[serde(rename = "after")]
     pub expected_generation: Generation,
+    /// The category of the failure.
     pub class: Class,
     pub detail: String,
     /// The run time of the node's last progress when the leader decided. If the node has progressed

@@ -50,7 +50,7 @@ pub struct Grant {
 pub enum Purpose {
     /// Moves the node to the plan's target. Restart and drain plans use this too.
     Update,
-    /// `for_unhealthy` means that the node is unhealthy, and so does not need a free slot.
+    /// Moves the node back to its previous binary. An unhealthy node does not need a free slot.
     Rollback {
         #[serde(rename = "marked")]
         is_unhealthy: bool,
@@ -66,6 +66,7 @@ impl Apply for Grant {
         let health = self.health(state);
         self.validate(state, context, &health)?;
         let was_healthy = health.healthy(&self.node) == Some(true);
+        // Build the node's new intent.
         let goal = self.goal(state)?;
         let plan = state.plan(self.plan)?;
         let deadlines = match self.purpose {
@@ -91,6 +92,8 @@ impl Apply for Grant {
             backup_to_restore: plan.backup_to_restore(&self.node),
             data_policy: data_checks::policy(plan, &self.node, !forward),
         };
+        // Update the node's status in the plan, then give it the intent and a slot. A node that
+        // already holds a slot keeps it.
         transition_node(state, context, self.plan, &self.node, |status| {
             if forward {
                 status.grant()
@@ -206,6 +209,7 @@ impl Grant {
         }
     }
 
+    /// Returns what the host must do: drain the node, or install the target or the previous binary.
     fn goal(&self, state: &State) -> Result<Goal, Refusal> {
         let missing = |what: &str| Refusal::Internal {
             detail: format!("{} of {} has no {what}", self.node, self.plan),
@@ -240,6 +244,7 @@ impl Grant {
             Purpose::Rollback { is_unhealthy } => Goal::Rollback {
                 target: previous,
                 is_unhealthy,
+                // Only an operator's rollback may discard client writes.
                 must_keep_writes: !plan.is_manual_rollback,
             },
         })

@@ -1,12 +1,14 @@
-//! Applies a host's report: a preflight result, a step, a hard-fork stop, data findings, the final
-//! result of an intent, or a notice.
+//! Applies a host's report on its node: progress, the final result of an intent, findings of the
+//! data-loss checks, or an unsolicited notice.
 //!
 //! An intent is the node's desired state, and its generation is a fencing token. Reports for an
 //! older generation are rejected, except for notices, so a delayed report cannot complete newer
 //! work. Only the result for the newest generation frees the node's slot (its unit of
 //! `max_unavailable`) without an operator.
 //!
-//! Invariants such as I10 are defined in `docs/internals/invariants.md`.
+//! A grant is the leader's decision to disrupt the node; a host returns it if it cannot proceed.
+//! Staging fetches and verifies the binary. Invariants such as I10 are defined in
+//! `docs/internals/invariants.md`.
 
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
@@ -40,6 +42,7 @@ impl Apply for Observation {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let observation = self;
         let node = state.node(&observation.node)?;
+        // Reject a report that is out of order or for another generation.
         if observation.sequence <= node.sequence {
             return Err(Refusal::StaleReport {
                 node: observation.node.clone(),
@@ -54,12 +57,14 @@ impl Apply for Observation {
                 newest: node.generation.to_string(),
             });
         }
+        // Every report refreshes the database's status. The rest depends on its kind.
         let plan = node.intent.as_ref().map(|intent| intent.plan);
         let awaits_result = node.result.is_none();
         let node = state.node_mut(&observation.node)?;
         node.sequence = observation.sequence;
         node.database = observation.database.clone();
         match (&observation.report, plan) {
+            // Before the update, the host names the binary that a rollback would restore.
             (Report::Preflight { rollback_target }, Some(plan)) => {
                 let plan_entry = state.plan_mut(plan)?.nodes.get_mut(&observation.node);
                 if let Some(progress) = plan_entry.filter(|_| awaits_result) {
@@ -75,6 +80,7 @@ impl Apply for Observation {
             (Report::Entered(step), Some(plan)) if awaits_result => {
                 record_step(state, context, observation, plan, *step)?
             }
+            // In a hard fork, every database must have stopped before the first one starts.
             (Report::Stopped, Some(_)) if awaits_result => {
                 state.node_mut(&observation.node)?.cutover = Some(Cutover::Stopped);
             }
@@ -222,6 +228,7 @@ fn answered(
         IntentResult::Failed { class, detail, .. } => {
             mark_failed(state, context, plan, name, *class, detail)
         }
+        // Any other result does not match the work that the node was given.
         IntentResult::Staged
         | IntentResult::AlreadyOnTarget
         | IntentResult::Updated { .. }
@@ -324,7 +331,9 @@ fn record_notice(
     notice: &Notice,
 ) -> Result<(), Refusal> {
     match notice {
+        // Only the database's status changed, and the caller has stored it.
         Notice::Changed => {}
+        // The host acted on its own, without a quorum or outside any plan.
         Notice::ActedIsolated { detail } => {
             context.facts.push(Fact::ActedIsolated {
                 node: name.clone(),

@@ -32,11 +32,14 @@ impl Apply for RecordUnreachable {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let (plan, node, run_ms) = (self.plan, self.node.clone(), state.run_ms());
         let since = progress(state, plan, &node)?.unreachable_since_run_ms;
+        // A hard fork updates all nodes together and cannot proceed without this one, so it has its
+        // own failure class.
         let class = if state.plan(plan)?.strategy.hard_fork {
             Class::PartitionRequired
         } else {
             Class::Unreachable
         };
+        // Record only a change of reachability.
         let fact = match (since, self.is_reachable) {
             (None, false) => Fact::CutOff { plan, node, class },
             (Some(since), true) => Fact::HeardAgain {

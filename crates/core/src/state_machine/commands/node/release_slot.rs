@@ -45,6 +45,7 @@ impl Apply for ReleaseSlot {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
         let plan = node.slot.as_ref().map(|slot| slot.plan);
+        // The commit point is the restart permit. Before it, the binary is unchanged.
         let untouched = !node.is_past_commit_point();
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();
@@ -63,7 +64,7 @@ impl Apply for ReleaseSlot {
     }
 }
 
-/// Returns a node that never got a restart permit to its status before the grant.
+/// Returns a node that never got a restart permit to the status that it had before it got the slot.
 ///
 /// Its binary was not swapped, but its host can no longer report that. Without this step, a
 /// rollback would wait for the node.

@@ -57,6 +57,7 @@ impl Apply for RetryNode {
         ) {
             return Err(wrong_node_status(name, status, "be retried"));
         }
+        // The host may be restarting the database, and has not reported the result.
         if node.is_past_commit_point() {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
@@ -65,7 +66,7 @@ impl Apply for RetryNode {
         let skips_staging = plan.kind == Kind::Drain || (node.slot.is_some() && is_staged);
         transition_node(state, context, id, name, |status| status.retry())?;
         if skips_staging {
-            // The next grant reuses the slot.
+            // The node keeps its slot, and waits for the leader to start its update again.
             transition_node(state, context, id, name, |status| status.staged())?;
         } else {
             stage(state, id, name)?;

@@ -1,4 +1,5 @@
-//! Changes when a drained node returns to rotation, to end maintenance early or to extend it.
+//! Changes when a drained node returns to load balancer rotation, to end maintenance early or to
+//! extend it.
 
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +29,7 @@ impl Apply for UndrainNode {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        // Fails if the node does not exist.
         state.node(&self.node)?;
         let drain = state.active_plan_of(&self.node);
         let drain = drain.filter(|plan| plan.kind == Kind::Drain);
@@ -41,6 +43,8 @@ impl Apply for UndrainNode {
             0 => 0,
             _ => now_ms.saturating_add(after_ms),
         };
+        // Set the expiry on both replicated clocks: run time, which nearly stops without a quorum,
+        // and wall time.
         let until = DrainExpiry {
             run_ms: after(state.run_ms()),
             wall_ms: after(state.head.clock.wall_ms),

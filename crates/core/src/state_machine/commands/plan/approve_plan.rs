@@ -53,6 +53,8 @@ impl Apply for ApprovePlan {
                 given: self.revision,
             });
         }
+        // Check that the caller may approve this plan. A scope (a named group of nodes) can
+        // restrict that to its own approvers.
         let refused = |why: &str| {
             Err(Refusal::NotAnApprover {
                 why: why.to_owned(),
@@ -75,6 +77,7 @@ impl Apply for ApprovePlan {
                 names.join(" and ")
             ));
         }
+        // Rebuild the statement that the approver had to sign, and verify the signature.
         let cluster = state.head.cluster.as_ref();
         let cluster = cluster.map_or("", |cluster| cluster.id.as_str());
         let (release, data) = (plan.release.as_ref(), plan.data.as_ref());

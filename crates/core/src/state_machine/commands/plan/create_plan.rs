@@ -1,6 +1,8 @@
-//! Validates a plan request and stores the plan as `Pending`. `ExecutePlan` starts it.
+//! Validates a request to update, restart or drain nodes, and stores it as a `Pending` plan.
+//! `ExecutePlan` starts the plan.
 //!
-//! The command is a `Spec`. It also cancels the pending plans that have expired.
+//! `CreatePlan` is an alias of the request type, `Spec`. The command also cancels the pending plans
+//! that have expired.
 
 use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;
@@ -60,7 +62,10 @@ impl Apply for Spec {
             nodes.clone(),
             strategy,
         );
+        // `data` is the policy for the data-loss checks. The default is not stored.
         state.plan_mut(id)?.data = Some(data.clone()).filter(|data| !data.is_default());
+        // A drain expires on both replicated clocks: run time, which nearly stops without a quorum,
+        // and wall time.
         if let Some(drain_ms) = drain_ms {
             let why = context.reason.map(str::to_owned);
             let until = DrainExpiry {

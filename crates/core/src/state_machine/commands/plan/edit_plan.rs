@@ -67,6 +67,7 @@ impl Apply for EditPlan {
                 given,
             });
         }
+        // Validate the new timeouts against the update window, then the new source.
         let mut strategy = plan.strategy.clone();
         strategy.deadlines = deadlines.clone();
         check_window(&strategy)?;
@@ -81,6 +82,7 @@ impl Apply for EditPlan {
             changes.extend(describe_source_changes(old, new));
         }
 
+        // Apply the edit, and add it to the plan's history.
         let (by, wall_ms) = (state.name_of(context.actor), state.head.clock.wall_ms);
         let plan = state.plan_mut(id)?;
         plan.strategy = strategy;
@@ -172,8 +174,8 @@ fn update_intent_deadlines(state: &mut State, id: PlanId, deadlines: &Deadlines)
     }
 }
 
-/// Restarts staging on every host that is still fetching the release, with a new generation and a
-/// full timeout.
+/// Restarts staging on every host that is still fetching the release, with a new intent and a full
+/// timeout.
 fn restart_staging(state: &mut State, id: PlanId) -> Result<(), Refusal> {
     let is_staging = |node: &&Node| {
         let intent = node.intent.as_ref().filter(|_| node.has_pending_intent());

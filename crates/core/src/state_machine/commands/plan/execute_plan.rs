@@ -50,10 +50,13 @@ impl Apply for ExecutePlan {
             preview_digest: basis,
         } = *self;
         let mut plan = state.plan(id)?.clone();
+        // An earlier plan may have converted the data of other nodes, which makes this one
+        // irreversible too.
         if let Some(release) = &mut plan.release {
             release.irreversible |=
                 no_return::is_inherited(state, release, plan.requested_nodes.as_ref());
         }
+        // Executing a plan that is already running is a no-op.
         if plan.executed_wall_ms.is_some() && plan.status.is_active() {
             return Ok(Reply::Unchanged);
         }
@@ -78,12 +81,14 @@ impl Apply for ExecutePlan {
                 given,
             });
         }
+        // Check the plan against the cluster as it is now.
         let names = plan
             .requested_nodes
             .clone()
             .unwrap_or_else(|| state.nodes.keys().cloned().collect());
         check_no_conflict(state, plan.kind, &plan.strategy, &names)?;
         let (release, nodes) = (plan.release.as_ref(), plan.requested_nodes.as_ref());
+        // Some plans become invalid once the members or administrators change.
         preconditions::check_identity_epoch(state, &plan)?;
         if basis.is_some_and(|basis| Some(basis) != preconditions::preview_digest(state, nodes)) {
             return Err(Refusal::PreviewOutdated);
@@ -97,6 +102,7 @@ impl Apply for ExecutePlan {
         // Check approvals last, so that an operator does not collect them only to be rejected for
         // another reason.
         approvals::check(state, &plan)?;
+        // Keep only the approvals that counted, and start the plan.
         let given: Vec<Approval> = approvals::valid_approvals(state, &plan).cloned().collect();
         let stored = state.plan_mut(id)?;
         (stored.approvals, stored.release) = (given, plan.release);

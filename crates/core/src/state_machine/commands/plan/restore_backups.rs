@@ -65,10 +65,11 @@ impl Apply for RestoreBackups {
     }
 }
 
-/// Returns the backup to restore on each node. Fails if there is no node to roll back, or if any of
-/// them has no backup.
+/// Returns the backup to restore on each node that the update `plan_to_undo` changed. Fails if
+/// there is no node to roll back, or if any of them has no backup or an outdated one.
 pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
     let plan = old.id;
+    // The plan is itself a rollback.
     if let Some(update) = old.rolls_back {
         return Err(Refusal::TookBack { plan, update });
     }
@@ -119,8 +120,8 @@ fn reinstalled_by(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> 
     later.find(reinstalls).map(|plan| plan.id)
 }
 
-/// Returns the rollback target of each node to restore. Includes nodes on which an earlier attempt
-/// installed the old binary but left the database unhealthy.
+/// Returns the previous binary (the rollback target) of each node to restore. Includes nodes on
+/// which an earlier attempt installed that binary but left the database unhealthy.
 fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     let mut targets = targets_unchecked(state, old);
     for (name, progress, node) in old.nodes.join(&state.nodes) {
@@ -144,6 +145,7 @@ pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a 
     }
     let plans = state.plans.values().rev();
     let mut plans_with_node = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
+    // `permitted` means that the plan allowed the host to disrupt the node.
     let (plan, progress) = plans_with_node.find(|(_, progress)| progress.permitted)?;
     let unfinished = plan
         .backup_to_restore(&node.name)

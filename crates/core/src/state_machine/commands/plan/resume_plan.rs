@@ -37,6 +37,7 @@ impl Apply for ResumePlan {
             quorum_lost,
         } = plan.status
         else {
+            // The plan is not paused. Resuming a running plan is a no-op.
             if plan.status.is_active() && direction.is_none() {
                 return Ok(Reply::Unchanged);
             }
@@ -45,6 +46,7 @@ impl Apply for ResumePlan {
         if quorum_lost && direction.is_none() && plan.can_roll_back() {
             return Err(Refusal::DirectionNeeded { plan: id });
         }
+        // Compare the direction before the pause with the requested one. `Back` is a rollback.
         match (paused_direction, direction.unwrap_or(paused_direction)) {
             (Direction::Back, Direction::Forward) => {
                 return Err(wrong_status(

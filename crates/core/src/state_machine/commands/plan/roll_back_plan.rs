@@ -35,6 +35,7 @@ pub struct RollBackPlan {
     /// The nodes to roll back, or `None` for all. Only a plan that has ended can be partially
     /// rolled back.
     pub nodes: Option<BTreeSet<NodeName>>,
+    /// The policy for the checks that look for data that the rollback would lose.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub data: DataPolicy,
 }
@@ -56,6 +57,8 @@ impl Apply for RollBackPlan {
         let (id, only) = (self.plan, self.nodes.as_ref());
         let plan = state.plan(id)?.clone();
         check_node_subset(&plan, only)?;
+        // An automatic rollback may cover only the failed nodes. This command then widens it to
+        // all.
         let covers_all_nodes = matches!(
             &plan.rollback,
             Some(RollbackCause {
@@ -96,6 +99,7 @@ impl Apply for RollBackPlan {
 }
 
 impl RollBackPlan {
+    /// Stores this command's data policy in the active plan, for its rollback.
     fn record_policy(&self, state: &mut State) -> Result<Reply, Refusal> {
         let policy = Some(self.data.clone()).filter(|data| !data.is_default());
         state.plan_mut(self.plan)?.rollback_data = policy;
@@ -128,7 +132,8 @@ fn check_node_subset(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(
     }
 }
 
-/// Creates and starts a `Rollback` plan that undoes `old`, which has ended.
+/// Creates and starts a `Rollback` plan that undoes `ended_plan`. `node_subset` limits it to those
+/// nodes.
 pub fn start_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
@@ -146,6 +151,7 @@ pub fn start_rollback_plan(
     let mut targets = targets(state, old);
     targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
     let (id, names) = add_rollback_plan(state, context, old, targets)?;
+    // Data policies exist only from cluster version 2.
     if state.head.version >= Cluster::SECOND {
         state.plan_mut(id)?.data = Some(data.clone());
     }
@@ -165,6 +171,7 @@ pub fn add_rollback_plan(
     if targets.is_empty() {
         return Err(Refusal::NothingToRollBack { plan: old.id });
     }
+    // Reuse the update's strategy, without the options that would delay or refuse a rollback.
     let mut strategy = Strategy {
         deadlines: old.strategy.deadlines.for_rollback(),
         on_quorum_loss: OnQuorumLoss::Pause,
@@ -207,8 +214,8 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
         .find(has_disrupted_node)
 }
 
-/// Returns the rollback target of each node that is still on the plan's binary. Returns no nodes if
-/// the release is past its point of no return.
+/// Returns the previous binary (the rollback target) of each node that is still on the plan's
+/// binary. Returns no nodes if the release is past its point of no return.
 pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
     if no_return::check(state, old).is_err() {
         return BTreeMap::new();

@@ -25,6 +25,7 @@ impl Apply for RecordUpload {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { release } = self;
         let uploads = &mut state.uploads;
+        // Uploads are keyed by a sequence number.
         let number = uploads.keys().next_back().map_or(0, |newest| newest + 1);
         uploads.retain(|upload| !upload.release.has_version(&release.version));
         uploads.insert(UploadedRelease {

@@ -35,6 +35,7 @@ pub struct RollBackRevoked {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RollbackTiming<'a> {
     Immediately,
+    /// Only during this window for automatic updates.
     Within(&'a Window),
 }
 
@@ -68,6 +69,7 @@ pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
         RollbackTiming::Immediately => true,
         RollbackTiming::Within(window) => window.contains(state.head.clock.wall_ms),
     };
+    // Take the newest plan that has a due node, with all of its due nodes.
     let mut due = pending_rollbacks(state).filter(|(_, _, timing)| is_time(timing));
     let (plan, first, _) = due.next()?;
     let others = due.filter(|(other, _, _)| other.id == plan.id);
@@ -109,6 +111,8 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
     if targets.values().any(|old| is_revoked(&old.digest)) {
         return Vec::new();
     }
+    // Leave out a node if a later plan already tried to roll it back, or started another update on
+    // it.
     let is_superseded = |name: &NodeName| {
         let mut later = state
             .plans
@@ -128,7 +132,7 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
 }
 
 /// Returns when the node rolls back, or `None` if it needs an operator. All nodes of a hard fork
-/// get the same result, because they must not run different versions.
+/// (an update whose old and new versions must never run together) get the same result.
 fn timing<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<RollbackTiming<'a>> {
     let is_selected = |name: &NodeName| {
         name == node || (plan.strategy.hard_fork && plan.nodes.contains_key(name))
@@ -136,6 +140,7 @@ fn timing<'a>(state: &'a State, plan: &Plan, node: &NodeName) -> Option<Rollback
     match rollback_preference::for_nodes(state, is_selected) {
         Some(RollbackPreference::Automatic) => Some(RollbackTiming::Immediately),
         Some(RollbackPreference::Manual) => None,
+        // There is at most one repository, so its key is `()`.
         None => state
             .repositories
             .get(&())?

@@ -35,11 +35,13 @@ impl Apply for RollNewest {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let due = due(state).filter(|release| release.sha256 == self.sha256);
         let release = due.ok_or_else(|| stale("no release is due".to_owned()))?;
+        // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&());
         let strategy = Strategy {
             window: repository.and_then(|repository| repository.window.clone()),
             ..Strategy::default()
         };
+        // `None` selects all nodes.
         check_request(state, Some(&release), None, &strategy)?;
         let names = state.nodes.keys().cloned().collect();
         check_ready_to_start(state, &names)?;
@@ -81,9 +83,11 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         // `Active` means that every node already runs the release.
         return vec![Reason::Active];
     }
+    // Collect the reasons from the update policy: cohort, start time, window and approvals.
     let policy = Policy {
         cohorts: repository.cohorts.clone(),
         window: repository.window.clone(),
+        // 1 if any approval is required. An automatic update has none, so that blocks it.
         approvals: approvals::are_required(state).into(),
     };
     let (advice, strategy) = (repository.advice(release), Strategy::default());
@@ -102,6 +106,8 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
         takes_ms: required_time.map_or(0, |required_time| required_time.0),
         now_unix_ms: state.head.clock.wall_ms,
     });
+    // Add the reasons from the cluster state: a newer release, an earlier or active plan, an
+    // operator's hold, or an invalid request.
     let is_same_release =
         |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
     let planned = state

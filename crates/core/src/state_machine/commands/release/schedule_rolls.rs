@@ -34,10 +34,12 @@ impl Apply for ScheduleRolls {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
+        // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
         if repository.window == self.window && repository.cohorts == self.cohorts {
             return Ok(Reply::Unchanged);
         }
+        // The window must be long enough for an update with the default strategy.
         check_window(&Strategy {
             window: self.window.clone(),
             ..Strategy::default()

@@ -47,6 +47,8 @@ impl Apply for TrustRepository {
             let limit = METADATA_SIZE_MAX;
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
+        // Keep the current schedule for automatic updates. There is at most one repository, so its
+        // key is `()`.
         let current = state.repositories.get(&());
         let repository = Repository {
             window: current.and_then(|current| current.window.clone()),

@@ -27,6 +27,7 @@ impl Apply for UpdateMetadata {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { metadata } = self;
+        // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).ok_or(Refusal::NoRepository)?;
         let current = repository.metadata.versions;
         // Another member may have fetched and stored newer metadata in the meantime.
@@ -51,7 +52,8 @@ impl Apply for UpdateMetadata {
     }
 }
 
-/// Returns journal facts for the releases and builder disputes that are new in `newer`.
+/// Returns the audit events (journal facts) for what `newer` adds: releases that are newer than all
+/// known ones, and disputes, in which an independent builder produced a different binary.
 pub fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
     let is_new = |release: &&Release| {
         current

@@ -1,4 +1,5 @@
-//! Records a member's signed digest for a state snapshot.
+//! Records a member's signed digest for a state snapshot, which proves that a majority held the
+//! same cluster state.
 //!
 //! The digest covers the operator-managed state as of the entry that raised the write fence, which
 //! blocks changes to that state. `snapshots::settle` completes the snapshot when a majority of
@@ -75,10 +76,12 @@ impl ApproveSnapshot {
     /// Verifies the member's signature. The leader writes every entry, so without this check it
     /// could forge the digests of a majority.
     fn check_signature(&self, state: &State) -> Result<(), Refusal> {
+        // The caller rejects an unknown snapshot.
         let Some(statement) = self.statement(state) else {
             return Ok(());
         };
         let known_key = state.node(&self.node)?.key;
+        // A signature is optional only for a member without a recorded key.
         let is_valid = self.signed.as_ref().map_or(known_key.is_none(), |signed| {
             let key = Digest::of(signed.key.as_bytes());
             known_key.is_none_or(|known_key| known_key == key) && signed.is_valid_for(&statement)

@@ -49,6 +49,7 @@ impl ProposeSnapshot {
         context: &mut Context<'_>,
         proposer: String,
     ) -> Result<SnapshotId, Refusal> {
+        // The epoch must exceed those of all completed and unfinished snapshots.
         let waiting = state.snapshots.open().map(|snapshot| snapshot.epoch);
         let waiting: Vec<u64> = waiting.collect();
         let newest = waiting
@@ -98,6 +99,7 @@ impl ProposeSnapshot {
         });
         let id = snapshot.id;
         state.snapshots.insert(snapshot);
+        // The next automatic snapshot is counted from this one.
         state.head.snapshot_identity_epoch = state.head.identity_epoch;
         state.head.plans_at_last_snapshot = state.head.plans_created;
         Ok(id)
