@@ -1,4 +1,9 @@
-//! Checks that the current build keeps every interface of every release. See `docs/interfaces.md`.
+//! Backward-compatibility tests: the current build must keep every command, configuration key, HTTP
+//! route, output field, exit code and metric that a release had. See `docs/interfaces.md`.
+//!
+//! Each test lists one kind of interface as a `Manifest`, from the source or from a real daemon
+//! (`Host`). It compares that with the manifests recorded in `released/`. The ignored test `record`
+//! writes those.
 
 #![expect(
     clippy::disallowed_methods,
@@ -51,6 +56,7 @@ fn record() {
     let mut manifests = scenario::observe();
     manifests.extend(api_manifests());
     manifests.push(("config", config::manifest()));
+    // If another binary is being recorded, this checkout's source does not describe it.
     if std::env::var_os(host::BINARY_VARIABLE).is_none() {
         manifests.extend(source_manifests());
     }
@@ -72,6 +78,7 @@ fn source_manifests() -> [(&'static str, Manifest); 3] {
     ]
 }
 
+/// Returns the manifests of the HTTP API, from the OpenAPI document of a running daemon.
 fn api_manifests() -> [(&'static str, Manifest); 2] {
     let mut host = Host::new("db1");
     host.start();

@@ -11,6 +11,7 @@ const SEPARATOR: &str = " | ";
 /// Marks an input that the caller must provide.
 const REQUIRED: &str = "required";
 
+/// One kind of interface, such as the CLI. Maps each item's key to its properties.
 #[derive(Debug, Default)]
 pub struct Manifest(BTreeMap<String, BTreeSet<String>>);
 
@@ -46,6 +47,7 @@ impl Manifest {
     /// Lists everything in this manifest that `current` lacks, and the inputs that `current` newly requires.
     fn breaks(&self, current: &Self) -> Vec<String> {
         let mut breaks = Vec::new();
+        // Removed items and properties. An input may stop being required.
         for (key, properties) in &self.0 {
             let Some(found) = current.0.get(key) else {
                 breaks.push(key.clone());
@@ -56,6 +58,8 @@ impl Manifest {
             });
             breaks.extend(lost.map(|property| format!("{key}{SEPARATOR}{property}")));
         }
+        // New required inputs. They break callers only if the enclosing command or object already
+        // existed.
         for (key, properties) in &current.0 {
             let parent = key
                 .rsplit_once([' ', '.'])
@@ -83,7 +87,8 @@ impl fmt::Display for Manifest {
     }
 }
 
-/// An observed JSON field is written as `name:type`, or as `name:` if it was null. Null is compatible with any type.
+/// Returns whether a current property matches a recorded one. An observed JSON field is written as
+/// `name:type`, or as `name:` if it was null. Null is compatible with any type.
 fn satisfies(found: &str, recorded: &str) -> bool {
     let is_null_of = |null: &str, typed: &str| null.ends_with(':') && typed.starts_with(null);
     found == recorded || is_null_of(found, recorded) || is_null_of(recorded, found)
@@ -93,6 +98,7 @@ pub fn released_directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/interfaces/released")
 }
 
+/// Returns the directory of each recorded release. It is named for the release's commit.
 fn releases() -> Vec<PathBuf> {
     let entries = std::fs::read_dir(released_directory()).expect("the manifests exist");
     let mut releases: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
@@ -100,7 +106,8 @@ fn releases() -> Vec<PathBuf> {
     releases
 }
 
-/// Returns an empty string if the release has no such file. For example, 35a038b9 had no metrics.
+/// Reads one of a release's files. Returns an empty string if the release has no such file, for
+/// example because it had no metrics.
 fn read(release: &Path, name: &str) -> String {
     std::fs::read_to_string(release.join(format!("{name}.txt"))).unwrap_or_default()
 }

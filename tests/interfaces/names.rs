@@ -1,4 +1,9 @@
-//! Checks names that no document lists and that the scenario cannot all provoke, such as wait codes.
+//! Lists names that scripts may depend on, for comparison with earlier releases. These are string
+//! literals, such as the codes that say why a plan is waiting, and the event types of the journal
+//! (the audit log).
+//!
+//! No API document lists them all and no test run produces them all, so they are taken from the
+//! source.
 
 use std::path::Path;
 
@@ -24,6 +29,7 @@ pub fn literals() -> Manifest {
     manifest
 }
 
+/// Appends every Rust file under `directory` to `source`, except tests, examples and tooling.
 fn read_product_source(directory: &Path, source: &mut String) {
     for entry in std::fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();
@@ -40,10 +46,13 @@ fn read_product_source(directory: &Path, source: &mut String) {
     }
 }
 
-/// Returns the name of every journal fact. Serde lists them when it rejects an unknown one.
+/// Returns the name of every journal fact (event type). Serde lists them when it rejects an unknown
+/// one.
 pub fn journal_facts() -> Manifest {
     let error = serde_json::from_str::<Fact>(r#"{"fact": "?"}"#).unwrap_err();
     let mut manifest = Manifest::default();
+    // The error reads: unknown variant `?`, expected one of `a`, `b`. Take each quoted name after
+    // the first.
     for name in error.to_string().split('`').skip(3).step_by(2) {
         manifest.item(name);
     }

@@ -1,6 +1,9 @@
 //! Lists the routes, parameters, JSON fields and error codes in an OpenAPI document.
 //!
 //! Fields are keyed by route and path, so schema names are free to change.
+//!
+//! The result is a `Manifest`, a list of interface items and their properties that is compared
+//! between releases.
 
 use serde_json::Value;
 
@@ -12,18 +15,20 @@ enum Direction {
     Response,
 }
 
+/// Collects a document's operations and schemas into a manifest.
 struct Walker<'a> {
     document: &'a Value,
     manifest: Manifest,
 }
 
+/// Returns every route with its parameters and its request and response fields.
 pub fn routes(document: &Value) -> Manifest {
     let mut walker = Walker {
         document,
         manifest: Manifest::default(),
     };
     for (path, methods) in entries(&document["paths"]) {
-        // The name of a path parameter is not sent.
+        // Clients never send the name of a path parameter, so it may change.
         let segments = path.split('/');
         let segments = segments.map(|part| if part.starts_with('{') { "{}" } else { part });
         let path = segments.collect::<Vec<_>>().join("/");
@@ -35,6 +40,7 @@ pub fn routes(document: &Value) -> Manifest {
     walker.manifest
 }
 
+/// Returns every error code with its HTTP status and its `details` fields.
 pub fn error_codes(document: &Value) -> Manifest {
     let mut manifest = Manifest::default();
     for (code, error) in entries(&document["x-error-codes"]) {
@@ -69,6 +75,7 @@ impl Walker<'_> {
             self.manifest.add(&key, presence(body["required"] == true));
             self.add_schema(&key, &content["schema"], Direction::Request);
         }
+        // Successful responses are recorded per route. All errors share one key.
         for (status, response) in entries(&operation["responses"]) {
             let key = if status.starts_with('2') {
                 self.manifest.add(route, status);
@@ -89,6 +96,7 @@ impl Walker<'_> {
     /// Adds the schema's types, values and fields. Returns whether the schema allows null.
     fn add_schema(&mut self, key: &str, schema: &Value, direction: Direction) -> bool {
         if let Some(reference) = schema["$ref"].as_str() {
+            // Without its leading `#`, the reference is a JSON pointer.
             let target = self.document.pointer(&reference[1..]).expect(reference);
             return self.add_schema(key, target, direction);
         }
@@ -98,6 +106,7 @@ impl Walker<'_> {
                 nullable |= self.add_schema(key, part, direction);
             }
         }
+        // `type` is either an array of strings or one string.
         for kind in strings(&schema["type"]).chain(schema["type"].as_str()) {
             nullable |= kind == "null";
             // A response field may stop being null, but a request field must keep accepting null.

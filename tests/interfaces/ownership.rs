@@ -1,4 +1,7 @@
 //! Checks that a host cannot join a cluster while another cluster manages its database.
+//!
+//! Each `Host` runs the real binary in a temporary directory. Ownership is recorded in a marker
+//! file beside the database's binary.
 
 use aegis_updates_host::marker;
 

@@ -1,6 +1,9 @@
-//! Observes JSON output, exit codes, metrics and notifications while a single node is updated and rolled back.
+//! Runs the real CLI and daemon through an update, a cancellation and a rollback on one node. It
+//! records the JSON fields, exit codes, metrics and notifications that appear as manifests (lists
+//! of interface items), which are compared between releases.
 //!
-//! The same steps run against every release. A command that a release does not have adds nothing to its manifests.
+//! The same steps run against every release. A command that a release does not have adds nothing to
+//! its manifests.
 
 use std::io::Read as _;
 use std::net::TcpStream;
@@ -13,7 +16,8 @@ use crate::manifest::Manifest;
 use crate::openapi::elements;
 use crate::status_words;
 
-/// Commands that print an API response. The top-level fields show which one, and `http.txt` has the rest.
+/// Read-only commands that print an API response. Their top-level fields identify the response
+/// type. The manifest `http.txt` covers its nested fields.
 const READ_COMMANDS: [&str; 16] = [
     "cluster leader",
     "cluster members",
@@ -33,6 +37,7 @@ const READ_COMMANDS: [&str; 16] = [
     "version",
 ];
 
+/// The host under test and the manifests collected so far.
 struct Scenario {
     host: Host,
     output: Manifest,
@@ -40,6 +45,7 @@ struct Scenario {
     metrics: Manifest,
 }
 
+/// Runs the whole scenario and returns each manifest with its name.
 pub fn observe() -> Vec<(&'static str, Manifest)> {
     let mut scenario = Scenario {
         host: Host::new("db1"),
@@ -67,6 +73,7 @@ pub fn observe() -> Vec<(&'static str, Manifest)> {
 }
 
 impl Scenario {
+    /// Records the exit codes of commands that run before any daemon has started.
     fn without_daemon(&mut self) {
         self.exit("--version", "--version");
         self.exit("--help-all", "--help-all");
@@ -83,6 +90,7 @@ impl Scenario {
         self.exit_of("invalid configuration from the environment", check);
     }
 
+    /// Records how the CLI handles a saved context, a wrong token and token creation.
     fn authenticate(&mut self, token: &str) {
         let address = self.host.api.address();
         let context = format!(
@@ -103,7 +111,7 @@ impl Scenario {
         self.json("token create", "token create --role viewer", 0);
     }
 
-    /// Returns the ID of the completed plan.
+    /// Updates the node to 1.1.0 and returns the ID of the completed plan.
     fn update(&mut self) -> String {
         let release = self.host.release("1.1.0") + " --soak 10ms";
         self.json("plan preview", &format!("plan preview {release}"), 0);
@@ -119,7 +127,9 @@ impl Scenario {
         id
     }
 
+    /// Creates a plan, compares it with `other_plan` and cancels it.
     fn cancel(&mut self, release: &str, other_plan: &str) {
+        // A maintenance window twelve hours from now keeps the plan waiting.
         let hour = (jiff::Timestamp::now().as_second() / 3_600 + 12) % 24;
         let mut create = self
             .host
@@ -148,6 +158,8 @@ impl Scenario {
         self.exit("plan cancelled", &format!("watch {id} --timeout 60s"));
     }
 
+    /// Starts an update and rolls it back during its soak, the observation period after the
+    /// restart.
     fn roll_back(&mut self, release: &str) {
         let roll = format!("roll {release} --soak 1h --detach --yes");
         let id = plan_id(&self.json("roll --detach", &roll, 0));
@@ -161,6 +173,7 @@ impl Scenario {
         self.scrape();
     }
 
+    /// Records the output of the read-only commands and endpoints. `id` is a completed plan.
     fn read_everything(&mut self, id: &str) {
         for command in READ_COMMANDS {
             self.json(command, command, 0);
@@ -173,6 +186,7 @@ impl Scenario {
         }
         self.exit("unknown plan", "plan show p-99");
         self.exit("noun without list", "journal");
+        // Each record of the journal (the audit log) holds one event, called a fact.
         for record in elements(&self.host.json("journal list --limit 1000")["records"]) {
             let key = format!("journal fact {}", record["fact"]["fact"].as_str().unwrap());
             add_fields(&mut self.output, &key, &record["fact"], 0);
@@ -188,6 +202,7 @@ impl Scenario {
         self.notifications();
     }
 
+    /// Records the paths of the probe listener and the reply to HAProxy's agent check.
     fn listeners(&mut self) {
         self.host
             .wait_until("the node is ready", || self.host.probe("/ready").0 == 200);
@@ -202,6 +217,7 @@ impl Scenario {
         self.output.item(&format!("agent check {}", reply.trim()));
     }
 
+    /// Records the fields of the notifications, if this release supports them.
     fn notifications(&mut self) {
         if !self.host.read("config.toml").contains("notify") {
             return;
@@ -221,12 +237,15 @@ impl Scenario {
         add_fields(&mut self.output, "cluster join", &joined, 0);
     }
 
+    /// Runs a command, records its JSON fields under `key` down to `depth` nested levels, and
+    /// returns its output.
     fn json(&mut self, key: &str, arguments: &str, depth: usize) -> Value {
         let document = self.host.json(arguments);
         add_fields(&mut self.output, key, &document, depth);
         document
     }
 
+    /// Runs a command and records its exit code under `key`.
     fn exit(&mut self, key: &str, arguments: &str) {
         self.exit_of(key, self.host.command(arguments));
     }
@@ -244,6 +263,7 @@ impl Scenario {
         let (_, text) = self.host.probe("/metrics");
         for sample in text.lines().filter(|line| !line.starts_with('#')) {
             let (name, rest) = sample.split_once(['{', ' ']).unwrap();
+            // Splitting `a="x",b="y"` at the quotes leaves the label names in the even positions.
             let labels = rest.split('"').step_by(2);
             let labels = labels.filter_map(|label| label.trim_start_matches(',').strip_suffix('='));
             self.metrics.item(name).extend(labels.map(str::to_owned));

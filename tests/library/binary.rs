@@ -1,4 +1,5 @@
-//! Installs and restores a binary in a temporary directory, without a daemon.
+//! Tests the library's functions that download, install and restore a database binary. They run in
+//! a temporary directory, without a daemon.
 
 use std::error::Error;
 use std::fs;
@@ -25,6 +26,7 @@ async fn download_install_and_restore() -> Result<(), Box<dyn Error>> {
     fs::write(&release, &new)?;
     fs::write(&installed, OLD)?;
 
+    // Download from an allowed URL. Any other URL is rejected.
     let url = format!("file://{}", release.display());
     let origins = Origins::parse([&url])?;
     let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(5))?;
@@ -39,6 +41,7 @@ async fn download_install_and_restore() -> Result<(), Box<dyn Error>> {
         "{rejected:?}"
     );
 
+    // Staging verifies the download and makes it executable.
     let staged: Staged = stage_binary(&downloaded.path, &digest).await?;
     assert_eq!((staged.digest, staged.size), (digest, size));
     assert_ne!(fs::metadata(&staged.path)?.permissions().mode() & 0o100, 0);
@@ -46,6 +49,7 @@ async fn download_install_and_restore() -> Result<(), Box<dyn Error>> {
     let backup: Backup = backup_current_binary(Running::Path(installed.clone()), root).await?;
     assert_eq!((backup.digest, backup.copied), (Digest::of(OLD), true));
 
+    // Preparing leaves the installed binary unchanged. Applying replaces it.
     let prepared: Prepared = prepare(&staged.path, installed.as_path(), &digest).await?;
     assert_eq!(fs::read(&installed)?, OLD);
     assert_eq!(apply_binary(&prepared).await?, Applied::Renamed);
@@ -55,6 +59,7 @@ async fn download_install_and_restore() -> Result<(), Box<dyn Error>> {
     assert_eq!(mismatch.class(), FailureClass::StagingFailed);
     assert!(!mismatch.is_worth_a_retry());
 
+    // Restoring the backup is idempotent.
     for expected in [Applied::Renamed, Applied::AlreadyInstalled] {
         let applied = restore_backup(&backup.path, &installed, &backup.digest).await?;
         assert_eq!(applied, expected);

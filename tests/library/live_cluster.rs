@@ -1,4 +1,5 @@
-//! Calls the library against a cluster of three real daemons and databases.
+//! Tests the library's update, rollback and maintenance APIs, and the examples from their guides,
+//! against a cluster of three real daemons and databases.
 //!
 //! The library reads its socket path from the environment, so each step runs in a child process:
 //! this test binary, started again to run only `child`.
@@ -35,6 +36,7 @@ use tokio::time::timeout;
 
 use crate::maintenance as guide;
 
+// Environment variables that select the step that `child` runs. The value is the step's argument.
 const ROLL: &str = "LIBRARY_TEST_ROLL";
 const ROLL_BACK: &str = "LIBRARY_TEST_ROLL_BACK";
 const ORCHESTRATE: &str = "LIBRARY_TEST_ORCHESTRATE";
@@ -89,6 +91,7 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
             })),
         },
     })?;
+    // State snapshots: a majority of the members signs a digest of the cluster state.
     let authority = || AuthorityId::new("operations");
     guide::snapshot_workflow(&service, authority()).await?;
     guide::collect_approvals(&service, 2).await?;
@@ -146,12 +149,14 @@ async fn activate(service: &MaintenanceService) -> Result<(), Box<dyn Error>> {
     guide::create_maintenance_service()?;
     let candidate = ActivationCandidate::default();
     guide::evaluate_activation(&ActivationPolicy::default(), &candidate).await;
+    // `ota` returns the manager for over-the-air updates to this version.
     let manager = service.ota("1.1.0");
     let node_name = std::env::var(MAINTAIN)?;
     let scope = || ActivationScope::Nodes(vec![node_name.clone()]);
     evaluate(&scope()).await?;
 
-    // Without `soft_fork_auto_activate`, the plan stays pending.
+    // Without `soft_fork_auto_activate`, the plan stays pending. It is a soft fork (`false` below):
+    // the old and new versions may run side by side.
     let in_flight = InFlightIncompatibilityAction::Finish;
     let manual = OtaManager::new("1.1.0", OTAConfig::default());
     let cutover = manual
@@ -161,6 +166,7 @@ async fn activate(service: &MaintenanceService) -> Result<(), Box<dyn Error>> {
         (cutover.partition_required, cutover.in_flight),
         (false, in_flight)
     );
+    // The orchestrator ignores both of its path arguments.
     let orchestrator = UpdateOrchestrator::new("", "");
     assert_eq!(
         orchestrator.get_plan(&cutover.plan)?.status,
@@ -168,6 +174,7 @@ async fn activate(service: &MaintenanceService) -> Result<(), Box<dyn Error>> {
     );
     orchestrator.execute_plan(&cutover.plan).await?;
 
+    // Run the guide's soft fork, and wait for it to finish.
     guide::soft_fork_workflow(&manager, scope()).await?;
     loop {
         let status = service.upgrade_status().await?;
@@ -243,8 +250,10 @@ async fn roll(literals: &Literals<'_>) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Runs a plan with data options. Its node already runs the release, so nothing restarts.
+/// Runs a plan with the options that relax data protection. Its node already runs the release, so
+/// nothing restarts.
 async fn orchestrate(literals: &Literals<'_>) -> Result<(), Box<dyn Error>> {
+    // The orchestrator ignores both of its path arguments.
     let orchestrator = UpdateOrchestrator::new("", "")
         .accept_loss("vault")
         .skip_rehearsal();
@@ -308,6 +317,7 @@ async fn child() -> Result<(), Box<dyn Error>> {
 #[tokio::test(flavor = "multi_thread")]
 async fn library_updates_rolls_back_and_maintains_a_cluster() {
     let cluster = stage::cluster().await;
+    // The observer records the database processes independently of the daemons.
     let observer = stage::observe(&cluster).await;
     let before = observer.observations();
     let from_ms = cluster.tools.clock.now_ms();
@@ -341,6 +351,7 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
         first: node_literals(first, "Dashboard", &databases[first]),
         second: node_literals(&second, "NexusScribe", &databases[&second]),
     };
+    // Update two nodes. Each must restart once, and the leader's node last.
     wait_until_ready(&cluster, &literals).await;
     let literals = serde_json::to_string(&literals).unwrap();
     run_step(&cluster, first, ROLL, &literals).await;
@@ -358,6 +369,7 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
         "the leader was updated first"
     );
 
+    // Roll back the first node only.
     let history = cluster.api.get("/history", WAIT_TIMEOUT).await.unwrap();
     let plans = history["plans"].as_array().unwrap();
     let [plan] = plans.as_slice() else {
@@ -367,12 +379,14 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
     let id = plan["id"].as_str().unwrap();
     run_step(&cluster, first, ROLL_BACK, &format!("{id} {first}")).await;
 
+    // The plan's data protection options must reach the daemon.
     run_step(&cluster, spare, ORCHESTRATE, &literals).await;
     let history = cluster.api.get("/history", WAIT_TIMEOUT).await.unwrap();
     let data_policy = &history["plans"][0]["data_policy"];
     assert_eq!(data_policy["accept_loss"], json!(["vault"]), "{history}");
     assert_eq!(data_policy["skip_rehearsal"], true, "{history}");
 
+    // Run the programs in `examples/`, and then the maintenance guide.
     let example = |name| Command::new(profile_directory().join("examples").join(name));
     let mut command = example("orchestrator");
     command.args([&release.version, &url, &release.sha256, &second]);
@@ -383,6 +397,7 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
 
     run_step(&cluster, spare, MAINTAIN, &second).await;
 
+    // Only the second node is still updated, and the third was never restarted.
     let observed = observer.finish().await;
     assert_runs(&observed, first, &cluster.installed.sha256);
     assert_runs(&observed, &second, &release.sha256);
@@ -394,6 +409,7 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
     );
 }
 
+/// Checks the health functions against a database that runs `version`.
 async fn check_health(address: &str, version: &str) {
     let check = HealthCheck::new(format!("http://{address}/health"));
     let sample = check_node_health(&check).await;

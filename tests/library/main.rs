@@ -39,6 +39,7 @@ async fn run_published_example() -> Result<(), Box<dyn Error>> {
 
 /// Extracts the example from the guide and wraps it in braces.
 fn extract_example() -> String {
+    // The example runs from its first import to the guide's next heading.
     let start = ORCHESTRATOR_GUIDE
         .find("use aegis_updates::orchestrator")
         .expect("the guide contains the example");
@@ -57,6 +58,7 @@ fn orchestrator_example_matches_the_guide() {
 fn maintenance_examples_match_the_guide() {
     let strip_whitespace = |text: &str| text.split_whitespace().collect::<String>();
     let compiled = strip_whitespace(include_str!("maintenance.rs"));
+    // Split the guide into its 13 functions. Each must appear in `maintenance.rs`.
     let document = include_str!("maintenance_guide.txt").replace("\nasync fn ", "\nfn ");
     let functions: Vec<&str> = document.split("\nfn ").collect();
     assert_eq!(functions.len(), 13);
@@ -73,6 +75,7 @@ fn maintenance_examples_match_the_guide() {
 #[test]
 fn live_example_differs_only_in_string_literals() {
     let extracted = extract_example();
+    // The parts alternate between code and the contents of a string literal.
     let parts: Vec<&str> = extracted.split('"').collect();
     assert_eq!(
         parts.len(),

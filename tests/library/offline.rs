@@ -1,4 +1,5 @@
-//! Tests the parts of `maintenance` that do not contact a daemon.
+//! Tests the parts of the library's `maintenance` API that do not contact a daemon: its
+//! configuration, the cache's source, and the policy for activating an over-the-air (OTA) update.
 
 use std::time::Duration;
 
@@ -60,6 +61,7 @@ fn evaluate_activation_allows_defers_and_denies() {
         window: Some("daily 02:00-04:00".parse().unwrap()),
         ..ActivationPolicy::default()
     };
+    // Evaluates a release at this hour of the day. A hard fork cannot run beside the old version.
     let evaluate = |hour: u64, hard_fork| {
         let candidate = ActivationCandidate {
             now_unix_ms: hour * HOUR_MS,

@@ -1,10 +1,11 @@
-//! Deterministic simulation of a cluster. The real `apply`, `decide`, `check_permit` and `advance`
-//! run against model members, hosts, clocks and faults, while an oracle checks the invariants. The
+//! Deterministic simulation of a cluster. The product's state machines (`apply`, `decide`,
+//! `check_permit` and `advance`) run against model members, hosts, clocks and faults, which
+//! together form a `World`. Its oracle follows the committed log and checks the invariants. The
 //! model is in `aegis_updates_testbed::simulation`.
 //!
-//! A seed determines the whole run, so every failure is reproducible. `SEEDS` sets the number of
-//! seeds, `FROM` the first one, and `FAILURES` how many failures are printed. A failing seed prints
-//! the command that repeats it.
+//! A seed determines the whole run, so every failure is reproducible. The environment variable
+//! `SEEDS` sets the number of seeds, `FROM` the first one, and `FAILURES` how many failures are
+//! printed. A failing seed prints the command that repeats it.
 //!
 //! The other tests in this binary:
 //!
@@ -51,6 +52,7 @@ fn simulate(seed: u64, keep_trace: bool) -> World {
     world
 }
 
+/// Simulates a seed and summarizes the run.
 fn run(seed: u64, keep_trace: bool) -> SeedResult {
     let mut world = simulate(seed, keep_trace);
     let failure = world.oracle.violation().map(|violation| {
@@ -84,7 +86,10 @@ fn run(seed: u64, keep_trace: bool) -> SeedResult {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "only to say how long it took")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only to report the test's duration"
+)]
 fn seeds() {
     let started = std::time::Instant::now();
     let default_count = number("SEEDS_USUAL", SEEDS_DEFAULT);
@@ -111,7 +116,7 @@ fn seeds() {
         let missed = coverage.missed_minimums();
         assert!(
             missed.is_empty(),
-            "the seeds did not travel far enough: {missed:#?}"
+            "the seeds missed these coverage minimums: {missed:#?}"
         );
     }
 }

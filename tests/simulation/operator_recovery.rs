@@ -1,8 +1,8 @@
 //! Tests that an operator can always recover by following the product's suggestions.
 //!
-//! From the final state of each seed, a model operator runs the commands that `explain` prints
-//! until every node is healthy and runs the same version. The operator has no other guidance, and
-//! never powers on a permanently lost host.
+//! Each seed runs a simulated cluster (`World`) through random faults. From its final state, a
+//! model operator runs the commands that `explain` prints until every node is healthy and runs the
+//! same version. The operator has no other guidance, and never powers on a permanently lost host.
 
 use aegis_updates_cli::Cli;
 use aegis_updates_core::decision::attention::explain;
@@ -73,14 +73,18 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
             .find(|command| !transcript.contains(*command));
         let Some(suggestion) = new.or(commands.first()).cloned() else {
             return Err(format!(
-                "nothing helps here: {needs_operator:?}; typed {transcript:?}"
+                "no suggestion applies: {needs_operator:?}; commands so far: {transcript:?}"
             ));
         };
+        // Strip the bracketed reason from the suggestion.
         let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
         transcript.push(suggestion);
         if transcript.len() > 2 * COMMANDS_MAX {
-            return Err(format!("it goes round: {transcript:#?}"));
+            return Err(format!(
+                "recovery did not finish within the command limit: {transcript:#?}"
+            ));
         }
+        // Run the command and give it a minute to take effect.
         run_command(world, &command)?;
         world.run_until(60_000, |_| false);
         transcript.push(convergence::waits(world));
@@ -115,6 +119,7 @@ fn choose_command(world: &World, wait: &Wait) -> Option<String> {
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
     let lost = ["is permanently lost"];
+    // `help.when` is the condition under which a suggestion applies, such as "on HOST".
     let applies = |help: &&Help| {
         if lost.iter().any(|text| help.when.ends_with(text)) {
             help.command.split(' ').next_back().is_some_and(is_lost)
@@ -142,15 +147,18 @@ fn remaining_problem(world: &World) -> Option<String> {
         }
         versions.extend(member.host.process.as_ref().map(|process| process.digest));
     }
-    (versions.len() > 1).then(|| "two versions run".to_owned())
+    (versions.len() > 1).then(|| "the nodes run different versions".to_owned())
 }
 
 /// Checks that the real CLI parses the command line, then submits the equivalent command.
 fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     let words: Vec<&str> = command.split(' ').collect();
     Cli::try_parse_from(&words).map_err(|error| format!("`{command}`: {error}"))?;
-    let plan = |text: &str| text.parse().map_err(|_| format!("{text} is no plan"));
-    let node = |text: &str| text.parse().map_err(|_| format!("{text} is no node"));
+    let plan = |text: &str| text.parse().map_err(|_| format!("{text} is not a plan ID"));
+    let node = |text: &str| {
+        text.parse()
+            .map_err(|_| format!("{text} is not a node name"))
+    };
     let live = world.oracle.state.active_plan().map(|plan| plan.id);
     let command = match words[1..] {
         ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
@@ -164,7 +172,7 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
             direction: (direction_flags == ["--forward"]).then_some(Direction::Forward),
         }),
         ["node", "skip", name] => Command::SkipNode(SkipNode {
-            plan: live.ok_or("there is no live plan")?,
+            plan: live.ok_or("no plan is active")?,
             node: node(name)?,
         }),
         ["node", "accept", name] => Command::ClearDrift(ClearDrift { node: node(name)? }),
@@ -184,9 +192,9 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
         ["roll", version, ref more @ ..] => {
             return roll(world, version, more);
         }
-        _ => return Err(format!("`{command}` is not known here")),
+        _ => return Err(format!("this test does not support `{command}`")),
     };
-    world.submit("the way out", command);
+    world.submit("operator recovery", command);
     Ok(())
 }
 
@@ -212,10 +220,10 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         data: Default::default(),
     };
     let plans = world.oracle.state.plans.len();
-    world.submit("the way out", Command::CreatePlan(spec));
+    world.submit("operator recovery", Command::CreatePlan(spec));
     let is_created = |world: &World| world.oracle.state.plans.len() > plans;
     if !world.run_until(5_000, is_created) {
-        return Err(format!("no plan for {version} was made"));
+        return Err(format!("no plan was created for {version}"));
     }
     let created = world.oracle.state.plans.values().next_back();
     let (plan, status) = created
@@ -227,7 +235,7 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
             revision: None,
             preview_digest: None,
         };
-        world.submit("the way out", Command::ExecutePlan(execute));
+        world.submit("operator recovery", Command::ExecutePlan(execute));
     }
     Ok(())
 }
@@ -254,13 +262,14 @@ fn suggested_commands_recover_from_every_final_state() {
         }
         match follow_suggestions(&mut world) {
             Ok(transcript) => *steps.entry(transcript).or_default() += 1,
-            // Resuming an irreversible plan can cross that point too.
+            // Resuming an irreversible plan can cross that point too. The suggestion then has the
+            // placeholder `VERSION` for the fixed release.
             Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
             Err(why) => failed.push((seed, why)),
         }
     }
     println!(
-        "way out: commands typed: endings {steps:?}, failed {}",
+        "operator recovery: seeds by number of commands {steps:?}, failed {}",
         failed.len()
     );
     let shown: Vec<String> = failed

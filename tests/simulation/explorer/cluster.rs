@@ -1,5 +1,7 @@
-//! The explorer's Raft log and leader, its invariant checks and the fingerprint of a state. An
-//! entry is committed and checked as soon as it is appended. Delay is modelled by messages in
+//! Models the Raft log and the leader for the state-space explorer, a test that tries every order
+//! of events in a small cluster. Also checks the invariants and fingerprints each state.
+//!
+//! An entry is committed and checked as soon as it is appended. Delay is modelled by messages in
 //! flight, pending decisions and lagging members.
 //!
 //! The checks include I2 (at most one node is down because of the plan), I10 (the plan's final
@@ -73,6 +75,7 @@ impl Model {
         let appended_ms = std::mem::replace(&mut self.appended_ms, self.now_ms);
         let position = self.position();
         let Outcome { result, facts } = apply(&mut state, position, &submission);
+        // Check the entry and the resulting state. Only the first violation on a path is kept.
         let step = Step {
             now_ms: self.now_ms,
             appended_ms,
@@ -90,6 +93,7 @@ impl Model {
         let broken = journal_rules::check(&step).or(wrong_status);
         let broken = broken.map(|(which, detail)| format!("{which}: {detail}"));
         let inconsistent = check(&state).first().map(|first| format!("check: {first}"));
+        // This check would catch the seeded bug first, but its test expects a violation of I2.
         let inconsistent = inconsistent.filter(|_| !self.setup.new_leaders_free_slots);
         self.violation = self.violation.take().or(broken).or(inconsistent);
         let not_rejected = matches!(result, Ok(_) | Err(Refusal::TermNotOpen));
@@ -97,6 +101,7 @@ impl Model {
         not_rejected
     }
 
+    /// Appends the command, if any, as a proposal of the leader.
     pub fn append_decided(&mut self, command: Option<Command>) {
         let leader = Principal::Member {
             member: member(self.leader),
@@ -114,6 +119,7 @@ impl Model {
         self.append(operator, command);
     }
 
+    /// Appends a new leader's first two entries: Raft's blank entry and `OpenTerm`.
     pub fn open_term(&mut self) {
         let mut state = self.committed.state.clone();
         apply_first_of_term(&mut state, self.position());
@@ -144,7 +150,7 @@ impl Model {
                             permit: permit.clone(),
                         });
                         if !self.append(actor, entry) {
-                            let reason = "the log refused it".to_owned();
+                            let reason = "the state machine rejected the permit".to_owned();
                             self.send_input(from, Input::PermitRefused { permit, reason });
                         }
                     }
@@ -157,6 +163,7 @@ impl Model {
         }
     }
 
+    /// Returns what the leader would do next.
     pub fn decision(&self) -> Decision {
         decide(&self.hosts[self.leader].applied.state, &self.view())
     }
@@ -212,7 +219,7 @@ impl Model {
         let down: Vec<_> = down.map(name).collect();
         max_unavailable::check_down_count(&down, 1).map_err(|why| format!("I2: {why}"))?;
         if self.normal_moves().is_empty() && !self.is_settled() {
-            return Err("I11: nothing can happen, and nothing rests".to_owned());
+            return Err("I11: no move is possible, but the state is not settled".to_owned());
         }
         Ok(())
     }
@@ -228,6 +235,7 @@ impl Model {
     pub fn fingerprint(&mut self) -> Digest {
         let mut text = self.committed.digest.clone();
         for node in &mut self.hosts {
+            // Discard the cached digest if the host's state machine has changed since.
             let known = node
                 .cached_fingerprint
                 .take_if(|known| known.0 != node.machine);
@@ -268,6 +276,7 @@ impl Model {
     }
 }
 
+/// Hashes the state without its journal, which only records history.
 fn state_digest(state: &State) -> String {
     let mut state = state.clone();
     state.head.journal = Default::default();

@@ -1,5 +1,6 @@
-//! Drives the explorer's agents (the per-host state machines) and models their effects (operations
-//! on a host). Hosts are identified by their index in `Model::hosts`.
+//! Models the hosts for the state-space explorer, a test that tries every order of events in a
+//! small cluster. It drives each host's agent (the real per-host state machine) and simulates the
+//! agent's effects (operations on the host). Hosts are identified by their index in `Model::hosts`.
 //!
 //! To limit the state space, effects that are invisible from outside the host run immediately.
 //! Draining, swapping the binary, stopping and starting are separate moves, which the explorer
@@ -76,6 +77,7 @@ impl Model {
         self.step_agents(None);
     }
 
+    /// Gives an agent one input and carries out the actions that it returns.
     pub fn send_input(&mut self, index: usize, input: Input) {
         let now = Now {
             boot: Digest::from_bytes([1; 32]),
@@ -102,7 +104,8 @@ impl Model {
         }
     }
 
-    /// Immediately delivers this host's reports that cannot affect a decision.
+    /// Immediately delivers this host's reports that cannot affect a decision. Only a final result
+    /// can, and only once the release is staged on every node.
     fn deliver_unimportant(&mut self, index: usize) {
         let staged = self
             .committed
@@ -122,6 +125,8 @@ impl Model {
         }
     }
 
+    /// Sets a host's readiness. Taking a serving database out of rotation counts as downtime caused
+    /// by the plan.
     fn set_ready(&mut self, index: usize, ready: bool) {
         let host = &mut self.hosts[index];
         let served = host.ready && !host.drained;
@@ -177,6 +182,7 @@ impl Model {
         }
     }
 
+    /// Applies the host's running effect, if any, and reports the result to its agent.
     pub fn run_effect(&mut self, index: usize) {
         if let Some((id, host_effect)) = self.hosts[index].in_flight.take() {
             self.finish_effect(index, id, &host_effect);
@@ -188,6 +194,7 @@ impl Model {
         self.send_input(index, Input::EffectDone(EffectDone { id, result }));
     }
 
+    /// Applies an effect to the model host's files and process, without notifying its agent.
     pub fn apply_effect(
         &mut self,
         index: usize,
@@ -225,7 +232,10 @@ impl Model {
             Effect::Swap { not_after_ms, .. }
                 if not_after_ms.is_some_and(|limit| now_ms > limit) =>
             {
-                return Err(Failure::new(FailureKind::LeaseExpired, "too late"));
+                return Err(Failure::new(
+                    FailureKind::LeaseExpired,
+                    "the permit expired before the swap",
+                ));
             }
             Effect::Swap { digest, .. } => {
                 succeeded = host
@@ -262,7 +272,10 @@ impl Model {
         if succeeded {
             Ok(output)
         } else {
-            Err(Failure::new(FailureKind::Permanent, "not there"))
+            Err(Failure::new(
+                FailureKind::Permanent,
+                "the expected binary is missing",
+            ))
         }
     }
 

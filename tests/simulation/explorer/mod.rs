@@ -42,6 +42,7 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
     let states_max = aegis_updates_testbed::simulation::number("STATES", STATES) as usize;
     let mut start = Model::start(setup);
     let first = start.fingerprint();
+    // Maps each visited state to its predecessor and the move that led from there.
     let mut parents: HashMap<Digest, (Digest, Option<Move>)> =
         HashMap::from([(first, (first, None))]);
     let mut queue = VecDeque::from([(start, first, 0)]);
@@ -117,6 +118,7 @@ fn max_faults() -> u8 {
     aegis_updates_testbed::simulation::number("TROUBLES", 1) as u8
 }
 
+/// The plan completes in every order of events.
 #[test]
 fn every_interleaving_completes_without_faults() {
     let stats = explore_and_report("a good release", Setup::default(), &[], 0);
@@ -140,7 +142,8 @@ fn good_release_is_safe_with_a_fault_anywhere() {
     );
 }
 
-/// The second node is the original leader's, so its successor must roll back both nodes.
+/// The release fails on host 0. That is the original leader and is updated second, so its successor
+/// must roll back both nodes.
 #[test]
 fn bad_release_never_completes_with_a_fault_anywhere() {
     let setup = Setup {
@@ -158,8 +161,8 @@ fn bad_release_never_completes_with_a_fault_anywhere() {
     );
 }
 
-/// Tests the explorer itself. With a bug seeded in the model, it must find two hosts down at once,
-/// which violates I2.
+/// Tests the explorer itself. The seeded bug makes each new leader forget which nodes are being
+/// updated. The explorer must then find two hosts down at once, which violates invariant I2.
 #[test]
 fn explorer_finds_seeded_slot_bug() {
     let setup = Setup {
@@ -170,5 +173,5 @@ fn explorer_finds_seeded_slot_bug() {
         .err()
         .unwrap_or_default();
     assert!(error.starts_with("I2: "), "{error:?}");
-    println!("planted, and found: {error}");
+    println!("found the seeded bug: {error}");
 }

@@ -1,6 +1,8 @@
-//! The state that the explorer searches: three hosts, all voters, that run the real state machines.
-//! Messages and decisions in flight are stored as data, and time advances only through a move. The
-//! transitions are in `moves`.
+//! The state of the small cluster that the explorer test searches exhaustively: three hosts, all
+//! Raft voters, that run the real state machines. This file also builds the initial state.
+//!
+//! Messages and decisions in flight are stored as data, and time advances only through a move (one
+//! transition). The moves are in `moves`.
 
 use std::rc::Rc;
 
@@ -46,10 +48,15 @@ pub struct CommittedState {
 #[derive(Debug, Clone)]
 pub struct ModelHost {
     pub machine: Machine,
+    /// The binary at the install path.
     pub installed: Digest,
+    /// The copy that is ready to be swapped into the install path.
     pub prepared: Option<Digest>,
+    /// The downloaded release.
     pub staged: Option<Digest>,
+    /// The saved previous binary.
     pub backup: Option<Digest>,
+    /// The binary that the database process runs, or `None` if it is stopped.
     pub running: Option<Digest>,
     /// How often the database has started. It also serves as the process ID.
     pub start_count: u32,
@@ -112,7 +119,9 @@ pub fn new_binary() -> Digest {
 
 /// Returns the node name of the host at this index.
 pub fn name(node: usize) -> NodeName {
-    ["a", "b", "c"][node].parse().expect("a letter is a name")
+    ["a", "b", "c"][node]
+        .parse()
+        .expect("a letter is a valid node name")
 }
 
 /// Returns the Raft member ID of the host at this index.
@@ -191,6 +200,7 @@ impl Model {
             version: None,
         };
         self.append(admin.clone(), Command::FormCluster(founder));
+        // Each other host joins with its own token.
         for node in 1..HOSTS {
             let secret = Digest::of(name(node).as_str().as_bytes());
             let token = Command::CreateToken(CreateToken {
@@ -280,7 +290,7 @@ impl Model {
                 return;
             }
             let first = self.normal_moves().into_iter().next();
-            self.apply_move(&first.expect("something can happen"));
+            self.apply_move(&first.expect("a move is possible"));
         }
         panic!("the setup did not reach the expected state");
     }

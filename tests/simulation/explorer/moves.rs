@@ -1,10 +1,12 @@
-//! The explorer's transitions: which moves are possible in a state, and what they do.
+//! The transitions (moves) of the explorer, a test that tries every order of events in a small
+//! cluster. This file lists the moves that are possible in a state, and applies them.
 //!
 //! Normal moves occur in every run. Faults occur a bounded number of times on each path. Time
 //! passes only when no other move is possible, or as a fault.
 //!
 //! A grant is the leader's decision to disrupt a node. The node's host then needs two permits
-//! (short leases), one to drain and one to restart.
+//! (short leases), one to drain and one to restart. An effect is one operation on a host, such as
+//! stopping the database.
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{
@@ -74,8 +76,10 @@ pub enum Fault {
     Lose(usize),
     /// A decision is delayed, and the leader decides again in the meantime.
     DelayDecision,
+    /// The leader's attempt to transfer its leadership fails.
     HandoffFails,
     ChangeLeader(usize),
+    /// This member stops applying committed entries for a while.
     Lag(usize),
     /// The daemon crashes before its running effect is applied.
     CrashBefore(usize),
@@ -104,6 +108,7 @@ impl Fault {
 }
 
 impl Model {
+    /// Returns every possible move, including faults of these kinds until `max_faults` is reached.
     pub fn moves(&self, kinds: &[FaultKind], max_faults: u8) -> Vec<Move> {
         let mut moves = self.normal_moves();
         if self.fault_count < max_faults && !self.plan_is_final() {
@@ -128,6 +133,7 @@ impl Model {
             moves.extend(decision.proposal.map(|_| Move::Decide));
             moves.extend(decision.handoff.map(|_| Move::Handoff));
         }
+        // Time may pass during a lag or a delay, so this is decided before their moves are added.
         let must_wait = moves.is_empty() && !self.is_settled();
         moves.extend(self.delayed.iter().map(|_| Move::AppendDelayed));
         let lags = (0..HOSTS).filter(|index| self.hosts[*index].lagging_since.is_some());
@@ -231,7 +237,7 @@ impl Model {
             Fault::HandoffFails => {
                 let failed = Command::RecordHandoffFailure(RecordHandoffFailure {
                     target: self.decision().handoff,
-                    reason: "it did not take over".to_owned(),
+                    reason: "the target did not become leader".to_owned(),
                 });
                 self.append_decided(Some(failed));
             }
@@ -277,7 +283,7 @@ impl Model {
                 return;
             }
         }
-        self.violation = Some(format!("I11: nothing moves for {STALL_TIMEOUT_MS} ms"));
+        self.violation = Some(format!("I11: no progress for {STALL_TIMEOUT_MS} ms"));
     }
 
     fn change_leader(&mut self, index: usize) {
@@ -285,6 +291,7 @@ impl Model {
         self.term += 1;
         (self.decided, self.delayed, self.leader_awaits_apply) = (None, None, false);
         self.open_term();
+        // The seeded bug: forget which nodes are allowed to be down.
         if self.setup.new_leaders_free_slots {
             let mut state = self.committed.state.clone();
             for node in state.nodes.values_mut() {

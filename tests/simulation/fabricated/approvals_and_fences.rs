@@ -1,4 +1,6 @@
-//! Tests that the checks catch fabricated violations of three invariants:
+//! Tests the simulation's invariant checks. Each test edits the state of a simulated cluster
+//! (`world().oracle.state`) or its command history to violate an invariant, and asserts that the
+//! check fails:
 //!
 //! - I16: an update starts only with the required approvals.
 //! - I17: repository metadata and revocations never regress.
@@ -59,9 +61,13 @@ fn i16_catches_invalid_approvals() {
         approvals::check_approved(&history, plan, 0).is_ok()
     };
     assert!(can_start(&history, &[(1, "fred")]));
+    // Neither the author's approval nor one for an older revision counts.
     assert!(!can_start(&history, &[(1, "olga"), (0, "ann")]));
+    // Nor does that of a token that was issued by a replaced ("ousted") administrator.
     history.tokens.get_mut("fred").unwrap().is_ousted = true;
     assert!(!can_start(&history, &[(1, "fred")]));
+    // If the plan touches a scope (a group of nodes), all its approvers except the author must
+    // approve.
     let scope = Scope {
         name: name(9),
         nodes: [name(2)].into(),
@@ -99,6 +105,8 @@ fn i16_catches_admin_replacement_without_majority() {
             &[],
         )
     };
+    // Olga is being replaced, so neither she nor Fred counts. Two of the other three are a
+    // majority.
     assert_eq!(by(&["ann", "eve"]), Ok(()));
     assert!(by(&["ann", "olga", "fred"]).is_err());
 }
@@ -130,10 +138,12 @@ fn i17_catches_older_metadata_and_lost_revocation() {
         cohorts: BTreeSet::new(),
     });
     assert_eq!(monotonicity::check_no_regression(&before, &before), Ok(()));
+    // The metadata version decreases.
     let mut after = before.clone();
     let repository = after.repositories.get_mut(&()).unwrap();
     repository.metadata.versions.targets = 1;
     assert!(monotonicity::check_no_regression(&before, &after).is_err());
+    // The revoked release leaves quarantine.
     let mut after = before.clone();
     after.quarantine.remove(&sha256);
     assert!(monotonicity::check_no_regression(&before, &after).is_err());
@@ -177,12 +187,14 @@ fn i19_catches_fenced_write_and_overdue_fence() {
         Ok(()),
         "the fence was raised by this entry"
     );
+    // A fence from an earlier entry blocks writes, but still allows pausing a plan.
     raise_fence(&mut state, 8);
     assert!(run_check(write_fence::check, &write, &state, &state, &[]).is_err());
     assert_eq!(
         run_check(write_fence::check, &stop, &state, &state, &[]),
         Ok(())
     );
+    // A snapshot that was aborted must not be fenced again.
     let mut history = CommandHistory::default();
     history.aborted_snapshots.insert(SnapshotId(1));
     assert!(
@@ -195,6 +207,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
         )
         .is_err()
     );
+    // The fence must not outlast its expiry.
     state.head.clock.run_ms += 60_000;
     assert!(run_check(write_fence::check, &stop, &state, &state, &[]).is_err());
 }

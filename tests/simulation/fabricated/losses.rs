@@ -1,5 +1,9 @@
-//! Tests that the `quorum_loss` checks catch a database quorum loss that is reported too early, not
-//! reported, or ignored by the plan.
+//! Tests the simulation's `quorum_loss` checks with fabricated decisions and states. They must
+//! catch a loss of the databases' quorum that is reported too early, not reported, or ignored by
+//! the plan.
+//!
+//! The leader reports the loss once too few databases have served for longer than a grace period.
+//! The plan then either pauses, or rolls back after a notice period.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::journal::fact::Fact;
@@ -16,7 +20,8 @@ const SERVING: HealthReport = HealthReport {
     lost_for_ms: None,
 };
 
-/// Returns the report for a database that has not been serving for `lost_for_ms`.
+/// Returns the report for a database that was last seen healthy `healthy_ago_ms` ago, and has not
+/// been serving for `lost_for_ms`.
 const fn lost(healthy_ago_ms: u64, lost_for_ms: u64) -> HealthReport {
     HealthReport {
         healthy_ago_ms,
@@ -42,6 +47,7 @@ fn catches_wrong_decisions_during_quorum_loss() {
         check(&state, lost_beyond_grace, None).is_err(),
         "the loss must be reported"
     );
+    // Too early: only one database has been down for longer than the grace period.
     for early in [
         [SERVING, SERVING, lost(9_000, 8_000)],
         [SERVING, lost(6_000, 5_500), lost(9_000, 8_000)],
@@ -52,6 +58,7 @@ fn catches_wrong_decisions_during_quorum_loss() {
         );
         assert_eq!(check(&state, early, None), Ok(()), "{early:?}");
     }
+    // No node's update may be granted while too few databases serve, even within the grace period.
     let update = grant(&world, 2, evidence([true; 3], 0));
     let lost_within_grace = [SERVING, lost(900, 400), lost(900, 400)];
     assert!(check(&state, lost_within_grace, Some(&update)).is_err());
@@ -79,6 +86,7 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
         cause: "databases do not serve: n1, n2".to_owned(),
     });
     let state = &world.oracle.state;
+    // Returns the state with this plan status and this end of the notice period.
     let after = |status, notice| {
         let mut state = state.clone();
         let plan = state.plans.get_mut(&PlanId(1)).unwrap();
@@ -94,12 +102,14 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
     };
     let facts = [fact];
     let later = Some(u64::MAX);
+    // After a reported loss, the plan must start its notice period or pause because of the loss.
     for noticed in [after(Status::InProgress, later), after(paused(true), None)] {
         assert_eq!(check(&lose_quorum, &noticed, &facts), Ok(()));
     }
     for ignored in [after(Status::InProgress, None), after(paused(false), None)] {
         assert!(check(&lose_quorum, &ignored, &facts).is_err());
     }
+    // Once the notice period has ended, the plan must no longer be in progress.
     assert_eq!(check(&tick, &after(Status::InProgress, later), &[]), Ok(()));
     assert!(check(&tick, &after(Status::InProgress, Some(0)), &[]).is_err());
 }

@@ -1,6 +1,7 @@
-//! Tests of the invariant checks themselves. Each test fabricates a state, a command or a journal
-//! fact that violates an invariant, and asserts that the check rejects it. A check that cannot fail
-//! would prove nothing.
+//! Tests of the simulation's invariant checks. Each test starts from the committed state of a
+//! simulated cluster (`world.oracle.state`). It fabricates a state, a command or a journal fact (an
+//! audit event) that violates an invariant, and asserts that the check rejects it. A check that
+//! cannot fail would prove nothing.
 //!
 //! A grant is the leader's decision to disrupt a node. It gives the node a slot (its right to be
 //! down), and the host then requests permits (short leases) to drain and restart. This file has the
@@ -118,6 +119,7 @@ fn run_check(
     })
 }
 
+/// Wraps a fact in a journal record with placeholder metadata.
 fn record(fact: Fact) -> Record {
     Record {
         index: 99,
@@ -193,6 +195,7 @@ fn i1_catches_grant_with_insufficient_or_stale_evidence() {
         Some("I1")
     );
     assert_eq!(violation_with(evidence([false, true, true], 0)), Some("I1"));
+    // Enough databases are healthy, but n3 holds the only slot.
     let mut slot_taken = state.clone();
     let slot = Slot {
         plan: PlanId(1),
@@ -251,6 +254,7 @@ fn catches_grant_missing_from_journal() {
 #[test]
 fn i2_catches_two_nodes_taken_down() {
     let mut world = world();
+    // The ground truth tracks what really happens on the hosts, whatever they report.
     let mut truth = GroundTruth::default();
     for number in [1, 2] {
         let id = MemberId(number);
@@ -279,9 +283,11 @@ fn i3_catches_unhealthy_peer_and_too_few_voters() {
     let violation_with = |evidence| violation_of_grant(&state, 2, evidence, 1);
     assert_eq!(violation_with(evidence([true, true, true], 0)), None);
     assert_eq!(violation_with(evidence([true, true, false], 0)), Some("I3"));
+    // A node without a sample counts as unhealthy.
     let mut unknown = evidence([true, true, true], 0);
     unknown.pop();
     assert_eq!(violation_with(unknown), Some("I3"));
+    // An unhealthy node that the plan has skipped does not block the grant.
     let mut skipped = state.clone();
     let plan = skipped.plans.get_mut(&PlanId(1)).unwrap();
     let reason = String::new();
@@ -290,6 +296,7 @@ fn i3_catches_unhealthy_peer_and_too_few_voters() {
         violation_of_grant(&skipped, 2, evidence([true, true, false], 0), 1),
         None
     );
+    // Two of three voters are a majority, and one is not.
     assert_eq!(voter_majority::check(2, 3), Ok(()));
     assert!(voter_majority::check(1, 3).is_err());
 }
@@ -301,6 +308,7 @@ fn i4_catches_leader_grant_and_permit_from_old_term() {
     let violation_for_node = |node| violation_of_grant(state, node, evidence([true; 3], 0), 1);
     assert_eq!(violation_for_node(2), None);
     assert_eq!(violation_for_node(1), Some("I4"));
+    // Checks a drain permit in the current term, for a grant that was made in `term`.
     let permit_in_term = |term| {
         let mut before = state.clone();
         let node = before.nodes.get_mut(&name(2)).unwrap();
@@ -360,6 +368,7 @@ fn i10_catches_inaccurate_final_status() {
         healthy: true,
         drained: false,
     };
+    // In a completed plan, every node must report the target version.
     let check = |state: &State| check_plan_outcome(state, state.plan(PlanId(1)).unwrap());
     for node in state.nodes.values_mut() {
         node.database = runs(&target.version);
@@ -367,6 +376,7 @@ fn i10_catches_inaccurate_final_status() {
     assert_eq!(check(&state), Ok(()));
     state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
     assert!(check(&state).is_err());
+    // The host itself must also have the target binary installed and report its version.
     let check_node = |installed, reported: &str| {
         let runs = final_status::HostBinary {
             installed,
@@ -383,6 +393,7 @@ fn i10_catches_inaccurate_final_status() {
     assert_eq!(check_node(Some(target.digest), &target.version), Ok(()));
     assert!(check_node(Some(target.digest), "0.0.1").is_err());
     assert!(check_node(None, &target.version).is_err());
+    // A plan is not rolled back while nodes still run its release.
     state.plans.get_mut(&PlanId(1)).unwrap().status = Status::RolledBack;
     assert!(check(&state).is_err());
 }
@@ -394,6 +405,7 @@ fn i11_catches_endless_plan_and_node_left_drained() {
         convergence::describe_unconverged(&world).is_some(),
         "a cluster with an active plan has not converged"
     );
+    // After the plan has ended, no healthy node may stay drained.
     let plan = world.oracle.state.plans.get_mut(&PlanId(1)).unwrap();
     plan.status = Status::Completed;
     world.run_until(2_000, |_| false);
@@ -418,6 +430,7 @@ fn i11_catches_endless_plan_and_node_left_drained() {
 
 #[test]
 fn i22_catches_permit_without_quorum_and_false_loss() {
+    // A permit needs a quorum acknowledgement that is at most 1 s old.
     assert_eq!(outage_tolerance::check_quorum_ack_age(1_000), Ok(()));
     assert!(outage_tolerance::check_quorum_ack_age(1_001).is_err());
     let world = world();
@@ -448,6 +461,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
     // The grace period is 6 s. A gap of 20 s since the previous entry is a loss, and 1 s is not.
     assert_eq!(check_with_previous_entry_at(80_000), Ok(()));
     assert!(check_with_previous_entry_at(99_000).is_err());
+    // Neither replicated clock may run ahead: run time (used for deadlines) or wall time.
     let mut fast = state.clone();
     fast.head.clock.run_ms = u64::MAX;
     assert!(run_check(outage_tolerance::check, &command, state, &fast, &[]).is_err());
@@ -470,6 +484,7 @@ fn random_values_depend_only_on_seed() {
     assert_ne!(draw(7), draw(8));
 }
 
+/// During a rollback, a healthy node may wait for a slot, but an unhealthy one must not.
 #[test]
 fn i11_catches_unhealthy_rollback_waiting_for_slot() {
     let mut world = world();

@@ -1,8 +1,10 @@
-//! Tests that the checks catch violations of operator controls: holds, maintenance windows, canary
-//! nodes, overrides, previews, cache invalidations (I20) and authorization (I23).
+//! Tests that the simulation's invariant checks catch violations of operator controls: holds
+//! (temporary bans on updates), maintenance windows, canary nodes, overrides, previews, cache
+//! invalidations (I20) and authorization (I23).
 //!
 //! Most tests fabricate a grant (the leader's decision to disrupt a node) that a control should
-//! have blocked. A gate is one of the safety checks that a grant must pass.
+//! have blocked. A gate is one of the safety checks that a grant must pass. `CommandHistory` is the
+//! checks' own record of what operators have requested.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -48,6 +50,7 @@ fn passes(rule: Rule, command: &Command, state: &State, history: &CommandHistory
 #[test]
 fn catches_grant_during_hold_and_lost_hold() {
     let (state, grant, mut history) = staged_state_and_grant();
+    // The hold is in the history but not in the state, so both checks pass only if it has expired.
     for (left_ms, is_over) in [(0, true), (1, false)] {
         let until_ms = state.head.clock.wall_ms + left_ms;
         history.holds.insert("hanna".to_owned(), until_ms);
@@ -68,16 +71,18 @@ fn catches_grant_outside_or_late_in_window() {
             passes(windows::check, &grant, &state, history)
         })
     };
-    // Each of the three nodes is estimated to take 7.1 seconds.
+    // Each of the three nodes is estimated to take 7.1 seconds. The first grant needs time for all.
     assert_eq!(
         passes_at(&history, [59, 60, 98, 99]),
         [false, true, true, false]
     );
+    // A later grant needs time for only one node.
     history.granted.insert(PLAN);
     assert_eq!(
         passes_at(&history, [99, 112, 113, 120]),
         [true, true, false, false]
     );
+    // Only an override of the window gate lifts the restriction.
     history.overridden.insert((PLAN, Gate::Snapshot));
     assert_eq!(passes_at(&history, [0, 59, 113, 120]), [false; 4]);
     history.overridden.insert((PLAN, Gate::Window));
@@ -89,6 +94,7 @@ fn catches_grant_past_canary_without_resume() {
     let (mut state, grant, mut history) = staged_state_and_grant();
     plan(&mut state).strategy.canary = 1;
     assert!(passes(canary_nodes::check, &grant, &state, &history));
+    // Once the canary has started, no other node gets a grant until an operator resumes the plan.
     for status in [Status::Updating { step: None }, Status::Updated] {
         let first = plan(&mut state).nodes.get_mut(&name(3)).unwrap();
         (first.status, first.permitted) = (status, true);
@@ -109,12 +115,15 @@ fn catches_wrong_override_and_zone_order() {
         })
     };
     let rule = overrides::check_matches_history;
+    // The slot gate, which limits the number of nodes that are down, cannot be overridden.
     assert!(!passes(rule, &command(Gate::Slot), &state, &history));
     history.overridden.insert((PLAN, Gate::Window));
     plan(&mut state).overridden.insert(Gate::Window);
     assert!(passes(rule, &command(Gate::Window), &state, &history));
+    // The plan must not have an override that was never requested.
     plan(&mut state).overridden.insert(Gate::Outsiders);
     assert!(!passes(rule, &command(Gate::Window), &state, &history));
+    // A node in the last zone must wait for the earlier zones, unless that gate is overridden.
     plan(&mut state).strategy.order = Order::Zone;
     state.nodes.get_mut(&name(2)).unwrap().zone = Some("last".to_owned());
     assert!(!passes(
@@ -148,6 +157,8 @@ fn catches_execution_with_outdated_preview() {
         Ok(Reply::Plan { id, revision }),
         Err(Refusal::PreviewOutdated),
     ];
+    // Returns whether the check allows each result: the plan starting, and its rejection as
+    // outdated.
     let are_right = |state: &State| {
         results.each_ref().map(|result| {
             let check = |step: &Step<'_>| previews::check(&Step { result, ..*step }, &history);
@@ -164,12 +175,16 @@ fn i20_catches_stale_value_and_skipped_barrier() {
     let mut history = CommandHistory::default();
     let (keys, epoch) = (vec!["row".to_owned()], 5);
     let command = InvalidateCache { keys, epoch };
+    // Log entry 10 invalidates the values of `row` from before cache epoch 5.
     history.invalidations.insert(10, command);
+    // Returns whether a member that has applied up to `applied` may serve a value from `epoch`.
     let served = |applied, key, epoch| {
         cache_freshness::check_served_value(&history, applied, key, epoch).is_ok()
     };
     assert!(!served(10, "row", 4));
     assert!(served(10, "row", 5) && served(9, "row", 4) && served(10, "other", 4));
+    // The barrier waits up to 10 s for members to apply the invalidations up to index
+    // `requested_at`.
     let may_stop = |requested_at, waited_ms, applied| {
         cache_freshness::check_barrier(&history, requested_at, waited_ms, &[(name(3), applied)])
             .is_ok()
@@ -181,6 +196,7 @@ fn i20_catches_stale_value_and_skipped_barrier() {
 #[test]
 fn i23_catches_unauthorized_command_and_leaked_secret() {
     let (state, _, mut history) = staged_state_and_grant();
+    // Olga is an administrator who has been replaced.
     let holder = TokenHistory {
         is_ousted: true,
         ..TokenHistory::default()
@@ -208,16 +224,19 @@ fn i23_catches_unauthorized_command_and_leaked_secret() {
         member: MemberId(number),
     };
     let may_accept = |actor, command: &Command| passes(&actor, command, Ok(Reply::Done), &state);
+    // Only the leader (member 1) may propose a tick, and Olga's token is no longer valid.
     let (tick, hold) = (Tick::after(0).into(), HoldRolls { ttl_ms: 1 }.into());
     assert!(may_accept(member(1), &tick) && may_accept(token("nina"), &hold));
     assert!(!may_accept(member(2), &tick) && !may_accept(token("nina"), &tick));
     assert!(!may_accept(token("olga"), &hold));
+    // A rejected command may advance the clock, but must change nothing else.
     let mut changed = state.clone();
     let refused = |after: &State| passes(&member(2), &tick, Err(Refusal::NotTheLeader), after);
     changed.head.clock.run_ms += 1;
     assert!(refused(&changed));
     plan(&mut changed).revision += 1;
     assert!(!refused(&changed));
+    // A secret from a command must not appear in a plan's text.
     let settings = Command::ChangeSettings(ChangeSettings {
         release_source: Some(authorization::SECRET.to_owned()),
         ..ChangeSettings::default()

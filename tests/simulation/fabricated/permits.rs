@@ -1,10 +1,11 @@
-//! Tests that the checks catch invalid permits, grants for removed members, rollbacks to the wrong
-//! binary (I10), and downgrades or wrongly rejected rollbacks (I21).
+//! Tests that the simulation's invariant checks catch invalid permits, grants for removed members,
+//! rollbacks to the wrong binary (I10), and downgrades or wrongly rejected rollbacks (I21). Each
+//! test fabricates the violation in a copy of a simulated cluster's state.
 //!
 //! A grant is the leader's decision to disrupt a node. A permit is a short lease that the host then
 //! needs to drain or restart. It names a generation (the node's instruction counter) and an
-//! attempt. The restart permit is the commit point, after which the update can no longer be
-//! reverted.
+//! attempt. The restart permit is the commit point, after which undoing the update takes a rollback
+//! instead of a simple revert.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -81,6 +82,7 @@ fn catches_unwanted_and_stale_permits() {
     };
     assert_eq!(check_accepted(&permit, &before, &after), Ok(()));
 
+    // No permit is valid unless the node is being updated and the plan is moving forward.
     let reason = String::new();
     for status in [
         progress::Status::Skipped { reason },
@@ -95,6 +97,7 @@ fn catches_unwanted_and_stale_permits() {
     rolling_back.plans.get_mut(&PlanId(1)).unwrap().status = Status::RollingBack;
     assert!(check_accepted(&permit, &rolling_back, &after).is_err());
 
+    // Only the newest attempt of the current generation is valid.
     let newer = Permit {
         attempt: 8,
         ..permit.clone()
@@ -146,6 +149,7 @@ fn catches_grant_for_removed_or_leaving_member() {
     let mut removed = state.clone();
     removed.head.membership.members.remove(&MemberId(2));
     assert!(check_accepted(&removed).is_err());
+    // No grant is valid during a membership change (a joint configuration).
     let mut joint = state.clone();
     joint.head.membership.joint = true;
     assert!(check_accepted(&joint).is_err());
@@ -241,6 +245,7 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
     });
     let started = Ok(Reply::Plan { id, revision: 1 });
     assert_eq!(check(&state, &execute, &started), Ok(()));
+    // Starting a plan that downgrades a node needs `allow_downgrade`.
     let original_database = state.nodes[&name(2)].database.clone();
     let newer = &mut state.nodes.get_mut(&name(2)).unwrap().database;
     newer.version = Some("9.0.0".to_owned());
@@ -250,6 +255,7 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
     let target = plan.target_of(&name(2)).unwrap();
     assert_eq!(check(&state, &execute, &started), Ok(()));
 
+    // "Nothing to roll back" is correct only if no node runs the plan's binary.
     let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: id,
         nodes: None,
@@ -262,6 +268,7 @@ fn i21_catches_downgrade_and_unavailable_rollback() {
     let database = &mut state.nodes.get_mut(&name(2)).unwrap().database;
     database.digest = Some(target.digest);
     assert!(check(&state, &roll_back, &nothing_to_roll_back).is_err());
+    // The binary to roll back to must be among those that the host has saved.
     assert_eq!(
         reversibility::check_rollback_target_saved(&BTreeSet::from([old]), old),
         Ok(())

@@ -1,5 +1,7 @@
 //! A release that fails on one node. With `OnNodeFailure::RollbackAll`, that node and the nodes
 //! updated before it are rolled back.
+//!
+//! The test runs on a simulated cluster (`World`), once for each way in which the release can fail.
 
 use std::collections::BTreeMap;
 

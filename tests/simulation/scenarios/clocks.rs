@@ -1,6 +1,8 @@
 //! Tests wall clocks that jump by hours or years (invariant I22). A jump affects no deadline of a
 //! plan. The replicated wall time follows a majority of the voters, so the leader's clock alone
 //! cannot move it.
+//!
+//! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::progress::Step;
@@ -73,7 +75,7 @@ fn skewed_new_leader_does_not_advance_wall_time() {
     run_until_step(&mut world, Step::Restarting);
     let leader = world.log.leader.expect("there is a leader");
     let mut followers = world.member_ids().into_iter().filter(|id| *id != leader);
-    let next = followers.next().expect("there are three");
+    let next = followers.next().expect("there is a follower");
     let now = world.now;
     world.member_mut(next).set_clock(now, TEN_YEARS_MS);
     assert!(world.elect(next), "{}", diagnostics(&world));

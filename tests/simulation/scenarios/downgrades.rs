@@ -1,5 +1,8 @@
 //! A plan that would downgrade a node without `allow_downgrade` is rejected, both when it is
 //! created and when it is executed.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::plans::plan::Status;
@@ -13,7 +16,7 @@ use super::{apply_as_leader, assert_plan_ends, three_nodes};
 fn create_plan(version: &str, allow_downgrade: bool) -> Command {
     Command::CreatePlan(Spec {
         release: Some(Release {
-            version: version.parse().expect("it is a version"),
+            version: version.parse().expect("the version is valid"),
             url: format!("http://origin/{version}"),
             sha256: Digest::of(version.as_bytes()),
             upgrades_from: None,

@@ -1,6 +1,9 @@
 //! A host that cannot report for a long time drops its progress reports and keeps only its result.
 //! The cluster must accept that result even though it has seen no other report for that generation
 //! (one numbered instruction to the host).
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
 use aegis_updates_core::plans::progress::Status;
@@ -17,7 +20,7 @@ fn result_without_progress_reports_is_accepted() {
     assert!(live, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let plan = state.active_plan().expect("a plan is active").clone();
-    let (name, progress) = plan.nodes.iter().next().expect("it has nodes");
+    let (name, progress) = plan.nodes.iter().next().expect("the plan has nodes");
     assert_eq!(progress.status, Status::Pending);
     let node = &state.nodes[name];
     let target = plan.target_of(name).expect("an update has a target");

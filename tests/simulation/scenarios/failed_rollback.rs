@@ -4,6 +4,9 @@
 //! A grant is the leader's decision to disrupt a node, and gives the node a slot (its right to be
 //! down). The node's commit point is its restart permit. After that, undoing its update takes a
 //! rollback.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -66,9 +69,10 @@ fn two_nodes_past_commit_point() -> (State, NodeName, NodeName) {
 
 /// Asserts that the plan has failed and asks for an operator.
 fn assert_needs_operator(state: &State) {
-    let plan = state.plans.values().next().expect("it is there");
+    let plan = state.plans.values().next().expect("the plan exists");
     assert_eq!(plan.status, Status::Failed, "{:?}", plan.detail);
     let detail = plan.detail.clone().unwrap_or_default();
+    // The wording depends on the cluster version.
     let wordings = [
         "an operator is needed at",
         "manual intervention is required on",

@@ -1,5 +1,8 @@
 //! The new binary is installed, but the old process ignored the stop signal and is still running.
 //! The node frees its slot (its right to be down), but still needs a rollback.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::fleet::observation::{IntentResult, Observation, Report};
@@ -23,11 +26,12 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
     };
     let mut nodes = plan.nodes.iter();
     let found = nodes.find(|(_, node)| node.status == restarting);
-    let (name, before) = found.expect("a node restarts");
+    let (name, before) = found.expect("a node is restarting");
     let old = before
         .rollback_target
         .clone()
         .expect("the node has a rollback target");
+    // The host reports the failure: the old binary is running, and the new one is installed.
     let node = state.nodes[name].clone();
     let mut database = node.database.clone();
     database.digest = Some(old.digest);

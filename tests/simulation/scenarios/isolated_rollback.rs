@@ -1,5 +1,8 @@
 //! An updated node reports that its host rolled it back while cut off from the cluster. The plan
 //! must stop counting the node as updated, so that its final status is accurate (invariant I10).
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
 use aegis_updates_core::plans::plan::Status;
@@ -56,7 +59,7 @@ fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::S
 #[test]
 fn isolated_rollback_clears_updated_status() {
     let (state, status) = roll_back_in_isolation(OnNodeFailure::RollbackAll);
-    let plan = state.plans.values().next().expect("it is there");
+    let plan = state.plans.values().next().expect("the plan exists");
     assert_eq!(
         plan.status,
         Status::RolledBack,
@@ -68,7 +71,9 @@ fn isolated_rollback_clears_updated_status() {
         "the node already runs its old binary"
     );
     let (state, status) = roll_back_in_isolation(OnNodeFailure::Pause);
-    let plan = state.active_plan().expect("it waits for an operator");
+    let plan = state
+        .active_plan()
+        .expect("the paused plan is still active");
     assert!(matches!(plan.status, Status::Paused { .. }));
     assert!(matches!(status, progress::Status::Failed { .. }));
 }

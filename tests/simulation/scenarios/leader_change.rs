@@ -1,5 +1,8 @@
 //! A leader change during any step of an update causes no rollback, failure or repeated step
 //! (invariant I22).
+//!
+//! The test runs on a simulated cluster (`World`). It forces an election in each step that follows
+//! the leader's decision to update a node (`Step::GRANTED_STEPS`).
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::plans::plan::Status;

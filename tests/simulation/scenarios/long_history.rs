@@ -1,5 +1,8 @@
 //! The cluster state keeps every plan ever created. Applying an entry must not scan or rewrite the
 //! finished ones.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::plan::Status;
@@ -24,6 +27,7 @@ fn apply_does_not_scan_finished_plans() {
         old.id = PlanId(live.id.0 + number);
         state.plans.insert(old.clone());
     }
+    // Discard the changes so far, so that only those of the next entry are counted.
     persistence::take_changed_rows(&mut state).expect("rows can be written");
     let tick = Command::Tick(Tick { previous_ms: 1 });
     assert_eq!(apply_as_leader(&mut state, tick), Ok(()));

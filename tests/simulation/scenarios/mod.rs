@@ -4,6 +4,9 @@
 //! A scenario runs a simulated cluster (a `World`) until it reaches the situation of interest. It
 //! then either injects a fault and lets the simulation continue, or clones the cluster state and
 //! applies commands to the clone directly. This file has the helpers for both styles.
+//!
+//! `world.oracle.state` is the committed cluster state, and `world.truth` records what really
+//! happened on each host.
 
 mod bad_release;
 mod clocks;
@@ -143,7 +146,7 @@ fn apply_after_gap(
     apply(state, position, &submission).result.map(|_| ())
 }
 
-/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. `for_unhealthy`
+/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. `is_unhealthy`
 /// means that it is granted because the node is unhealthy. `healthy` supplies the health sample of
 /// each node.
 fn grant_rollback(

@@ -1,5 +1,8 @@
 //! Tests a `rollback_notice` (the delay between a quorum loss and the rollback) that is too long to
 //! add to the current run time (`run_ms`, the replicated clock for deadlines).
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::plans::plan::Status;

@@ -4,6 +4,8 @@
 //!
 //! Deadlines use run time (`run_ms`), a replicated clock that barely advances without a quorum.
 //! Soaking is the step in which an updated node is observed before it counts as done.
+//!
+//! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::RUN_STEP_MAX;
@@ -19,7 +21,7 @@ use super::{
     start_counts, three_nodes,
 };
 
-/// Runs until some node is in `step`, then freezes two of the three daemons for `lasts_ms`.
+/// Runs until some node is in `step`, then freezes two of the three daemons for `duration_ms`.
 fn start_outage(step: Step, duration_ms: u64) -> World {
     let mut world = three_nodes(2);
     run_until_step(&mut world, step);
@@ -78,6 +80,7 @@ fn run_two_outages(is_ready: impl Fn(&Term) -> bool) {
     for _ in 0..2 {
         let term = world.oracle.state.head.term.number;
         let leader = world.log.leader.expect("there is a leader");
+        // Each outage lasts 60% of the grace period.
         let until_ms = world.now + grace_ms * 6 / 10;
         for member in (1..=3).map(MemberId) {
             // The old leader stays frozen longer, so that another member is elected.
@@ -105,6 +108,7 @@ fn clock_jump_across_reboot_is_not_an_outage() {
         world.power_off(member, now_ms + 1_000);
         world.member_mut(member).set_clock(now_ms, 3_600_000);
     }
+    // Run until the plan ends or starts a notice period. It must end.
     let noticed = world.run_until(PLAN_TIMEOUT_MS, |world| {
         let live = world.oracle.state.active_plan();
         live.is_none_or(|plan| plan.rollback_notice_until_run_ms.is_some())
@@ -149,6 +153,7 @@ fn any_entry_reveals_an_outage_beyond_grace() {
         "OpenTerm measures the outage separately"
     );
 
+    // Without an active plan, the same gap changes no plan.
     assert_plan_ends(&mut world, &Status::Completed);
     let mut finished = world.oracle.state.clone();
     let before = finished.plans.clone();
@@ -174,6 +179,7 @@ fn run_time_barely_advances_during_outage() {
     for member in (1..=3).map(MemberId).filter(|member| *member != leader) {
         world.freeze_daemon(member, until_ms);
     }
+    // Keep the leader appending entries during the outage. Any command will do.
     let node = world.member(leader).name.clone();
     let target_index = world.oracle.state.head.applied + 5;
     while world.now < until_ms {
@@ -219,7 +225,7 @@ fn database_loss_counts_from_last_healthy_probe() {
     for member in unreachable {
         let until_ms = world.now + world.config.grace_ms - 2_000;
         let process = world.member_mut(member).host.process.as_mut();
-        process.expect("its database runs").unhealthy_until_ms = until_ms;
+        process.expect("the database is running").unhealthy_until_ms = until_ms;
     }
     assert!(
         !world.run_until(12_000, quorum_loss_reported),

@@ -1,4 +1,7 @@
 //! A rolling update without faults restarts each database once, and updates the leader's node last.
+//!
+//! The test runs on a simulated cluster (`World`). `world.truth` records what really happened on
+//! each host, including the time of each database start.
 
 use aegis_updates_core::plans::plan::Status;
 

@@ -1,5 +1,8 @@
 //! A host reboots after swapping the binary and before starting it. At boot, a process manager
 //! would normally start whichever binary is installed.
+//!
+//! The test runs on a simulated cluster (`World`), and power-cycles the first host that installs
+//! the new binary.
 
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_testbed::simulation::config::fixed_config;

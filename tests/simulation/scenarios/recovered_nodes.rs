@@ -1,5 +1,8 @@
 //! An unhealthy node is rolled back without waiting for a free slot (a node's right to be down). If
 //! it recovers first, it needs an ordinary slot that counts against `max_unavailable`.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -46,6 +49,7 @@ fn recovered_node_waits_for_an_ordinary_slot() {
             diagnostics(&world)
         );
     };
+    // The updated node becomes unhealthy, and its rollback is granted at once.
     let mut state = world.oracle.state.clone();
     let fail_node = Command::FailNode(FailNode {
         plan: state.active_plan().expect("a plan is active").id,
@@ -57,6 +61,7 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     });
     assert_eq!(apply_as_leader(&mut state, fail_node), Ok(()));
     assert_eq!(try_rollback(&mut state, &unhealthy, true), Ok(()));
+    // Its host reports that it is recovering instead of rolling it back.
     let node = state.nodes[&unhealthy].clone();
     let mut database = node.database.clone();
     (database.version, database.healthy) = (None, false);
@@ -73,8 +78,9 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     assert_eq!(apply_as(&mut state, node.member, recovered_report), Ok(()));
     assert!(
         state.nodes[&unhealthy].slot.is_some(),
-        "it is not healthy yet"
+        "the node is not healthy yet"
     );
+    // An ordinary rollback must now wait, because the soaking node holds the only slot.
     let refused = try_rollback(&mut state.clone(), &unhealthy, false);
     assert!(
         matches!(&refused, Err(Refusal::GateShut { blocked }) if blocked.gate == Gate::Slot),
@@ -86,13 +92,14 @@ fn recovered_node_waits_for_an_ordinary_slot() {
     state
         .nodes
         .get_mut(&soaking_node)
-        .expect("it is there")
+        .expect("the node exists")
         .slot = None;
     assert_eq!(try_rollback(&mut state, &unhealthy, false), Ok(()));
 }
 
-/// Applies a rollback grant for `node`. If `for_unhealthy` is set, it is granted because `node` is
-/// unhealthy, and the health samples say so. All other samples are healthy.
+/// Applies a rollback grant (the leader's decision to roll a node back) for `node`. If
+/// `is_unhealthy` is set, it is granted because `node` is unhealthy, and the health samples say so.
+/// All other samples are healthy.
 fn try_rollback(state: &mut State, node: &NodeName, is_unhealthy: bool) -> Result<(), Refusal> {
     grant_rollback(state, node, is_unhealthy, |name| {
         !is_unhealthy || name != node

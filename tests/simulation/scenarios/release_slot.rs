@@ -3,6 +3,8 @@
 //!
 //! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
 //! permit (a short lease) to drain, and another to restart.
+//!
+//! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -44,7 +46,10 @@ fn released_node_does_not_block_another_nodes_rollback() {
         .strategy;
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
     let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
-    progress.get_mut(&node).expect("it is there").permitted = true;
+    progress
+        .get_mut(&node)
+        .expect("the node is in the plan")
+        .permitted = true;
     release_slot(&mut state, &node);
     let status = state.plans[&plan].nodes[&node].status.clone();
     assert_eq!(status, progress::Status::Staged, "nothing was swapped");
@@ -57,7 +62,7 @@ fn released_node_does_not_block_another_nodes_rollback() {
 #[test]
 fn node_released_after_commit_point_is_named_in_result() {
     let (_, mut state, plan, node) = granted(|node| !node.permitted);
-    let host = state.nodes.get_mut(&node).expect("it is there");
+    let host = state.nodes.get_mut(&node).expect("the node exists");
     host.open_permits.push(Permit {
         generation: host.generation,
         kind: PermitKind::Restart,
@@ -70,7 +75,10 @@ fn node_released_after_commit_point_is_named_in_result() {
         .strategy;
     strategy.on_node_failure = OnNodeFailure::RollbackNode;
     let progress = &mut state.plans.get_mut(&plan).expect("the plan exists").nodes;
-    progress.get_mut(&node).expect("it is there").permitted = true;
+    progress
+        .get_mut(&node)
+        .expect("the node is in the plan")
+        .permitted = true;
     release_slot(&mut state, &node);
     fail_another_node(&mut state, plan, &node);
     let plan = &state.plans[&plan];
@@ -107,7 +115,8 @@ fn released_node_is_updated_when_its_host_returns() {
     assert_plan_ends(&mut world, &Status::Completed);
 }
 
-/// Runs until a node that matches `kind` has a grant and has not reported a step yet.
+/// Runs until a node that matches `predicate` has a grant and has not reported a step yet. Returns
+/// the world, a copy of its state, the plan and the node.
 fn granted(predicate: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
     let mut world = three_nodes(1);
     let granted = |world: &World| {
@@ -141,7 +150,7 @@ fn fail_another_node(state: &mut State, plan: PlanId, except: &NodeName) {
     let name = {
         let live = state.plans.get_mut(&plan).expect("the plan exists");
         let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != except);
-        let (name, progress) = others.next().expect("there are three");
+        let (name, progress) = others.next().expect("the plan has another node");
         progress.status = progress::Status::Updated;
         name.clone()
     };

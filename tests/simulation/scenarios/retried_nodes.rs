@@ -3,6 +3,9 @@
 //!
 //! A slot is a node's right to be down. The preflight is the host's first report in a plan, which
 //! names the binary to roll back to. The soak is the observation period after an update.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use std::collections::BTreeSet;
 
@@ -30,6 +33,7 @@ use super::{apply_as, apply_as_leader, diagnostics, form_cluster, run_until_step
 fn retried_node_left_on_new_binary_is_reported() {
     let mut world = three_nodes(1);
     run_until_step(&mut world, Step::Soaking);
+    // Run until two nodes are updated and none is in progress.
     let done = world.run_until(super::PLAN_TIMEOUT_MS, |world| {
         let plan = world.oracle.state.active_plan();
         let slots = world
@@ -52,7 +56,7 @@ fn retried_node_left_on_new_binary_is_reported() {
         .active_plan()
         .map(|plan| plan.id)
         .expect("a plan is active");
-    let live = state.plans.get_mut(&plan).expect("it is there");
+    let live = state.plans.get_mut(&plan).expect("the plan exists");
     let updated: Vec<_> = live
         .nodes
         .iter()
@@ -62,8 +66,15 @@ fn retried_node_left_on_new_binary_is_reported() {
     let [awaiting_retry, rolled_back] = updated.as_slice() else {
         panic!("{updated:?}");
     };
-    live.nodes.get_mut(awaiting_retry).expect("a node").status = progress::Status::Staged;
-    live.nodes.get_mut(rolled_back).expect("a node").status = progress::Status::RolledBack;
+    // Fabricate the situation. A retried node is `Staged` again.
+    live.nodes
+        .get_mut(awaiting_retry)
+        .expect("the node is in the plan")
+        .status = progress::Status::Staged;
+    live.nodes
+        .get_mut(rolled_back)
+        .expect("the node is in the plan")
+        .status = progress::Status::RolledBack;
     live.status = Status::RollingBack;
     live.rollback = Some(RollbackCause {
         scope: Scope::Nodes(BTreeSet::from([rolled_back.clone()])),
@@ -119,7 +130,7 @@ fn retry_keeps_the_original_rollback_target() {
         .nodes
         .iter()
         .find(|(_, node)| node.status == soaking_status);
-    let (node, before) = soaking.expect("a node soaks");
+    let (node, before) = soaking.expect("a node is soaking");
     let old = before
         .rollback_target
         .clone()
@@ -127,10 +138,11 @@ fn retry_keeps_the_original_rollback_target() {
     let new = plan.target_of(node).expect("the plan has a target");
     assert_ne!(old, new);
 
+    // The node fails its soak and is retried. Its host finds the new binary already running.
     let failed = IntentResult::Failed {
         step: Step::Soaking,
         class: Class::HealthGateFailed,
-        detail: "it fell ill for a while".to_owned(),
+        detail: "the database was briefly unhealthy".to_owned(),
     };
     let answer = |answer| Report::Finished {
         outcome: answer,
@@ -154,6 +166,7 @@ fn retry_keeps_the_original_rollback_target() {
     assert_eq!(updated.status, progress::Status::Updated);
     assert_eq!(updated.rollback_target, Some(old.clone()));
 
+    // A rollback must still restore the original binary.
     let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: plan.id,
         nodes: None,
@@ -201,7 +214,8 @@ fn rollback_includes_retried_node_that_is_down() {
     };
     let mut nodes = plan.nodes.iter();
     let found = nodes.find(|(_, node)| node.status == verifying_status);
-    let name = found.expect("a node verifies").0;
+    let name = found.expect("a node is being verified").0;
+    // The host reports that the new binary is installed but not running.
     let node = state.nodes[name].clone();
     let mut database = node.database.clone();
     database.installed = plan.target_of(name).map(|target| target.digest);
@@ -223,6 +237,7 @@ fn rollback_includes_retried_node_that_is_down() {
     };
     let failed = apply_as(&mut state, node.member, Command::Observe(failed));
     assert_eq!(failed, Ok(()));
+    // Retry the node, then roll back the plan.
     let (plan, node) = (plan.id, name.clone());
     let retry = Command::RetryNode(RetryNode { plan, node });
     assert_eq!(apply_as_leader(&mut state, retry), Ok(()));

@@ -3,6 +3,8 @@
 //!
 //! A node gets its slot with a grant, the leader's decision to disrupt it. Its host then needs a
 //! permit (a short lease) for each disruptive step.
+//!
+//! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::ids::{MemberId, NodeName};
@@ -54,6 +56,7 @@ fn nodes_rolling_back(world: &World) -> Vec<(NodeName, MemberId)> {
         .collect()
 }
 
+/// Runs the simulation until `condition` holds. Panics with `failure_message` after `within_ms`.
 fn wait_until(world: &mut World, what: &str, within_ms: u64, condition: impl Fn(&World) -> bool) {
     let reached = world.run_until(within_ms, condition);
     assert!(reached, "{what}\n{}", diagnostics(world));
@@ -61,7 +64,7 @@ fn wait_until(world: &mut World, what: &str, within_ms: u64, condition: impl Fn(
 
 fn make_unhealthy(world: &mut World, id: MemberId, until_ms: u64) {
     let process = world.member_mut(id).host.process.as_mut();
-    process.expect("its database runs").unhealthy_until_ms = until_ms;
+    process.expect("the database is running").unhealthy_until_ms = until_ms;
 }
 
 /// One node is soaking (under observation after its update). Another gets a rollback grant for
@@ -80,6 +83,7 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
                 && count_in_step(world, Step::Rejoining) == 1
         },
     );
+    // Make the updated node unhealthy while the second node soaks, then roll back the plan.
     let leader = world.log.leader.expect("there is a leader");
     let updated = |(_, node): &(&NodeName, &Progress)| node.status == progress::Status::Updated;
     let plan = world.oracle.state.active_plan().expect("a plan is active");
@@ -87,7 +91,7 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
         .nodes
         .iter()
         .find(updated)
-        .expect("it is there")
+        .expect("one node is updated")
         .0
         .clone();
     let unhealthy = world.oracle.state.nodes[&name].member;
@@ -128,13 +132,14 @@ fn inject_healthy_sample(world: &mut World, leader: MemberId, id: MemberId) {
         .member_mut(leader)
         .leader_state
         .as_mut()
-        .expect("it leads");
+        .expect("the member is the leader");
     let newest = lead
         .host_evidence
         .get(&name)
         .and_then(|known| known.newest.clone());
     let (_, sample) = newest.expect("the leader has a sample");
     let healthy = true;
+    // `0` is the log index that the host reports as applied.
     lead.record_sample(name, Sample { healthy, ..sample }, 0, now);
 }
 

@@ -1,4 +1,8 @@
-//! Rolling back a completed plan while one of its databases is down.
+//! Tests the rollback of a completed plan while one of its databases is down. That creates a second
+//! plan, which must include the node that is down.
+//!
+//! The test applies commands to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::fleet::observation::{Notice, Observation, Report};
 use aegis_updates_core::plans::plan::Status;
@@ -36,7 +40,7 @@ fn rollback_includes_node_whose_database_is_down() {
             data: Default::default(),
         });
         assert_eq!(apply_as_leader(&mut state, back), Ok(()));
-        let back = state.active_plan().expect("the rollback has begun");
+        let back = state.active_plan().expect("the rollback plan is active");
         assert!(back.nodes.contains_key(&name), "{name} was left out");
         assert_eq!(back.nodes.len(), 3);
     }

@@ -1,4 +1,5 @@
-//! Golden test of the CLI's output in ten simulated situations. The expected output is in
+//! Golden test of the CLI's output in ten situations. Each is produced on a simulated cluster
+//! (`World`), whose committed state and journal are in `world.oracle`. The expected output is in
 //! `screens.txt`, which is meant to be reviewed by reading it. Run with `UPDATE=1` to regenerate
 //! it.
 //!
@@ -59,7 +60,7 @@ fn summary(world: &World, has_leader: bool) -> Summary {
         waits: explain(state, &view),
         has_leader,
         peer_error: None,
-        // The operator looks two hours later.
+        // The operator runs the command two hours later.
         wall_ms: state.head.clock.wall_ms + 7_200_000,
     };
     let reading = StateRead {
@@ -175,6 +176,7 @@ fn one_release() -> WorldConfig {
     config
 }
 
+/// Returns a cluster whose update has completed.
 fn completed() -> World {
     let mut world = form_cluster(1, one_release());
     assert_plan_ends(&mut world, &Status::Completed);
@@ -182,6 +184,7 @@ fn completed() -> World {
     world
 }
 
+/// Returns a cluster that is verifying its second updated node.
 fn rolling() -> World {
     let mut world = form_cluster(1, one_release());
     let second = |world: &World| {
@@ -201,7 +204,10 @@ fn with_unhealthy_database() -> World {
     let mut world = completed();
     let until = world.now + 600_000;
     let process = &mut world.members[1].host.process;
-    process.as_mut().expect("it runs").unhealthy_until_ms = until;
+    process
+        .as_mut()
+        .expect("the database is running")
+        .unhealthy_until_ms = until;
     run_for(&mut world, 90_000);
     world
 }
@@ -237,7 +243,9 @@ fn paused_by_unreachable_host() -> World {
     assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.now > 12_000));
     let leader = world.log.leader.expect("there is a leader");
     let mut others = world.members.iter().map(|member| member.id);
-    let unreachable = others.rfind(|id| *id != leader).expect("there are three");
+    let unreachable = others
+        .rfind(|id| *id != leader)
+        .expect("there is a follower");
     let until = world.now + 3_600_000;
     world.crash_daemon(unreachable, until);
     let paused = |world: &World| matches!(first_plan_status(world), Some(Status::Paused { .. }));
@@ -251,8 +259,8 @@ fn drifted() -> World {
     let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
     let state = &mut world.member_mut(leader).state;
-    let name = "n2".parse().expect("a name");
-    let node = state.nodes.get_mut(&name).expect("it is there");
+    let name = "n2".parse().expect("the node name is valid");
+    let node = state.nodes.get_mut(&name).expect("the node exists");
     node.drift =
         Some("the program 0123456789ab was installed, in place of ba9876543210".to_owned());
     world
@@ -267,7 +275,7 @@ fn just_restarted() -> World {
         .member_mut(leader)
         .leader_state
         .as_mut()
-        .expect("it leads");
+        .expect("the member is the leader");
     lead.host_evidence.clear();
     lead.since_ms = now;
     world
@@ -275,6 +283,7 @@ fn just_restarted() -> World {
 
 #[test]
 fn cli_output_matches_golden_file() {
+    // The labels are headings in `screens.txt`. `false` means that the cluster has no leader.
     let situations: [(&str, String); 10] = [
         ("nothing happens", render_all(&completed(), true)),
         ("a roll is at its second node", render_all(&rolling(), true)),
@@ -380,6 +389,7 @@ fn repeated_rollback_finds_the_running_rollback() {
     let runs = |world: &World| world.oracle.state.active_plan().is_some();
     assert!(world.run_until(5_000, runs));
     run_for(&mut world, 1_000);
+    // The rollback is plan 2, and it covers all three nodes.
     let seen = summary(&world, true);
     let back = seen.newest_update.as_ref().map(|update| update.back.len());
     assert_eq!((seen.rollback_plan(), back), (Some(PlanId(2)), Some(3)));

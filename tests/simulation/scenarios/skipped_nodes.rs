@@ -3,6 +3,9 @@
 //!
 //! A grant is the leader's decision to disrupt a node. The node's host then needs a permit (a short
 //! lease) to drain, and another to restart.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::NodeName;
@@ -84,7 +87,11 @@ fn failed_node_gets_no_permit() {
     });
     assert_eq!(apply_as_leader(&mut state, fail), Ok(()));
     // Reproduce the state right after a resume, before the failed node pauses the plan again.
-    state.plans.get_mut(&plan.id).expect("it is there").status = plan.status;
+    state
+        .plans
+        .get_mut(&plan.id)
+        .expect("the plan exists")
+        .status = plan.status;
     assert_permit_rejected(&state, &node, permit);
 }
 
@@ -114,9 +121,12 @@ fn node_without_rollback_target_counts_as_rolled_back() {
     let plan = state.active_plan().expect("a plan is active").id;
     // Reproduce the state before the host's first report.
     let progress_entry = state.plans.get_mut(&plan).expect("the plan exists");
-    let progress_entry = progress_entry.nodes.get_mut(&node).expect("it is there");
+    let progress_entry = progress_entry
+        .nodes
+        .get_mut(&node)
+        .expect("the node is in the plan");
     (progress_entry.status, progress_entry.rollback_target) = (progress::Status::Pending, None);
-    let host = state.nodes.get_mut(&node).expect("it is there");
+    let host = state.nodes.get_mut(&node).expect("the node exists");
     host.database.healthy = false;
     let fail = Command::FailNode(FailNode {
         plan,

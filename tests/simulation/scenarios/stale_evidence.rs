@@ -1,6 +1,9 @@
 //! The state can change between the leader's proposal of a grant (the decision to disrupt a node)
 //! and its commit. The state machine must repeat the safety checks (gates) when it applies the
 //! grant, using the health samples recorded in it.
+//!
+//! Commands are applied directly to a copy of a simulated cluster's committed state
+//! (`world.oracle.state`).
 
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::plans::gates::Gate;

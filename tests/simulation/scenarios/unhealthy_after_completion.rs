@@ -1,5 +1,7 @@
 //! A release makes most databases unhealthy after its plan has completed, and only a rollback can
 //! restore them.
+//!
+//! The tests run on a simulated cluster (`World`), whose committed state is `world.oracle.state`.
 
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::plans::plan::Status;
@@ -21,9 +23,10 @@ fn rollback_does_not_wait_for_unhealthy_databases() {
     world.run_until(PLAN_TIMEOUT_MS, |world| world.now > faults_end_ms);
     for member in [MemberId(2), MemberId(3)] {
         let process = world.member_mut(member).host.process.as_mut();
-        process.expect("it runs").unhealthy_until_ms = u64::MAX;
+        process.expect("the database is running").unhealthy_until_ms = u64::MAX;
     }
     world.run_until(10_000, |_| false);
+    // Rolling back the completed plan 1 creates plan 2.
     world.roll_back(PlanId(1));
     let rollback_status =
         |state: &State| state.plans.get(&PlanId(2)).map(|plan| plan.status.clone());

@@ -1,5 +1,8 @@
-//! Builds a Raft log one command at a time, for the scripts in `scripts`. Nodes and members are
-//! identified by number: node `n2` belongs to member 2.
+//! Builds a Raft log one command at a time, playing the operator, the leader and the hosts.
+//! `scripts` uses it to produce the logs with which the state machine is checked for compatibility
+//! with older releases.
+//!
+//! Nodes and members are identified by number: node `n2` belongs to member 2.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -27,7 +30,9 @@ pub const PLAN: PlanId = PlanId(1);
 pub struct Log {
     pub entries: Vec<Entry>,
     pub state: State,
+    /// The wall time that the next entries carry.
     pub wall_ms: u64,
+    /// The operator's reason, attached to the next entry only.
     pub reason: Option<String>,
 }
 
@@ -36,6 +41,7 @@ impl Log {
     pub fn with_formed_cluster(hosts: usize) -> Self {
         let mut config = fixed_config(hosts);
         config.voters = 3;
+        // Seed 1, without storing the trace.
         let mut world = World::new(1, config, false);
         world.form();
         world.run_until(2_500, |_| false);
@@ -87,6 +93,7 @@ impl Log {
         }
     }
 
+    /// Advances the identity epoch, the period in which the members and administrators are fixed.
     pub fn advance_epoch(&mut self) {
         let from = self.state.head.identity_epoch;
         self.append_as_admin(AdvanceEpoch { from });
@@ -217,6 +224,7 @@ pub fn name(number: u64) -> NodeName {
     format!("n{number}").parse().unwrap()
 }
 
+/// Returns the release that the scripts install.
 pub fn release() -> Release {
     Release {
         version: "1.1.0".parse().unwrap(),

@@ -1,4 +1,6 @@
-//! Checks that `apply` computes the same state and journal at cluster version 1 as older releases.
+//! Checks that the replicated state machine computes the same state and journal (audit log) as
+//! older releases did, including the messages that it stores. This applies at cluster version 1,
+//! the compatibility level at which old and new daemons run together.
 //!
 //! The fixture holds Raft entries and the hashes that resulted from them. If the test fails, this
 //! build would diverge from an older daemon in the same cluster. Fix the code, not the fixture. See
@@ -44,6 +46,7 @@ struct Entry {
 
 #[derive(Clone, Serialize, Deserialize)]
 enum Payload {
+    /// The empty entry with which a leader starts its term.
     Blank,
     Membership {
         voters: Vec<MemberId>,
@@ -61,6 +64,7 @@ struct Checkpoint {
 }
 
 impl Entry {
+    /// Applies this as the next entry, and returns the journal records that it produces.
     fn apply(&self, state: &mut State) -> Vec<Record> {
         let position = Position {
             index: state.head.applied + 1,

@@ -1,4 +1,9 @@
-//! Records the fixture from scripted logs and simulation seeds.
+//! Regenerates the fixture with which the state machine is checked for compatibility with older
+//! releases. The fixture holds Raft logs, with checkpoints (expected hashes of the state and
+//! journal).
+//!
+//! The logs come from `scripts` and from random simulation runs. A log is kept only if it makes the
+//! state machine store a message in `PHRASES` that no earlier log did.
 
 use std::fs::File;
 

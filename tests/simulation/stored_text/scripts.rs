@@ -1,8 +1,9 @@
-//! Scripted logs for the messages that random seeds rarely or never produce.
+//! Scripted Raft logs that make the state machine store messages that random simulation runs rarely
+//! or never produce. They go into the fixture that checks stored text for compatibility with older
+//! releases.
 //!
-//! Each script drives the state machine until it stores the messages that the script is named for.
-//! `record` checks that they appear, so the scripts have no assertions. Numbers identify nodes: 2
-//! is `n2`, and `n1` leads.
+//! Each script is named for the messages that it produces. `record` checks that they appear, so the
+//! scripts have no assertions. Numbers identify nodes: 2 is `n2`, and `n1` leads.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
@@ -61,7 +62,9 @@ pub fn all() -> Vec<(&'static str, Vec<Entry>)> {
     }
 }
 
+/// Aborts a state snapshot in each possible way.
 fn aborted_snapshots(log: &mut Log) {
+    // Proposes a snapshot with an optional expected digest, and backups of the listed databases.
     let propose = |log: &mut Log, expected, databases: &[u64]| {
         log.append_as_admin(ProposeSnapshot {
             epoch: None,
@@ -70,12 +73,16 @@ fn aborted_snapshots(log: &mut Log) {
         });
         SnapshotId(log.state.head.snapshots_proposed)
     };
+    // An operator aborts it.
     let snapshot = propose(log, None, &[]);
     log.append_as_admin(AbortSnapshot { snapshot });
+    // It times out.
     propose(log, None, &[]);
     log.wait(FENCE_MAX);
+    // The members or administrators change.
     propose(log, None, &[]);
     log.advance_epoch();
+    // The members report another digest than the expected one.
     let snapshot = propose(log, Some(Digest::of(b"expected")), &[]);
     for number in [1, 2] {
         let approval = ApproveSnapshot {
@@ -86,8 +93,10 @@ fn aborted_snapshots(log: &mut Log) {
         };
         log.member(number, approval);
     }
+    // A database backup times out.
     propose(log, None, &[2]);
     log.wait(DATABASE_BACKUP_MAX);
+    // The database backup for a plan's snapshot fails.
     let strategy = Strategy {
         snapshot: true,
         ..Strategy::default()
@@ -100,6 +109,7 @@ fn aborted_snapshots(log: &mut Log) {
     };
     log.member(2, backup);
     log.wait(RUN_STEP_MAX);
+    // An open membership change keeps the snapshot from starting.
     let change = Change::Demote { node: name(3) };
     log.append_as_admin(OpenMembership { change });
     propose(log, None, &[]);
@@ -125,6 +135,7 @@ fn membership_changes(log: &mut Log) {
         set: vec!["role=replica".parse().unwrap()],
         remove: Vec::new(),
     });
+    // Eight nodes are down, so the message has to shorten its list of names.
     log.start(Some(release()), Strategy::default());
     let lost = (2..=9).map(name).collect();
     log.member(
@@ -149,11 +160,12 @@ fn edits_and_expiry(log: &mut Log) {
         }),
         revision: None,
     });
+    // Creating another plan expires the first, which was never executed.
     log.wall_ms += PENDING_EXPIRY.0 + 1;
     log.create(Some(release()), Strategy::default());
 }
 
-/// Grants a node that never reported a rollback target.
+/// Grants an update to a node that never reported a binary to roll back to, which raises an alarm.
 fn alarm(log: &mut Log) {
     log.start(Some(release()), Strategy::default());
     for number in 1..=3 {
@@ -185,7 +197,7 @@ fn quarantines(log: &mut Log) {
 }
 
 /// Advances the identity epoch (the period with fixed members and administrators) during a hard
-/// fork.
+/// fork (an update in which the two versions must never run together).
 fn epoch_fence(log: &mut Log) {
     log.start(Some(release()), hard_fork_strategy());
     log.advance_epoch();

@@ -1,4 +1,5 @@
-//! The demo's command-line arguments.
+//! The command-line arguments of the demo (`cargo xtask demo`), which runs rolling updates
+//! ("rolls") on a local cluster. Its database is the reference node, a small stand-in.
 
 use std::path::PathBuf;
 

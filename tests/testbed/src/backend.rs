@@ -168,6 +168,7 @@ impl Backend {
         } else {
             std::mem::take(&mut inner.idle)
         };
+        // Release the lock before closing the sockets.
         drop(inner);
         drop(closed);
         Some(RotationChange {

@@ -55,18 +55,15 @@ pub struct Event {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EventKind {
-    Joined {
-        why: &'static str,
-    },
-    Left {
-        why: &'static str,
-    },
+    /// The backend entered rotation, so it receives requests.
+    Joined { why: &'static str },
+    /// The backend left rotation.
+    Left { why: &'static str },
     /// A client request failed on this backend.
-    Failed {
-        why: String,
-    },
+    Failed { why: String },
 }
 
+/// State shared by the probe and connection tasks.
 #[derive(Debug)]
 struct Shared {
     backends: Vec<Backend>,
@@ -181,6 +178,7 @@ impl Shared {
         }
     }
 
+    /// Picks the next backend in rotation, round-robin. Returns `None` if there is none.
     fn choose(&self) -> Option<&Backend> {
         let ready: Vec<&Backend> = self
             .backends

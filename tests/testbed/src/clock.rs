@@ -5,6 +5,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// One starting instant, as read from the monotonic, wall and boot clocks.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     origin: Instant,
@@ -17,7 +18,7 @@ impl Clock {
     /// reading.
     #[expect(
         clippy::disallowed_methods,
-        reason = "the demo is the outside: it measures real processes in real time"
+        reason = "the testbed measures real processes in real time"
     )]
     pub fn start() -> Self {
         let wall = SystemTime::now()

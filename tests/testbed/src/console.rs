@@ -22,7 +22,8 @@ impl EventPrinter {
         }
     }
 
-    /// Prints an event that is happening now.
+    /// Prints an event that is happening now. The empty column aligns it with lines that show a
+    /// node's role.
     pub fn print_now(&self, subject: &str, message: &str) {
         self.print_at(
             self.clock.now_ms(),

@@ -61,6 +61,7 @@ impl Haproxy {
         fs::write(&file, text).map_err(Error::io("write", file.display()))?;
         let log_path = cluster.directory().join("haproxy.log");
         let log = File::create(&log_path).map_err(Error::io("write", log_path.display()))?;
+        // `-db` keeps HAProxy in the foreground.
         let process = Command::new("haproxy")
             .arg("-db")
             .arg("-f")

@@ -51,8 +51,10 @@ impl std::error::Error for Error {}
 /// One HTTP connection. Dropping it closes the socket, even while a response is pending.
 #[derive(Debug)]
 pub struct Connection {
+    /// The server's `host:port`.
     to: String,
     sender: SendRequest<Full<Bytes>>,
+    /// The task that performs the connection's I/O.
     driver: JoinHandle<()>,
 }
 

@@ -146,6 +146,7 @@ impl Journal {
         ))
     }
 
+    /// Fetches one page of records, starting after the last one that has been read.
     async fn page(&self) -> Result<Vec<Record>, Error> {
         let after = self.records.last().map(|last| last.position);
         let after = after.map(|(index, ordinal)| format!("&cursor={index}.{ordinal}"));

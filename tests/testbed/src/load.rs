@@ -177,9 +177,12 @@ impl fmt::Display for RequestRecord {
 /// One simulated client with its own connection.
 struct Client {
     config: LoadConfig,
+    /// This client's index.
     connection: u32,
     clock: Clock,
+    /// The persistent connection to the balancer, if one is open.
     link: Option<Connection>,
+    /// The latest acknowledged writes, which this client reads back in turn.
     recent: VecDeque<Acknowledged>,
     counts: Arc<Counts>,
     log: Log,
@@ -199,6 +202,7 @@ impl Client {
                 _ = ticks.tick() => {}
             }
             number += 1;
+            // Read an earlier write, unless it is time to write or there is nothing to read yet.
             match self.recent.front().cloned() {
                 Some(write) if number % self.config.write_every != 0 => {
                     self.recent.rotate_left(1);

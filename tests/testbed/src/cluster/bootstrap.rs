@@ -64,6 +64,7 @@ impl Cluster {
         Self::form_in(WorkDir::new()?, origin, tools, installed, |_| Ok(())).await
     }
 
+    /// Configures the hosts, installs the database binary on each and forms the cluster.
     async fn form_in(
         work_dir: WorkDir,
         origin: Ipv4Addr,
@@ -104,6 +105,7 @@ impl Cluster {
         Ok(cluster)
     }
 
+    /// Initializes the first host, joins the others one by one and waits until all are voters.
     async fn bootstrap(&mut self) -> Result<(), Error> {
         let [first, others @ ..] = NAMES;
         self.api.token = self.init(first).await?;

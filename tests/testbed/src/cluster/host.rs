@@ -1,5 +1,5 @@
-//! One host of a test cluster: its directory, ports, configuration file and daemon process. The
-//! daemon manages the database, so nothing here starts or stops one.
+//! One host of a test cluster: its directory, ports, configuration file and `aegis-updates` daemon
+//! process. The daemon manages the database, so nothing here starts or stops one.
 
 use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
@@ -207,6 +207,8 @@ impl Host {
         })
     }
 
+    /// Returns the `database` section of the configuration, for the reference node (the stand-in
+    /// database that tests use).
     fn database(&self, timings: &Timings, peers: &[String]) -> config::Database {
         let heartbeat_ms = timings.database_heartbeat.0.to_string();
         config::Database {

@@ -1,8 +1,11 @@
-//! Fixtures that bring a `Rig` to the stage that a test needs, such as a formed cluster or a
-//! running plan.
+//! Fixtures that bring a `Rig` (one real Raft member inside the test process) to the state that a
+//! test needs, such as a formed cluster or a running plan.
 //!
 //! Only the first node has a real member. The others exist only in the cluster state, and the
 //! fixtures append the entries that their hosts and the leader would propose.
+//!
+//! In a plan, each host first stages (downloads and verifies) the release. The leader then grants a
+//! node's update, and its host needs a permit (a short lease) to drain or restart.
 
 use std::collections::BTreeSet;
 
@@ -39,6 +42,7 @@ pub fn node_name(number: u64) -> NodeName {
     format!("node-{number}").parse().unwrap()
 }
 
+/// Returns the secret of the token that `Rig::with_nodes` creates for this role.
 pub fn secret_of(role: Role) -> String {
     format!("aut_{role}")
 }
@@ -51,6 +55,7 @@ pub fn old_binary() -> Binary {
     }
 }
 
+/// Describes a plan that updates the nodes with these numbers, or all nodes, to 1.1.0.
 pub fn spec(nodes: Option<&[u64]>, strategy: Strategy) -> Spec {
     Spec {
         release: Some(Release {
@@ -159,10 +164,12 @@ impl Rig {
         rig
     }
 
+    /// Appends a command as a proposal of `member`, and returns its result.
     pub async fn try_apply(&self, member: MemberId, command: Command) -> Result<Reply, Refusal> {
         self.append(&submission(member, command)).await
     }
 
+    /// Like `try_apply`, but panics if the command is rejected.
     pub async fn must_apply(&self, member: MemberId, command: Command) -> Reply {
         let debug_text = format!("{command:?}");
         match self.try_apply(member, command).await {
@@ -185,7 +192,8 @@ impl Rig {
         self.state().nodes[&node_name(number)].clone()
     }
 
-    /// Builds the next report of a node's host for its latest generation.
+    /// Builds the next report of a node's host, for the latest instruction (generation) that it was
+    /// given.
     pub fn observation(&self, number: u64, database: Database, report: Report) -> Observation {
         let node = self.node(number);
         Observation {
@@ -227,6 +235,7 @@ impl Rig {
         rig
     }
 
+    /// Three nodes and a plan for them that has just been executed.
     pub async fn running() -> Self {
         Self::running_with(Strategy::default()).await
     }
@@ -249,6 +258,7 @@ impl Rig {
         rig
     }
 
+    /// Makes all three hosts report their current binary, and then that the release is staged.
     pub async fn stage(&self) {
         for number in 1..=3 {
             let rollback_target = old_binary();
@@ -292,6 +302,7 @@ impl Rig {
         rig
     }
 
+    /// Builds a permit for the second node.
     pub fn permit(&self, kind: PermitKind, attempt: u64) -> Permit {
         Permit {
             generation: self.node(2).generation,

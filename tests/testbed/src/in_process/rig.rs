@@ -1,8 +1,8 @@
-//! The test rig: one real member (openraft, RocksDB and the member listener) behind a real API
-//! listener.
+//! A harness for API tests: one real Raft member (openraft, RocksDB and the listener for other
+//! members) behind a real API listener, inside the test process.
 //!
-//! No reconciler, ticks or background tasks run. Only the request under test can therefore change
-//! the state between two reads.
+//! The leader's decision loop, its periodic ticks and the other background tasks do not run. Only
+//! the request under test can therefore change the state between two reads.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -46,9 +46,11 @@ use tokio_util::sync::CancellationToken;
 
 use crate::support::wait::wait_until;
 
+/// The cluster's name.
 pub const CLUSTER: &str = "paper";
 /// The contents of the only binary that the stub host can serve.
 pub const TEST_BINARY: &[u8] = b"a small program";
+/// The ID of the rig's member.
 pub const ME: MemberId = MemberId(1);
 /// The timeout for operations that are expected to succeed.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
@@ -58,12 +60,14 @@ const TIMING: Timing = Timing {
     election_max_ms: 300,
 };
 
+/// A running member with its listeners and its temporary data directory.
 pub struct Rig {
     pub member_service: Arc<MemberService>,
     /// The address of the API listener.
     pub api: String,
     /// The address of the member listener.
     pub peer: String,
+    /// The cluster's certificate authority.
     pub authority: Authority,
     credentials: Credentials,
     stop: CancellationToken,
@@ -73,13 +77,15 @@ pub struct Rig {
 /// Summarizes everything that a rejected command must leave unchanged.
 #[derive(Debug, PartialEq, Eq)]
 pub struct StateFingerprint {
+    /// A digest of the cluster state.
     effects: Digest,
     journal_index: u64,
     journal_count: u64,
 }
 
 impl Rig {
-    /// Starts a member that leads its first term but has not committed `OpenTerm` yet.
+    /// Starts a member that leads its first term but has not opened it. A leader opens its term by
+    /// committing `OpenTerm`, and other commands are rejected until then.
     pub async fn unopened() -> Self {
         let authority = Authority::create(CLUSTER, wall_now()).unwrap();
         let credentials = issue_credentials(&authority, ME.0, CLUSTER);
@@ -136,6 +142,7 @@ impl Rig {
     }
 
     async fn start(dir: TempDir, authority: Authority, credentials: Credentials) -> Self {
+        // Open the store and start the Raft member.
         let owner = store::Identity {
             cluster: CLUSTER.to_owned(),
             member: ME.0,
@@ -144,6 +151,8 @@ impl Rig {
         let fatal = Fatal::new(|reason| eprintln!("the member failed: {reason}"));
         let store = Store::open(dir.path(), owner, Presence::MayBeNew, fatal.clone()).unwrap();
         let (machine, published) = StateMachine::new(fatal);
+        // The member listener needs the service, which needs the member, so this is filled in
+        // later.
         let slot: ServiceCell = Arc::new(OnceLock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
@@ -164,6 +173,7 @@ impl Rig {
         let member = Member::start(settings, store, machine, peers)
             .await
             .unwrap();
+        // Build the service on top of the member, and serve the API from it.
         let clock = Arc::new(SystemClock::new().unwrap());
         let evidence = Arc::new(SampleStore::default());
         let replica = Replica::new(member, published, evidence, clock, Timeouts::default());
@@ -191,6 +201,7 @@ impl Rig {
             stop: CancellationToken::new(),
             dir,
         };
+        // The rate limit is high enough never to apply.
         rig.api = rig.listen(Limiter::new(1_000_000, 1_000_000)).await;
         rig
     }

@@ -1,5 +1,6 @@
-//! An in-memory `Service` for API tests. It runs the real `apply` on a single state, without a Raft
-//! log, clock or network.
+//! An in-memory implementation of the service traits behind the HTTP API, for API tests. Writes run
+//! the real state machine (`apply`) on a single state, without a Raft log, clock or network. Most
+//! other operations return fixed responses.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -42,19 +43,23 @@ use tokio::sync::watch;
 
 pub struct InMemoryService {
     inner: Mutex<Inner>,
+    /// Publishes the index of the last applied entry.
     applied: watch::Sender<u64>,
 }
 
 struct Inner {
     state: State,
     journal: Vec<Record>,
+    /// If set, writes and linearizable reads fail for this reason.
     unavailable: Option<Unavailable>,
     /// The value that `unavailable` takes after the next write.
     unavailable_after_write: Option<Unavailable>,
+    /// The host's wall clock, which only `advance_clock` moves.
     own_wall_ms: u64,
 }
 
 const ME: MemberId = MemberId(1);
+/// The Unix time in milliseconds that every entry carries.
 const FORMED_WALL_MS: u64 = 1_795_000_000_000;
 /// The lifetime of the tokens that `InMemoryService::formed` creates.
 pub const TTL_MS: u64 = 1_000_000;
@@ -122,6 +127,7 @@ impl InMemoryService {
         assert!(outcome.is_ok(), "{outcome:?}");
     }
 
+    /// Applies a command as the next log entry.
     fn commit(
         &self,
         actor: Principal,
@@ -159,6 +165,7 @@ impl InMemoryService {
     }
 }
 
+/// Returns the secret of the token that `InMemoryService::formed` creates for this role.
 pub fn secret_of(role: Role) -> String {
     format!("aut_{role}")
 }
@@ -346,6 +353,7 @@ impl HostService for InMemoryService {
 }
 
 impl ArtifactService for InMemoryService {
+    /// Returns a digest derived from the URL, or an error if the URL contains `unsigned`.
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>> {
         let published = if url.contains("unsigned") {
             Err(format!("no digest of {url}"))
@@ -379,7 +387,8 @@ impl ArtifactService for InMemoryService {
 }
 
 impl RepositoryService for InMemoryService {
-    /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked.
+    /// Lists two signed releases: 1.2.0, and 1.3.0, which is revoked. A repository whose URL ends
+    /// in `lax` also allows unsigned releases.
     fn read_repository(
         &self,
         repository: Repository,
