@@ -35,7 +35,8 @@ const ALLOWED_SKIPS: [&str; 6] = [
     "needs nginx",
     "needs prometheus",
     "needs promtool",
-    // These depend on the machine's privileges and file system, not on a package.
+    // These depend on the machine's privileges and file system, not on a package. "leave to"
+    // matches a missing permission to mount or trace.
     "needs root",
     "leave to",
     "counts no inodes",
@@ -77,6 +78,8 @@ impl Report {
         let _ = fs::remove_file(&self.path);
     }
 
+    /// Prints the table. `listing` is the `cargo nextest list` command, which reveals the ignored
+    /// tests.
     pub fn print(&self, listing: &mut Command) -> Result<(), Failure> {
         let mut counts = Counts::new();
         for suite_name in SUITES {

@@ -1,5 +1,6 @@
-//! `cargo xtask crash-matrix`: runs every cell of the crash matrix in turn on real daemons, and
-//! prints a table. `tests/daemons` defines the cells and their expected outcomes.
+//! `cargo xtask crash-matrix`: kills a real daemon, its database or both at each step of an update,
+//! and prints a table of the outcomes. `tests/e2e/crash_matrix.rs` defines the combinations (cells)
+//! and their expected outcomes.
 
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, run};

@@ -20,6 +20,7 @@ const EXAMPLES: [&str; 6] = [
 ];
 /// The Cargo profile of the packaged binary. It takes twice as long to compile as `release`.
 pub const DIST_PROFILE: &str = "small";
+/// The Debian maintainer scripts in `deploy/debian`.
 const SCRIPTS: [&str; 3] = ["postinst", "prerm", "postrm"];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
@@ -73,6 +74,7 @@ impl Package<'_> {
         // Depend on this machine's glibc version, the oldest that the binary is known to run on.
         let libc = capture_stdout(Command::new("getconf").arg("GNU_LIBC_VERSION"))?;
         let libc = libc.trim().trim_start_matches("glibc ").to_owned();
+        // Lay out the package's files in an empty directory.
         let root = out.join("root");
         if root.exists() {
             fs::remove_dir_all(&root).map_err(error_at(root.display()))?;
@@ -90,6 +92,7 @@ impl Package<'_> {
             let script = self.workspace.join("deploy/debian").join(script);
             self.install_file(&script, &control, 0o755)?;
         }
+        // Write the control file and build the archive.
         let text = format!(
             "Package: aegis-updates\nVersion: {}\nArchitecture: {architecture}\nSection: database\nPriority: optional\n\
              Maintainer: aegis-updates\nDepends: libc6 (>= {libc}), libgcc-s1, libstdc++6, iproute2, mount, nftables\n\

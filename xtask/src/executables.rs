@@ -87,7 +87,8 @@ pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Fail
     build_and_locate(&mut build, name)
 }
 
-/// How many seeds the replay suite will run. Many seeds justify a slower, optimizing build.
+/// How many random seeds the replay suite (deterministic cluster tests) will run. Many seeds
+/// justify a slower, optimizing build.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SeedCount {
     Few,

@@ -1,8 +1,9 @@
-//! `cargo xtask lab systemd|pm2 [--aegis|--data]`: adopts and rolls databases that run under a
-//! process manager.
+//! `cargo xtask lab systemd|pm2 [--aegis|--data]`: tests rolling updates of databases that already
+//! run under a process manager.
 //!
 //! The lab is three hosts on this machine, each with its own systemd. This module builds the Debian
-//! package and the releases. The scenario is in `tests/lab/kept.sh`.
+//! package and the releases. The scenario is in `tests/lab/kept.sh`. It uses a small test database,
+//! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     run(&mut script)
 }
 
-/// Rolls the real aegis-server and rolls it back, with writes to every data model.
+/// Updates the real `aegis-server` and rolls it back, with writes to every data model.
 fn data_checks(manager: &str) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
     run(build_env
@@ -83,6 +84,8 @@ fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, F
     each.into_iter().collect()
 }
 
+/// Runs `reference-node mint`, which writes a copy of that binary with the given version and fault
+/// to `out`.
 fn mint(node: &Path, version: &str, fault: &str, out: &Path) -> Result<(), Failure> {
     let mut mint = Command::new(node);
     mint.args(["mint", "--version", version, "--fault", fault, "--out"]);

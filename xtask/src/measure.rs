@@ -26,19 +26,28 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         ))
     };
     let (benchmark, mut rest) = arguments.split_first().ok_or_else(usage)?;
+    // The tests of each benchmark, as (test binary, test name).
     let tests: &[(&str, &str)] = match benchmark.as_str() {
+        // Time until an update continues after the leader is killed.
         "failover" => &[("e2e", "measure::failover::failover")],
+        // Duration of a planned leadership transfer.
         "handoff" => &[("e2e", "measure::leadership::handoff")],
+        // Time that a node is out of the load balancer's rotation.
         "away" => &[("e2e", "measure::away::away")],
+        // Unrequested elections under load.
         "calm" => &[("e2e", "measure::leadership::calm")],
         "idle" => &[("e2e", "measure::idle::idle")],
+        // Time for three hosts to download a large release.
         "sharing" => &[("e2e", "measure::sharing::sharing")],
+        // Cost of a trial run of a release on a copy of the data.
         "rehearsal" => &[("e2e", "real_aegis::rehearsal_cost::measure")],
+        // Effect on write throughput of clients that watch a plan.
         "watchers" => &[("api", "watchers::watchers")],
         "page" => &[("e2e", "measure::page::page"), ("api", "screenshots::page")],
         "crowd" => &[("api", "growth::an_hour_with_a_thousand_nodes")],
         _ => return Err(usage()),
     };
+    // Translate the flags into environment variables.
     let mut variables = Vec::new();
     while let Some((flag, others)) = rest.split_first() {
         rest = others;

@@ -15,6 +15,7 @@ const DEFAULT_FILES: [&str; 4] = [
     "crates/core/src/decision/**",
     "crates/core/src/host_machine/**",
 ];
+/// How many simulation seeds run for each mutant.
 const SEEDS: &str = "60";
 /// Simulation tests to skip. They take longer than all other tests together, and catch the same
 /// mutants as the seeds.
@@ -44,6 +45,7 @@ pub fn execute(files: &[String]) -> Result<(), Failure> {
     std::fs::create_dir_all(&directory).map_err(error_at(directory.display()))?;
     run(command
         .args(["--cargo-arg=--lib", "--cargo-arg=--test=simulation"])
+        // The first `--` passes the rest to `cargo test`, and the second to the test binary.
         .args(["--", "--"])
         .args(SLOW_TESTS.map(|test| ["--skip", test]).concat())
         .env("SEEDS", SEEDS)

@@ -110,7 +110,7 @@ fn decide(machine: &Machine) -> Decision {
         packages.extend(["clang", "libclang-dev"]);
     }
     let may_install = machine.apt_get && (machine.root || machine.sudo);
-    // Only the system call sweeps need strace.
+    // Only the tests that inject a fault at each system call need strace.
     if !machine.strace && may_install {
         packages.push("strace");
     }

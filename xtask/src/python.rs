@@ -1,9 +1,9 @@
 //! Installs the Python packages that tests use into a virtual environment in the user's cache
 //! directory.
 //!
-//! `tests/fuzz` runs schemathesis against a live member, and python-tuf checks that our release
-//! repositories interoperate with another TUF implementation. `python.txt` pins the versions. If
-//! the installation fails, only those tests are skipped.
+//! `tests/fuzz` runs the API fuzzer schemathesis against a live daemon, and python-tuf checks that
+//! our release repositories interoperate with another implementation of The Update Framework (TUF).
+//! `python.txt` pins the versions. If the installation fails, only those tests are skipped.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

@@ -1,4 +1,5 @@
-//! `cargo xtask real-aegis`: rolls the real `aegis-server` between two versions behind HAProxy.
+//! `cargo xtask real-aegis`: performs a rolling update of the real database, `aegis-server`,
+//! between two versions behind HAProxy.
 //!
 //! Builds and caches both versions, then runs the `real-aegis` example. `cargo xtask test` uses the
 //! same builds.

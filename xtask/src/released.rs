@@ -1,4 +1,6 @@
-//! `cargo xtask fixture` and `cargo xtask upgrade`: runs that need the build of a released commit.
+//! Compatibility commands that build an earlier release of aegis-updates from git. `cargo xtask
+//! fixture` records that release's on-disk data as a test fixture, and `cargo xtask upgrade`
+//! upgrades running clusters of earlier releases to this build.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,9 +9,9 @@ use std::process::Command;
 use crate::setup::{self, BuildEnv, FEATURES};
 use crate::shell::{Failure, capture_stdout, error_at, run};
 
-/// The release that wrote stored format 1.
+/// The commit of the release that wrote version 1 of the on-disk format.
 const FORMAT_1: &str = "35a038b9";
-/// The newest release. Its daemons must work in one cluster with this build's.
+/// The commit of the newest release. Its daemons must work in one cluster with this build's.
 const PREVIOUS: &str = "4e5226d1";
 
 /// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.

@@ -26,6 +26,7 @@ pub struct BuildEnv {
     pm2: Option<PathBuf>,
     workspace: PathBuf,
     target_directory: PathBuf,
+    /// Whether to compile with `clippy-driver`. See `with_lints`.
     lints: bool,
 }
 
@@ -81,6 +82,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 
 /// Returns the environment that `cargo clippy -- -D warnings` sets for the compiler.
 fn clippy_env() -> [(&'static str, OsString); 2] {
+    // Clippy's own separator for `CLIPPY_ARGS`.
     const SEPARATOR: &str = "__CLIPPY_HACKERY__";
     let driver = Path::new(cargo().get_program()).with_file_name("clippy-driver");
     let arguments = format!("-D{SEPARATOR}warnings{SEPARATOR}");

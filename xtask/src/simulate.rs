@@ -1,5 +1,6 @@
 //! `cargo xtask simulate [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
-//! simulation for a range of seeds. A failing seed prints the command that reproduces it.
+//! deterministic cluster simulation for a range of random seeds. A failing seed prints the command
+//! that reproduces it.
 
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, run};

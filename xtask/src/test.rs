@@ -1,8 +1,8 @@
 //! `cargo xtask test`: checks formatting and lints, runs every test, and prints counts per suite.
 //!
-//! `NEXTEST_PROFILE` selects the nextest profile. CI starts without a build cache, so with the `ci`
-//! profile the lints run as part of the test build, and the replay suite, which needs its own
-//! build, is omitted.
+//! `NEXTEST_PROFILE` selects the nextest profile. CI starts without a build cache, so the `ci`
+//! profile saves time in two ways. The lints run as part of the test build, and the replay suite
+//! (deterministic cluster tests that need their own build) is omitted.
 
 use std::process::Command;
 
@@ -25,6 +25,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         setup::build_env_with_checks(check_lints)?
     };
     check_release_build(&build_env)?;
+    // Some tests run the real database, `aegis-server`.
     let servers = real_aegis::ensure_servers(&build_env)?;
     if !ensure_nextest() {
         log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");

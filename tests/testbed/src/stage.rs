@@ -73,7 +73,8 @@ pub async fn cluster_with(timings: Timings, installed: &Recipe) -> Cluster {
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
-/// Starts an observer, and returns once it has seen every database healthy.
+/// Starts an observer, which records the databases' processes and health. Returns once it has seen
+/// every database healthy.
 pub async fn observe(cluster: &Cluster) -> Observer {
     let observed = cluster
         .hosts
@@ -132,7 +133,7 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, replacement: impl Fn(
         cluster.wait_for_api(&name).await.unwrap();
     }
     // A rolling update cannot start while a member is still being promoted to voter.
-    wait_for(WAIT_TIMEOUT, "all vote", async || {
+    wait_for(WAIT_TIMEOUT, "all members are voters", async || {
         let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
         let all = seen["voters"].as_array()?.len() == cluster.hosts.len();
         (all && seen["changing"] == false).then_some(())
@@ -198,7 +199,7 @@ pub async fn scope_status(cluster: &Cluster, name: &str) -> Scope {
 /// (`Residency::LegacyOnly`) and reports this failure class. The runbook for a failed rollout ends
 /// with the same check.
 pub async fn assert_rolled_back(cluster: &Cluster, class: Class) {
-    let scope = wait_for(WAIT_TIMEOUT, "nothing is under way", async || {
+    let scope = wait_for(WAIT_TIMEOUT, "the scope is idle", async || {
         Some(scope_status(cluster, "all").await)
             .filter(|scope| scope.transition == Transition::Idle)
     })
@@ -215,7 +216,7 @@ pub async fn remove_member(cluster: &Cluster, name: &str) {
     let others = cluster.hosts.iter().find(|host| host.name != name);
     let member = others.unwrap().ports.api.address();
     let path = format!("/cluster/members/{name}");
-    wait_for(WAIT_TIMEOUT, "it is removed", async || {
+    wait_for(WAIT_TIMEOUT, "the member is removed", async || {
         let removed = cluster
             .api
             // "remove" is the idempotency key.

@@ -77,7 +77,7 @@ impl Trace {
     /// cluster, but a node that is removed before the plan ends no longer belongs to it, even if it
     /// rejoins.
     pub fn nodes_of(&self, plan: &str) -> BTreeSet<&str> {
-        // `ended` becomes the journal position of the plan's last status change, which is its end
+        // `end_position` is the journal position of the plan's last status change, which is its end
         // if the plan has finished. It is `None` if the status never changed, and then every
         // removal counts.
         let ended = self.all_facts().filter(|entry| {

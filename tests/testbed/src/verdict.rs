@@ -1,7 +1,9 @@
-//! Checks the result of a scenario (one update plan run under client load) against its
-//! expectations, with one function per check. `report` prints the verdicts.
+//! Checks the result of a scenario (one rolling update run under client load) against its
+//! expectations, with one function per check. The `report` module prints the verdicts.
 //!
-//! A control run disables a protection on purpose, so it tolerates failed requests and lost writes.
+//! A result combines the clients' request log, the cluster's audit events (`facts`) and the data of
+//! an observer that polls the database processes. A control run disables a protection on purpose,
+//! so it tolerates failed requests and lost writes.
 
 use std::collections::BTreeSet;
 
@@ -82,6 +84,8 @@ fn updated_nodes(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
+/// Checks that no node was updated while it was the leader and, if expected, that the initial
+/// leader was updated last.
 fn order(scenario: &ScenarioResult) -> Verdict {
     let all_updates = node_updates(&scenario.facts);
     // Ignore rollbacks unless there is nothing else. They depend on the node's own state and can
@@ -207,6 +211,7 @@ fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
+/// Checks that every acknowledged write was read back, and that none was lost.
 fn writes(scenario: &ScenarioResult) -> Verdict {
     let acknowledged = scenario.load.acknowledged.len();
     let complete =
@@ -229,6 +234,7 @@ fn writes(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
+/// Checks that no more databases were unhealthy at once than the plan allows.
 fn availability(scenario: &ScenarioResult) -> Verdict {
     let (peak, at_ms) = scenario
         .observations
@@ -249,6 +255,7 @@ fn availability(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
+/// Checks how often each database was started.
 fn starts(scenario: &ScenarioResult) -> Verdict {
     let found = each_database(scenario, |name, expected| {
         let starts = scenario.observations.starts(name, scenario.from_ms);
@@ -343,6 +350,7 @@ fn versions(scenario: &ScenarioResult) -> Verdict {
     }
 }
 
+/// Checks that the observer scanned often enough to see every process.
 fn observer_coverage(scenario: &ScenarioResult) -> Verdict {
     let gap_ms = scenario.observations.scan_gap_ms_max;
     let ok = scenario.observations.scans > 0 && gap_ms <= SCAN_GAP_MS_MAX;

@@ -28,6 +28,7 @@ fn passing_result() -> ScenarioResult {
         scan_gap_ms_max: 30,
         ..Observations::default()
     };
+    // Each node starts healthy on the old binary.
     for (pid, node) in (1..).zip(["n1", "n2", "n3"]) {
         observations.changes.push(change(500, node, Some("1.0.0")));
         let ended_at_ms = nodes
@@ -38,6 +39,7 @@ fn passing_result() -> ScenarioResult {
             .processes
             .push(process(node, pid, 100, ended_at_ms, OLD));
     }
+    // The nodes are updated 5 s apart. Leadership moves before n1's update, which starts term 4.
     for (index, node) in nodes.iter().enumerate() {
         let begin = 11_000 + 5_000 * index as u64;
         for (offset, step) in [
@@ -62,6 +64,7 @@ fn passing_result() -> ScenarioResult {
             .changes
             .push(change(begin + 1_500, node, Some("1.1.0")));
     }
+    // One request every 5 ms from 10 s. A last one at 23.5 s makes the load span the whole plan.
     let sent: Vec<RequestRecord> = (0..2_200)
         .map(|number| sent(10_000_000 + number * 5_000))
         .collect();
@@ -93,6 +96,7 @@ fn passing_result() -> ScenarioResult {
     }
 }
 
+/// A change that makes a passing result fail.
 type Defect = &'static dyn Fn(&mut ScenarioResult);
 
 fn expected() -> Expected {
@@ -203,6 +207,7 @@ fn correct_scenario_passes_all_checks() {
 
 #[test]
 fn each_defect_fails_its_check() {
+    // Each case is the name of a check and a defect that must fail it.
     let cases: [(&str, Defect); 15] = [
         ("outcome", &|result| result.status = "RolledBack".to_owned()),
         ("nodes", &|result| {
@@ -282,6 +287,7 @@ fn control_run_tolerates_and_reports_failures() {
 
 #[test]
 fn wrong_final_binary_or_version_fails() {
+    // PID 10 is the process that n2 runs after its update.
     let result = with_defect(|result| {
         for process in result
             .observations
@@ -309,6 +315,6 @@ fn wrong_final_binary_or_version_fails() {
     assert_eq!(
         failed_checks(&result),
         ["digests"],
-        "two processes on one data directory"
+        "two running processes for one database must fail the digest check"
     );
 }

@@ -9,8 +9,8 @@ use super::error::Error;
 /// Short enough not to slow tests down, and long enough not to starve the awaited work.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Calls `poll` until it returns a value. `what` completes the error message "timed out waiting
-/// until ...".
+/// Calls `poll` until it returns a value. `description` completes the error message "timed out
+/// waiting until ...".
 pub async fn wait_for<T>(
     timeout: Duration,
     what: &str,

@@ -13,7 +13,7 @@ use crate::shell::{Failure, capture_stdout, cargo, error_at, log, run};
 
 /// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
 pub struct Benchmarks {
-    /// The daemon as packaged for hosts. The `daemons` benchmarks start it.
+    /// The daemon as packaged for hosts. The benchmarks in `e2e_tests` start it.
     program: PathBuf,
     daemons: PathBuf,
     /// This binary and the next run members in-process, so they use the release profile.
@@ -31,6 +31,8 @@ impl Benchmarks {
         })
     }
 
+    /// Runs the benchmark `name` on real daemons with one extra environment variable, and returns
+    /// its output. `UPDATER` tells it which daemon binary to start.
     pub fn run_daemon_benchmark(
         &self,
         name: &str,
@@ -48,11 +50,13 @@ impl Benchmarks {
         capture_stdout(test(&self.cluster, "measure::commits").env("ETCD", etcd))
     }
 
+    /// Runs a benchmark of how cost grows with the number of nodes or plans.
     pub fn run_growth(&self, name: &str) -> Result<String, Failure> {
         capture_stdout(&mut test(&self.api, name))
     }
 }
 
+/// Returns the command that runs one ignored test.
 fn test(executable: &Path, name: &str) -> Command {
     log(name);
     let mut command = Command::new(executable);

@@ -198,6 +198,7 @@ fn now() -> Instant {
 /// User and system time (proc_pid_stat(5), fields 14 and 15).
 fn cpu_ticks(pid: u32) -> f64 {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    // Field 2 is the command name in parentheses, which may contain spaces. Field 3 follows it.
     let fields = stat.rsplit(')').next().unwrap_or_default();
     let fields = fields.split_whitespace().skip(11).take(2);
     fields.filter_map(|field| field.parse::<f64>().ok()).sum()

@@ -1,8 +1,9 @@
 //! `cargo xtask bench`: compares aegis-updates with etcd, `curl`, a manual update and fixed
 //! targets, and prints a Markdown table.
 //!
-//! All figures come from one run on one machine. Absolute times depend on the machine, so each row
-//! is judged by its ratio. The prefixes `P0` to `P7` group and sort the rows.
+//! Each benchmark is an ignored test that prints `name=value` fields, which this module parses. All
+//! figures come from one run on one machine. Absolute times depend on the machine, so each row is
+//! judged by its ratio. The prefixes `P0` to `P7` group and sort the rows.
 
 mod benchmarks;
 mod etcd;
@@ -18,7 +19,7 @@ use crate::shell::{Failure, log};
 /// Number of leader kills measured, for each of etcd and aegis-updates.
 const KILLS: usize = 20;
 const IDLE_S: u64 = 30;
-/// How much longer than in a manual update a node may be out of rotation.
+/// How much longer than in a manual update a node may be out of the load balancer's rotation.
 const OUT_OF_ROTATION_MARGIN_MS: f64 = 50.0;
 
 /// One row of the table: a measurement and its baseline. Lower is better.
@@ -77,6 +78,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Measures a rolling update: each node's time out of rotation (`away`), and the release download
+/// that hosts share with each other (`sharing`).
 fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let away = tests.run_daemon_benchmark("measure::away::away", ("N", "5"))?;
     let shared = tests.run_daemon_benchmark("measure::sharing::sharing", ("MEGABYTES", "200"))?;
@@ -102,6 +105,7 @@ fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
             "P4 download of 200 MB to three hosts",
             find_value(&shared, "shared_ms")?,
             (curl, "curl and sha256sum on three hosts"),
+            // The target is 90% of curl's throughput.
             curl / 0.9,
             "ms",
         ),
@@ -114,6 +118,7 @@ fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     ])
 }
 
+/// Measures writes, leader changes and idle cost, for both etcd and aegis-updates.
 fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let mut etcd = Etcd::start()?;
     log("etcd: measuring idle cost, then failover");
@@ -173,6 +178,7 @@ fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     Ok(rows)
 }
 
+/// Measures how cost grows with the number of nodes and of past plans.
 fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let (nodes, history) = (
         tests.run_growth("growth::nodes")?,
@@ -187,6 +193,7 @@ fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
             label,
             many,
             (few, "10 nodes"),
+            // The cost per node may grow by 20% from 10 to 1,000 nodes.
             few * 1.2,
             unit,
         ))

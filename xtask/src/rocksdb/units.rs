@@ -10,13 +10,14 @@ use crate::shell::{Failure, capture_stdout, error_at, format_command, log};
 
 /// With six units, each compiler process needs about 2.1 GB. Fewer, larger units would need more.
 const UNITS: usize = 6;
+/// The memory to reserve for each compiler process.
 const UNIT_MEMORY_KB: u64 = 2_500_000;
 
-/// The flags that the crate's build script uses on Linux without compression, with warnings
-/// disabled for this third-party code.
+/// The flags that the build script of `librocksdb-sys` uses on Linux without compression, with
+/// warnings disabled for this third-party code.
 ///
-/// `-O2` takes 1.6 times as long to compile as `-O1`, and gains little because a member is limited
-/// by its disk.
+/// `-O2` takes 1.6 times as long to compile as `-O1`, and gains little because the daemon is
+/// limited by its disk.
 const FLAGS: &[&str] = &[
     "-std=c++20",
     "-O1",
@@ -135,6 +136,7 @@ fn available_kb(meminfo: &str) -> Option<u64> {
     line.split_whitespace().next()?.parse().ok()
 }
 
+/// A running compiler. It writes `partial_object`, which is renamed to `object` on success.
 struct Job {
     child: Child,
     command_line: String,

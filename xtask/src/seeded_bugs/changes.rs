@@ -1,10 +1,14 @@
-//! The source patches that make up the seeded bugs. `orders.rs` has more.
+//! The source patches for the seeded bugs, which `cargo xtask seeded-bugs` inserts on purpose to
+//! check that the tests catch them. `orders.rs` has more.
 //!
 //! Patches are applied only to a copy of the workspace. In the replacement text, `PLANTED` expands
 //! to an expression that is true if the bug is enabled in this process. A test in `tree.rs` fails
 //! if a patch no longer matches the source.
 //!
-//! The comment above each patch describes the incorrect behavior that it introduces.
+//! The comment above each patch describes the incorrect behavior that it introduces. A grant is the
+//! leader's decision to update a node. It takes a slot, one unit of the limit on unavailable nodes.
+//! The host then needs a permit (a short lease) to drain and another to restart, which is the
+//! commit point. A generation numbers the leader's instructions to a node.
 
 /// A text replacement in one file. `original` must occur there exactly once. A bug can consist of
 /// several patches.
@@ -62,7 +66,7 @@ const PATCHES: &[Patch] = &[
         "let rises = |key: &&String| state.cache_floor(key) < epoch;",
         "let rises = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
     ),
-    // The write fence does not block changes during a state snapshot.
+    // Writes are accepted during a state snapshot, although its write fence should block them.
     patch(
         "writes-behind-the-fence",
         "crates/core/src/state_machine/apply.rs",
@@ -334,7 +338,7 @@ const PATCHES: &[Patch] = &[
         "probe.database.digest.filter(|_| self.ledger.swapped)",
         "probe.database.digest.filter(|_| self.ledger.swapped && !PLANTED)",
     ),
-    // A node counts as updated as soon as it responds, without soaking.
+    // A node counts as updated as soon as it responds, without the observation period (soak).
     patch(
         "soak-ignored",
         "crates/core/src/host_machine/verify.rs",

@@ -1,6 +1,8 @@
-//! Lists every seeded bug with the tests that should catch it, fastest first.
+//! Lists every seeded bug with the tests that should catch it, fastest first. `cargo xtask
+//! seeded-bugs` inserts these bugs on purpose to check the test suites.
 //!
-//! The source patches are in `changes.rs` and `orders.rs`. A test checks that they match this list.
+//! `changes.rs` and `orders.rs` describe each bug and hold its source patches. A test checks that
+//! they match this list.
 
 pub struct SeededBug {
     pub name: &'static str,
@@ -20,11 +22,13 @@ pub enum Detector {
 }
 
 const SIMULATION: &[Detector] = &[Detector::Simulation];
+/// Random faults on an in-process cluster.
 const CHAOS: &[Detector] = &[Detector::Test {
     executable: "cluster",
     test: "chaos::real_time::rounds",
     variables: &[("ROUNDS", "40")],
 }];
+/// One round of faults on real daemons.
 const DAEMONS: &[Detector] = &[Detector::Test {
     executable: "e2e",
     test: "rounds::rounds",
@@ -40,6 +44,7 @@ const DAMAGE: &[Detector] = &[Detector::Test {
     test: "bit_flips::flipped_bit_is_detected_before_use",
     variables: &[],
 }];
+/// A crash just before the state machine's store is written.
 const FAIL_POINTS: &[Detector] = &[Detector::Test {
     executable: "crash",
     test: "fail_points::rolls::roll_recovers_from_each_fail_point",

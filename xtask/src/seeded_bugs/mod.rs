@@ -20,6 +20,7 @@ use crate::executables::{Build, SeedCount, build_replay, build_test, build_test_
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
 
+/// A bug counts as missed by the simulation after this many random seeds.
 const SEEDS_MAX: u64 = 6_000;
 /// Simulation seeds per process. Small batches finish quickly if a bug is caught early.
 const SEEDS_PER_BATCH: u64 = 60;
@@ -123,7 +124,8 @@ fn detect_with_simulation(
     Ok(None)
 }
 
-/// Returns true for a line such as `seed 7: I2: description`.
+/// Returns true for a line such as `seed 7: I2: description`, where `I2` names the violated
+/// invariant.
 fn is_violation(line: &str) -> bool {
     let numbered = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
     matches!(line.strip_prefix("seed ").and_then(numbered), Some(Ok(_)))

@@ -1,13 +1,15 @@
-//! Source patches for seeded bugs in operator controls (holds, windows, approvals, tokens) and in
-//! guarantees to clients.
+//! Source patches for seeded bugs, which `cargo xtask seeded-bugs` inserts on purpose to check that
+//! the tests catch them. These bugs are in operator controls (holds, update windows, approvals,
+//! tokens) and in guarantees to clients.
 //!
-//! `changes.rs` explains the format. The comment above each patch describes the incorrect behavior
-//! that it introduces.
+//! The arguments of `patch` are the bug's name, the file, the original text and its replacement.
+//! `PLANTED` is true while the bug is enabled. The comment above each patch describes the incorrect
+//! behavior that it introduces.
 
 use super::changes::{Patch, patch};
 
 pub const OPERATOR_PATCHES: &[Patch] = &[
-    // A plan updates nodes while a hold is active.
+    // A plan updates nodes while a hold (an operator's freeze on updates) is active.
     patch(
         "hold-ignored",
         "crates/core/src/state_machine/hold_gates.rs",
@@ -98,7 +100,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
         "if self.is_rollback() {\n            Vec::new()",
         "if self.is_rollback() && !PLANTED {\n            Vec::new()",
     ),
-    // Any key holder can approve a plan in a scope, even one who is not a participant.
+    // Any key holder can approve a plan in a scope (a named group of nodes), even one who is not
+    // among its approvers (participants).
     patch(
         "outsider-approves",
         "crates/core/src/state_machine/commands/plan/approve_plan.rs",

@@ -1,4 +1,5 @@
-//! Creates a copy of the workspace that contains every seeded bug.
+//! Creates a copy of the workspace that contains every seeded bug (a defect inserted on purpose to
+//! check that the tests catch it).
 //!
 //! A bug is inactive unless the `AEGIS_UPDATES_PLANTED` environment variable names it, so one build
 //! serves all bugs. The copy has its own target directory, which keeps the bugs out of every other
@@ -38,6 +39,7 @@ pub fn create(workspace: &Path, parent: &Path) -> Result<PathBuf, Failure> {
         "-z",
     ]);
     let files = capture_stdout(list.current_dir(workspace))?;
+    // A patched file must also be recompiled when the patch definitions change.
     let mtime_of = |name| modified(&workspace.join(file!()).with_file_name(name));
     let patches_mtime = mtime_of("changes.rs")?.max(mtime_of("orders.rs")?);
     for file in files.split('\0').filter(|file| !file.is_empty()) {

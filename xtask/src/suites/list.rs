@@ -1,12 +1,12 @@
-//! The suites that `cargo xtask suites` can run. CI runs at most a short version of each.
+//! The long-running test suites that `cargo xtask suites` can run. CI runs at most a short version
+//! of each.
 
 /// One long-running test in a test binary.
 pub struct Suite {
     pub name: &'static str,
     pub executable: &'static str,
     pub test: &'static str,
-    /// Environment variables for a full run, such as every fail point of a sweep. Command-line
-    /// flags override them.
+    /// Environment variables for a full run. Command-line flags override them.
     pub variables: &'static [(&'static str, &'static str)],
     pub build_kind: BuildKind,
 }
@@ -20,11 +20,14 @@ pub enum BuildKind {
     Replay,
 }
 
+/// Crash at every fail point (a labelled place in the code) instead of a sample.
 const ALL_LABELS: &[(&str, &str)] = &[("LABELS", "all")];
 /// Random requests per API operation, in addition to those derived from the OpenAPI description.
 const MANY_EXAMPLES: &[(&str, &str)] = &[("EXAMPLES", "100")];
+/// Inject a fault at every system call instead of a sample.
 const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 
+/// The arguments of `suite` are its name, the test binary, the test and the environment variables.
 pub const SUITES: &[Suite] = &[
     suite("simulation", "simulation", "seeds", &[]),
     Suite {

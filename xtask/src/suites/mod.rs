@@ -1,8 +1,9 @@
 //! `cargo xtask suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release]
-//! [SUITE …]`: runs the suites for longer than CI does.
+//! [SUITE …]`: runs the simulation, fault injection and fuzz suites for longer than CI does.
+//! `--cuts` is the number of power cuts, and `--from` the first seed or round.
 //!
-//! Prints a table of runs, violations, injected faults and coverage. The table is informational:
-//! each suite's exit status decides whether it passed.
+//! Prints a table of runs, invariant violations, injected faults and coverage. The table is
+//! informational: each suite's exit status decides whether it passed.
 
 mod list;
 mod table;

@@ -1,6 +1,8 @@
-//! Parses the summary line that each suite prints, and formats the results as a table.
+//! Parses the summary line that each test suite prints, and formats the results as the table of
+//! `cargo xtask suites`.
 //!
-//! The line has the form `net NAME: runs=N violations=V … faults: kind=n …; covered: …`.
+//! The line has the form `net NAME: runs=N violations=V … faults: kind=n …; covered: …`. `net` is a
+//! fixed prefix, and `NAME` is the suite.
 
 /// The result of one suite.
 #[derive(Debug, Default, PartialEq)]

@@ -75,6 +75,7 @@ impl Browser {
         Ok(response?.json()["value"].take())
     }
 
+    /// Sends a WebDriver command to the session and returns its value.
     async fn command(&self, what: &str, body: Value) -> Value {
         let path = format!("/session/{}{what}", self.session);
         self.post(&path, &body).await.unwrap()
@@ -90,6 +91,7 @@ impl Browser {
             let done = self
                 .command(&format!("/element/{id}/{action}"), body.clone())
                 .await;
+            // WebDriver returns `null` on success.
             done.is_null().then_some(())
         })
         .await;

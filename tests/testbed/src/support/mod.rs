@@ -18,6 +18,6 @@ pub fn profile_directory() -> std::path::PathBuf {
     let test = std::env::current_exe().expect("the test binary has a path");
     test.ancestors()
         .nth(2)
-        .expect("it is in target/PROFILE/deps")
+        .expect("the test binary is in target/PROFILE/deps")
         .to_owned()
 }

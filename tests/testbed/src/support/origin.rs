@@ -125,6 +125,7 @@ impl Drop for Origin {
     }
 }
 
+/// Reads one request, records it, and responds according to the file's `Mode`.
 async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
     let mut first = String::new();
@@ -209,6 +210,7 @@ fn range_start(head: &str) -> usize {
     from.unwrap_or(0)
 }
 
+/// Announces the file from `offset` to its end, but sends at most `length` bytes and disconnects.
 async fn send_part(
     stream: &mut TcpStream,
     bytes: &[u8],

@@ -80,7 +80,7 @@ pub fn reference_node() -> PathBuf {
     let profile = test_binary
         .parent()
         .and_then(Path::parent)
-        .expect("test binaries are two levels below the profile directory");
+        .expect("the test binary is in target/PROFILE/deps");
     let path = profile.join("examples/reference-node");
     assert!(
         path.exists(),

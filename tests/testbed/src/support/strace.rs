@@ -48,6 +48,7 @@ impl Strace {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
+        // `strace` either reports on stderr that it has attached, or exits.
         let attached = wait_for(ATTACH_TIMEOUT, "strace is attached", async || {
             if fs::read_to_string(&stderr_path)
                 .unwrap_or_default()
@@ -63,6 +64,7 @@ impl Strace {
                 log: log.to_owned(),
             })
         } else {
+            // `xtask/src/counts.rs` matches "leave to" (permission) to allow this skip in CI.
             println!(
                 "skipped: needs leave to trace: {}",
                 fs::read_to_string(&stderr_path).unwrap()

@@ -1,5 +1,7 @@
-//! Tests that the testbed's load balancer follows each daemon's `/ready`, closes connections to
-//! drained backends and hides no failures. Also tests that `read_back` detects lost writes.
+//! Tests the testbed's load balancer with three stand-in databases and fake daemons. The balancer
+//! must route to a database (keep it in rotation) according to its daemon's `/ready`, close
+//! connections to drained backends and hide no failures. Also tests that `read_back` detects lost
+//! writes.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::support::http;
@@ -51,6 +53,7 @@ async fn daemon_death_does_not_change_rotation() {
         "a drained node receives no writes"
     );
 
+    // Stopping n3's database still removes it from rotation.
     nodes.pop().unwrap().stop().await;
     wait_for_rotation(&["n2"]).await;
     for node in nodes {
@@ -68,7 +71,7 @@ async fn failed_request_is_not_retried() {
     fixture.setups[1].set_fault("lying-health").await;
     let log = load_for(&balancer, fixture.clock, 200).await;
     let failed = failures(&log);
-    assert!(!failed.is_empty(), "writes on the lying node fail");
+    assert!(!failed.is_empty(), "writes to n2 must fail");
     assert!(
         failed
             .iter()
@@ -126,6 +129,7 @@ async fn read_back_detects_lost_writes() {
         .filter(|write| write.backend == "n3")
         .count();
     assert!(on_third > 0);
+    // Restart n3 without its data.
     nodes.pop().unwrap().stop().await;
     std::fs::remove_file(fixture.setups[2].data_dir.join("data.log")).unwrap();
     nodes.push(fixture.setups[2].start_healthy(&fixture.old.path).await);

@@ -161,7 +161,7 @@ pub fn load_config(balancer: &Balancer) -> load::LoadConfig {
 /// Runs the load until at least `count` requests have finished.
 pub async fn load_for(balancer: &Balancer, clock: Clock, count: usize) -> Log {
     let load = Load::start(&load_config(balancer), clock);
-    wait_until(NODE_TIMEOUT, "the load sent enough", || async {
+    wait_until(NODE_TIMEOUT, "enough requests have finished", || async {
         load.sent() >= count
     })
     .await;

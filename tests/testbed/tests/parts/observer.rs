@@ -1,5 +1,6 @@
-//! Tests that the observer records process starts and exits, health, and the digest of the running
-//! binary.
+//! Tests the testbed's observer, which polls the process list and each database's health endpoint.
+//! It must record process starts and exits, health, and the digest of the running binary. The tests
+//! run a reference node (the stand-in database) without a daemon.
 
 use std::path::Path;
 
@@ -60,7 +61,7 @@ async fn records_starts_exits_digests_and_health() {
     // The kernel truncates the start time to a clock tick of 10 ms, so allow two ticks.
     assert!(
         first.started_at_ms + 20 >= began_ms,
-        "{first:?} began at {began_ms}"
+        "{first:?} must not start before the test, at {began_ms}"
     );
     assert!(first.ended_at_ms.unwrap() > first.started_at_ms);
     assert_eq!(observed.starts("n1", began_ms - 20), 1);

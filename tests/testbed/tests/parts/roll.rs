@@ -1,6 +1,7 @@
-//! Performs a whole rolling update without daemons and checks the testbed's report. One test drains
-//! each node (takes it out of the load balancer's rotation) before its restart, and the other does
-//! not.
+//! Tests the testbed's report by performing a rolling update of three stand-in databases under
+//! client load, without daemons. One test drains each node (takes it out of the load balancer's
+//! rotation) before its restart, and expects no failed requests. The other does not, and expects
+//! the report to show the failures.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use aegis_updates_testbed::{report, scenario_result, verdict};
 
 use crate::fixture::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
-/// Updates every node to the new release. Each node is drained first only if `drained` is set.
+/// Updates every node to the new release. Each node is drained first only if `should_drain` is set.
 async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
     let daemons = three_fake_daemons().await;
     let mut nodes = fixture.start_all().await;
@@ -29,7 +30,10 @@ async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
     let from_ms = fixture.clock.now_ms();
     let config = load_config(&balancer);
     let load = Load::start(&config, fixture.clock);
-    wait_until(NODE_TIMEOUT, "the load runs", || async { load.sent() > 20 }).await;
+    wait_until(NODE_TIMEOUT, "the load has started", || async {
+        load.sent() > 20
+    })
+    .await;
     let mut roll = Roll {
         fixture,
         daemons,
@@ -41,8 +45,9 @@ async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
     for index in [1, 2, 0] {
         roll.update(index, &mut nodes, &load, drained).await;
     }
+    // Keep the load running past the last update, then collect the results.
     let before = load.sent();
-    wait_until(NODE_TIMEOUT, "the load went on", || async {
+    wait_until(NODE_TIMEOUT, "100 more requests have finished", || async {
         load.sent() > before + 100
     })
     .await;
@@ -70,6 +75,7 @@ async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
     }
 }
 
+/// A rolling update in progress. `facts` holds the step events that real daemons would record.
 struct Roll<'a> {
     fixture: &'a Fixture,
     daemons: Vec<FakeDaemon>,
@@ -122,7 +128,7 @@ impl<'a> Roll<'a> {
         // down at once.
         wait_for_version(&self.observer, &setup.id, "1.1.0").await;
         self.daemons[index].set_status(200);
-        wait_until(NODE_TIMEOUT, "it is back in rotation", || async {
+        wait_until(NODE_TIMEOUT, "the node is back in rotation", || async {
             self.in_rotation(&setup.id)
         })
         .await;

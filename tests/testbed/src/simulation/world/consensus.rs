@@ -1,5 +1,9 @@
-//! Drives the model Raft log in `log`: elects leaders, appends and commits entries, and applies
-//! them on each member. It makes no decisions about plans.
+//! Simulates Raft consensus for the deterministic simulation (`World`): elects leaders, appends and
+//! commits entries in the model log, and applies them on each member.
+//!
+//! Each committed entry also goes to the oracle, the checker that tests the invariants on its own
+//! copy of the cluster state. A leader starts its term with an `OpenTerm` command. It then proposes
+//! periodic ticks, which advance the replicated clock and report how slow commits are.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::MemberId;
@@ -32,6 +36,7 @@ impl World {
         match leader.filter(|_| self.log.has_quorum(&reached)) {
             Some(leader) => {
                 self.log.acknowledged_ms = self.now;
+                // Tell the oracle how long the quorum was recently lost, if at all.
                 self.oracle.times.gap_ms = self.truth.record_quorum(self.now);
                 let now = self.now;
                 if let Some(lead) = &mut self.member_mut(leader).leader_state {
@@ -129,6 +134,7 @@ impl World {
             self.notify_oracle(position, &entry);
         }
         for member in reached {
+            // A follower that is not lagging receives the entries in 80% of the steps.
             let delivered = *member == leader || (!self.lags(*member) && self.random.percent(80));
             if delivered && self.member(*member).applied < self.log.len() {
                 self.deliver(*member);
@@ -154,8 +160,9 @@ impl World {
         self.now < self.member(member).lags_until_ms
     }
 
-    /// Applies all outstanding committed entries to a member's state. Then notifies its agent, and
-    /// does the member's part in any state snapshot.
+    /// Applies all outstanding committed entries to a member's state and notifies its agent (the
+    /// loop that manages the local database). If a state snapshot has begun, the member also backs
+    /// up its database and approves the snapshot.
     fn deliver(&mut self, id: MemberId) {
         let length = self.log.len();
         self.log.mark_stored(id, length);
@@ -188,14 +195,15 @@ impl World {
                     (member.elected, member.elected_before) = (None, None);
                 }
             }
+            // If this entry began a state snapshot, compute the digest that the member will sign.
             if let Some(id) = snapshots::fenced_at(&member.state, position.index) {
                 snapshot_digests
                     .extend(managed_state::digest(&member.state).map(|digest| (id, digest)));
             }
             member.applied += 1;
             (member.applied_ms, member.stamped_ms) = (now, now);
-            // If this is the leader's own clock tick, record its delay. The next tick reports that
-            // delay unless this one already did.
+            // If this is the leader's own tick, record its total delay. The next tick reports that
+            // delay, unless this one already reported nearly all of it.
             if let (Some(ticket), Some(lead)) = (entry.proposal_id, &mut member.leader_state) {
                 lead.in_flight.remove(&ticket);
                 if let Some(tick) = lead.tick.take_if(|tick| tick.proposal_id == ticket) {
@@ -225,7 +233,7 @@ impl World {
     }
 
     /// Appends a command on a member that believes it is the leader. The entry may never be
-    /// committed. Returns `None` if the member does not lead or has not opened its term.
+    /// committed. Returns `None` if the member does not lead or has not yet applied its `OpenTerm`.
     pub fn append(
         &mut self,
         id: MemberId,
@@ -282,6 +290,7 @@ impl World {
             payload: Payload::Submission(Box::new(submission)),
             proposal_id: Some(ticket),
         };
+        // Choose the commit latency in milliseconds. An injected fault makes it much longer.
         let slow = self.now < self.slow_commits_until_ms;
         let delay = if slow {
             self.random.between(200, 2_500)

@@ -1,7 +1,9 @@
-//! Models the steps of a plan with data checks, and checks the `data` invariant.
+//! Simulates the data checks that an update plan can request, and checks the invariant named
+//! `data`.
 //!
-//! Such a plan stops a database only while the writes replicated to it are being stored for replay.
-//! It returns the node to rotation only after its data is compared and those writes are replayed.
+//! The invariant has two parts. A database is stopped only while the writes replicated to it are
+//! being stored for replay. Its node receives client traffic again (returns to rotation) only after
+//! its data is compared and those writes are replayed.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::host_machine::{
@@ -22,7 +24,9 @@ impl World {
         let host = &mut self.member_mut(id).host;
         let mut outcome = DataOutcome::default();
         match effect {
+            // A trial run on a copy of the data changes nothing on the host.
             DataEffect::Rehearse(_) => {}
+            // Starts storing replicated writes, and marks the data as not yet compared.
             DataEffect::Protect(_) => {
                 host.data_checks = DataChecks {
                     holds_writes: true,
@@ -48,6 +52,7 @@ impl World {
     /// exempt.
     pub(super) fn check_data_invariant(&mut self, id: MemberId, is_stop: bool) {
         let member = self.member(id);
+        // The ledger is the host's durable record of the update in progress.
         let ledger = &member.agent.disk;
         let is_checked = ledger
             .work
@@ -61,6 +66,8 @@ impl World {
             Some(Step::Restarting) if is_stop && !checks.holds_writes => {
                 Some("is stopped while no writes are stored")
             }
+            // These steps follow the restart. The default `DataChecks` means that nothing is
+            // pending.
             Some(Step::Verifying | Step::Rejoining | Step::Soaking)
                 if !is_stop && member.host.ready && *checks != DataChecks::default() =>
             {

@@ -1,4 +1,6 @@
-//! Models the start and exit of database processes, and the supervisor that restarts them.
+//! Simulates the start and exit of database processes, and the supervisor that restarts them. Each
+//! start is checked against invariants I5 and I21 of `docs/internals/invariants.md`. `self.truth`
+//! records what really happened, and any violations.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
@@ -47,6 +49,8 @@ impl World {
     /// already happened. Otherwise a rollback would be impossible (invariant I21).
     fn check_data_before_start(&mut self, id: MemberId, digest: Digest, format_before: u8) {
         let member = self.member(id);
+        // Only an update or rollback that is cleared to restart the database (is past its commit
+        // point) is checked.
         let Some(work) = member
             .agent
             .disk
@@ -58,8 +62,9 @@ impl World {
         };
         let (host, intent) = (&member.host, &work.intent);
         let mut copies = host.copies.iter().map(|copy| copy.binary);
-        // After a failed rollback the release is still the last binary that served, but the data
-        // belongs to another binary.
+        // Returns whether the data of the binary that a rollback would restore has been copied.
+        // After a failed rollback, that binary can be the release itself. Then either the start
+        // must leave the data format unchanged, or another binary's copy must exist.
         let mut has_copy = |previous_binary: Digest| {
             if previous_binary == digest {
                 format_before == host.data_format
@@ -69,12 +74,14 @@ impl World {
             }
         };
         let result = match &intent.goal {
+            // This start does not run the plan's target binary.
             goal if goal
                 .target_binary()
                 .is_none_or(|wanted| wanted.digest != digest) =>
             {
                 Ok(())
             }
+            // A restored backup must be in a format that the binary can read.
             _ if intent.backup_to_restore.is_some() => reversibility::check_data_format(
                 self.config.catalog[&digest].data_format,
                 host.data_format,
@@ -91,7 +98,8 @@ impl World {
         self.truth.record_check("I21", id, result);
     }
 
-    /// Ends the process numbered `run`, if it is still running, and schedules a restart.
+    /// Ends the process whose per-host start number is `run`, if it is still running, and schedules
+    /// a restart.
     pub fn handle_database_exit(&mut self, id: MemberId, run: u64) {
         let now = self.now;
         let at = self.index_of(id);

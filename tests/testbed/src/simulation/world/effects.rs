@@ -1,13 +1,16 @@
-//! Models the agent's effects (operations such as stage, swap and stop) on a host: their duration,
-//! their changes and their results. It also checks the invariants that concern them, by the numbers
-//! in `docs/internals/invariants.md`.
+//! Simulates the effects (operations such as download, swap and stop) that a daemon's agent runs on
+//! its host: their duration, their changes and their results. It also checks the related
+//! invariants, which `docs/internals/invariants.md` lists by number or name. `self.truth` records
+//! what really happened, and any violations.
 //!
-//! An effect is started, applied and finished in three separate events. A crash can therefore come
-//! before it is applied, come after it, or leave it running.
+//! An effect is started, applied and finished in three separate events. A daemon crash can
+//! therefore come before it is applied, come after it, or leave it running as an orphan.
+//! `incarnation` counts the daemon's starts, and identifies the one that began the effect.
 //!
 //! `agent.disk` is the host's durable record of its progress. It holds the intent (the leader's
-//! current instruction) and that intent's number, the generation. A permit is a short lease from
-//! the leader for one disruptive step.
+//! current instruction) and that intent's number, the generation. Its `recovery` field is set while
+//! the host acts without a quorum. A permit is a short lease from the leader for one disruptive
+//! step.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
@@ -23,8 +26,7 @@ use super::{Event, World};
 use crate::simulation::invariants::{hosts, permits, reversibility};
 
 impl World {
-    /// Starts the effect `what`, whose ID is `act`, and schedules the moment at which it is
-    /// applied.
+    /// Starts an effect and schedules the moment at which it is applied.
     pub fn start_effect(&mut self, id: MemberId, act: u64, what: Effect) {
         let (now, name) = (self.now, self.member(id).name.clone());
         self.trace
@@ -62,8 +64,8 @@ impl World {
         );
     }
 
-    /// Checks that a node granted a rollback for being unhealthy is drained only while its host's
-    /// probe still shows that.
+    /// If a node is rolled back for being unhealthy, checks that it is drained only while its
+    /// host's health probe still shows that.
     fn check_still_unhealthy(&mut self, id: MemberId, act: &Effect) {
         let member = self.member(id);
         let disk = &member.agent.disk;
@@ -236,6 +238,8 @@ impl World {
         }
     }
 
+    /// Places a copy of the binary next to the install path. Checks that it does not come from an
+    /// unverified download (I6).
     fn prepare(
         &mut self,
         id: MemberId,
@@ -260,6 +264,8 @@ impl World {
         require(is_available, "nothing to prepare from")
     }
 
+    /// Downloads and verifies a release. Fails if the download server (the origin) is down, and
+    /// occasionally with a corrupt download while faults are being injected.
     fn stage(
         &mut self,
         id: MemberId,
@@ -317,6 +323,7 @@ impl World {
             ));
         }
         host.installed = Some(digest);
+        // If a copy of this binary's data exists, it must be restored before the binary starts.
         let awaits_data = host.copies.iter().any(|copy| copy.binary == digest);
         host.locked = locked || (awaits_data && not_after_ms.is_some());
         host.prepared = None;
@@ -326,6 +333,8 @@ impl World {
             .record(now, format_args!("{name} swapped to {}", digest.short()));
         let isolated = self.member(id).agent.disk.recovery.is_some();
         self.truth.record_swap(id, generation, digest, isolated);
+        // With an irreversible release, check that a rollback installs only a binary that can read
+        // the current data format (I21).
         let member = self.member(id);
         let is_rollback =
             isolated
@@ -419,6 +428,8 @@ impl World {
         self.truth.record_check("answers", id, result);
     }
 
+    /// Stops the database, after checking that it was drained and that the target binary is
+    /// installed. While faults are being injected, the process occasionally ignores the signal.
     fn stop(
         &mut self,
         id: MemberId,
@@ -458,10 +469,12 @@ impl World {
         self.truth
             .record_effect_traffic(id, &self.members, now, true);
         self.schedule(now + duration_ms, Event::DatabaseExits { member: id, run });
+        // The effect completes just after the process exits.
         *ends_ms = now + duration_ms + 5;
         Ok(EffectOutput::Nothing)
     }
 
+    /// Copies or restores the data if the effect requests it, then starts the installed binary.
     fn start(&mut self, id: MemberId, act: &Effect) -> Result<EffectOutput, Failure> {
         let Effect::Start {
             digest,
@@ -481,6 +494,7 @@ impl World {
         let host = &mut self.member_mut(id).host;
         if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
             require(!fails, "its backup was not restored")?;
+            // A simulated backup is named `form-N`, where N is its data format.
             host.data_format = restore.backup.trim_start_matches("form-").parse().unwrap();
             let lost = std::mem::take(&mut host.writes);
             self.check_lost_writes(id, lost);
@@ -525,6 +539,7 @@ const fn duration_ms(act: &Effect) -> (u64, u64) {
     }
 }
 
+/// Succeeds if `condition` holds, and otherwise returns a permanent failure.
 fn require(condition: bool, error: &str) -> Result<EffectOutput, Failure> {
     if condition {
         Ok(EffectOutput::Nothing)

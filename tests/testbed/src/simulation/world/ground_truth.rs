@@ -1,10 +1,11 @@
-//! Records what actually happened on each host, in virtual time: when its database served, what
-//! stopped it and which effects (operations on the host) ran. The code under test cannot see this.
-//! It supports the invariants that cannot be checked from the log, which are numbered as in
+//! Records what actually happened on each simulated host: when its database served, what stopped it
+//! and which effects (operations on the host) ran. The code under test cannot see this. It supports
+//! the invariants that cannot be checked from the Raft log, which are numbered as in
 //! `docs/internals/invariants.md`.
 //!
 //! A generation is the per-node counter that identifies one instruction from the leader. The soak
-//! is the period in which an updated node is observed before it counts as done.
+//! is the period in which an updated node is observed before it counts as done. A database is in
+//! rotation while load balancers send it traffic.
 
 use std::collections::BTreeMap;
 
@@ -68,7 +69,8 @@ pub struct GroundTruth {
     pub hosts: BTreeMap<MemberId, HostHistory>,
     /// The largest set of hosts that plans had down at the same time.
     pub peak_down: Vec<MemberId>,
-    /// Violations that the oracle has not collected yet, as (invariant, detail).
+    /// Violations that the oracle (the simulation's invariant checker) has not collected yet, as
+    /// (invariant, detail).
     pub violations: Vec<(&'static str, String)>,
     /// When the voters last had a quorum.
     quorum_ms: u64,
@@ -101,6 +103,8 @@ impl GroundTruth {
         recent.map(|(gap_ms, _)| *gap_ms).max().unwrap_or(0)
     }
 
+    /// Records a health probe. An unhealthy result clears `hook_failed`, because an unhealthy
+    /// database may be stopped despite a failed hook.
     pub fn record_probe(&mut self, id: MemberId, healthy: bool) {
         let host = self.host(id);
         host.healthy_at_last_probe = healthy;
@@ -170,6 +174,8 @@ impl GroundTruth {
         self.update_down_by_plan(id, members, now_ms, (out_of_rotation, served));
     }
 
+    /// Updates whether the host counts as taken down by a plan. It counts only if its database was
+    /// healthy when it left rotation.
     fn update_down_by_plan(
         &mut self,
         id: MemberId,

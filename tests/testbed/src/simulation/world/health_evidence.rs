@@ -1,6 +1,6 @@
-//! Models second-hand health information: what the leader has received about each database, and
+//! Simulates second-hand health information: what the leader has received about each database, and
 //! when a database's peers last saw it. Checks that leaders and hosts draw only justified
-//! conclusions from it.
+//! conclusions from it. Violations are recorded under the name `hearsay`.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,8 @@ impl World {
             .collect()
     }
 
-    /// Returns whether the host's current work relies on its peers' reports as proof of rejoining.
+    /// Returns whether the host's current update uses its peers' reports as proof that the
+    /// restarted database has rejoined them.
     pub fn relies_on_peers(&self, id: MemberId) -> bool {
         let machine = self.member(id).agent.machine.as_ref();
         let work = machine.and_then(|machine| machine.ledger.work.as_ref());

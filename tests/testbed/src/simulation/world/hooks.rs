@@ -1,5 +1,10 @@
-//! Models the commands configured on a host: the plan's hooks, which run before and after the
-//! restart, and the checks that run after the soak (the observation period that ends an update).
+//! Simulates the commands that an operator configures on a host: the plan's hooks, which run before
+//! and after the restart, and the checks that run after the soak (the observation period that ends
+//! an update).
+//!
+//! They fail at random during the fault phase, the first part of a simulation run. Each outcome is
+//! stored in `self.truth` with the generation (the number of the leader's current instruction), so
+//! that the invariant checks can compare it with what the host does next.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::fleet::intent::Goal;
@@ -20,6 +25,7 @@ impl World {
         let fails = !hooks.is_empty() && self.in_fault_phase() && self.actor_random.percent(4);
         let generation = self.member(id).agent.disk.newest_generation;
         let is_healthy = self.member(id).host.is_healthy(self.now);
+        // A failed hook forbids stopping the database only if the database is healthy.
         self.truth.host(id).hook_failed = (fails && is_healthy).then_some(generation);
         if !fails {
             return Ok(EffectOutput::Nothing);
@@ -37,11 +43,13 @@ impl World {
     ) -> Result<EffectOutput, Failure> {
         self.check_hook_list(id, hooks);
         let fails_once = self.in_fault_phase() && self.random.percent(20);
+        // A one-off problem is equally likely to be a failure or a missing result.
         let transient = match (self.random.percent(50), fails_once) {
             (_, false) => CheckOutcome::Passed,
             (true, true) => CheckOutcome::Failed,
             (false, true) => CheckOutcome::NoResult,
         };
+        // The run's configuration can fix the verdict on one host until a given time.
         let persistent = self
             .config
             .failing_check

@@ -1,5 +1,5 @@
-//! Models one machine: its binaries and data, its database process, and how each release behaves
-//! when it runs. It has no knowledge of plan logic or the Raft log.
+//! Models one machine in the simulation: its binaries and data, its database process, and how each
+//! release behaves when it runs. It has no knowledge of plan logic or the Raft log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,6 +31,7 @@ pub enum Behaviour {
 
 /// How long a good release takes to pass its first health check.
 const WARM_UP_MS: u64 = 300;
+/// How long a `CrashesAtStart` release runs before it exits.
 const CRASH_MS: u64 = 100;
 
 #[derive(Debug, Clone)]
@@ -52,7 +53,7 @@ impl Release {
     }
 }
 
-/// Every release that exists in this world, by digest.
+/// Every release in the simulation run, by digest.
 pub type Catalog = BTreeMap<Digest, Release>;
 
 #[derive(Debug, Clone)]
@@ -150,7 +151,7 @@ pub struct Host {
     pub process: Option<Process>,
     /// What `/ready` reports to load balancers.
     pub ready: bool,
-    /// The adapter has told the database to drain.
+    /// The daemon has told the database to stop accepting clients.
     pub drained: bool,
     /// The supervisor restarts the database if it exits.
     pub supervised: bool,
@@ -230,6 +231,7 @@ impl Host {
         let release = catalog.get(&self.installed?)?;
         self.start_count += 1;
         self.supervised = true;
+        // A binary cannot read data in a newer format.
         let behaviour = if release.data_format < self.data_format {
             Behaviour::CrashesAtStart
         } else {
@@ -248,9 +250,11 @@ impl Host {
         Some(self.process.insert(process))
     }
 
-    /// Prepares the data for a planned start of the binary `digest`. Makes the requested `copy`,
-    /// retaining at most two. Without one, restores that binary's copy if it starts with its
-    /// earlier settings. Returns the number of writes lost.
+    /// Prepares the data directory for a planned start of the binary `digest`, and returns the
+    /// number of writes lost.
+    ///
+    /// If `copy` is set, saves a copy of the data. Otherwise, if this is a rollback
+    /// (`LaunchConfig::Previous`), restores that binary's copy.
     pub fn prepare_data(
         &mut self,
         digest: Digest,
@@ -266,6 +270,7 @@ impl Host {
             }) => {
                 let is_known = |saved: &DataDirCopy| saved.plan == plan && saved.binary == of;
                 if !self.copies.iter().any(is_known) {
+                    // Keep one copy per binary, and at most two including the new one.
                     self.copies.retain(|saved| saved.binary != of);
                     let surplus = self.copies.len().saturating_sub(1);
                     self.copies.drain(..surplus);

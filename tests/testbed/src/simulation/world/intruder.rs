@@ -1,5 +1,6 @@
-//! Exercises invariant I23 (unauthorized commands change nothing, and secrets never leak). A model
-//! actor replays commands under the wrong identity and submits URLs that contain a secret.
+//! A simulated intruder, which exercises invariant I23: unauthorized commands change nothing, and
+//! secrets never leak. It replays commands under the wrong identity and submits URLs that contain a
+//! secret. The checks are in `invariants::authorization`.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::plans::spec::{Release, Spec};
@@ -55,6 +56,7 @@ impl World {
         }
     }
 
+    /// Submits a settings change or a plan whose URL has `SECRET` as its password or in its query.
     fn submit_url_with_secret(&mut self) {
         let url = if self.actor_random.percent(50) {
             format!("http://me:{SECRET}@origin/{{version}}")

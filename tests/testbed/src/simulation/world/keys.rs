@@ -15,7 +15,7 @@ pub fn signature(who: &str, text: &str) -> Base64 {
     pair(who).sign(text.as_bytes()).as_ref().to_vec().into()
 }
 
-/// Returns the statement to sign for replacing an administrator immediately.
+/// Returns the text to sign in order to replace the administrator `old` with `new` immediately.
 pub fn replacement(state: &State, old: &str, new: &str) -> String {
     let cluster = state.head.cluster.as_ref();
     let cluster = cluster.map_or("", |cluster| &cluster.id);
@@ -25,5 +25,5 @@ pub fn replacement(state: &State, old: &str, new: &str) -> String {
 fn pair(who: &str) -> Ed25519KeyPair {
     // Any 32 bytes are a valid Ed25519 seed.
     Ed25519KeyPair::from_seed_unchecked(Digest::of(who.as_bytes()).as_bytes())
-        .unwrap_or_else(|_| unreachable!("it is a key"))
+        .unwrap_or_else(|_| unreachable!("the seed has 32 bytes"))
 }

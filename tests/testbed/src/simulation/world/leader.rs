@@ -1,7 +1,10 @@
-//! Models the leader's loop around the real `decide`. It builds the cluster view, proposes
-//! decisions and clock ticks, hands off leadership and carries out membership changes. It also
-//! evaluates requests for permits (a host's short leases to drain or restart), and checks each
-//! decision against the invariants.
+//! Simulates the leader's loop around the real `decide`, the function that chooses the next step of
+//! a rolling update. The loop builds the cluster view, proposes decisions and clock ticks,
+//! transfers leadership and carries out membership changes. It also evaluates requests for permits
+//! (a host's short leases to drain or restart).
+//!
+//! Each decision is checked against the invariants in `docs/internals/invariants.md`. Violations go
+//! to `self.oracle`.
 
 use std::collections::BTreeMap;
 
@@ -40,9 +43,11 @@ impl World {
         lead.in_flight
             .retain(|_, sent_ms| now - *sent_ms < PROPOSAL_TIMEOUT_MS);
         let head = &member.state.head;
+        // Wait until the first entry of this term is applied.
         if head.term.number != lead.term || head.term.leader != Some(id) {
             return;
         }
+        // A new leader must commit `OpenTerm` before any other command.
         if !head.term.opened {
             if lead.in_flight.is_empty() {
                 // `OpenTerm` reports the longest gap since the last proposed entry. Each election
@@ -56,12 +61,14 @@ impl World {
             }
             return;
         }
+        // Periodic duties.
         self.probe_unreachable(id);
         self.tick(id);
         self.change_membership(id);
         if self.poll_handoff(id) {
             return;
         }
+        // Make one decision at a time.
         let in_flight = self.members[at]
             .leader_state
             .as_ref()
@@ -73,6 +80,8 @@ impl World {
         let decision = decide(&self.members[at].state, &view);
         let has_several_plans = self.members[at].state.active_plans().count() > 1;
         self.coverage.concurrent_plan_steps += u64::from(has_several_plans);
+        // Check that the rollback of an unhealthy node does not wait for the limit on unavailable
+        // nodes (I11), and that the decision agrees with the evidence about lost databases.
         let result = convergence::check_slot_waits(&self.members[at].state, &view, &decision.waits);
         if let Err(detail) = result {
             self.oracle.record_violation("I11", detail);
@@ -87,6 +96,7 @@ impl World {
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
         self.coverage.record_blocked_gates(gates, has_several_plans);
         self.waits = decision.waits;
+        // Carry out the decision.
         if let Some(command) = decision.proposal {
             if let Command::Grant(grant) = &command
                 && grant.purpose == Purpose::Update
@@ -114,6 +124,7 @@ impl World {
             let node = state.node_of_member(**voter);
             node.is_none_or(|node| node.name != *candidate && node.slot.is_none())
         };
+        // The extra 200 ms is a tolerance on the product's limit.
         let responded_recently = |voter: &&MemberId| {
             **voter == id
                 || self.now - self.last_response_ms(id, **voter) <= QUORUM_ACK_AGE_MAX.0 + 200
@@ -248,6 +259,8 @@ impl World {
                 .newest
                 .as_ref()
                 .is_none_or(|(at, _)| now - at > HEALTH_AGE_MAX.0);
+            // Probe at most once a second, and only after hosts have had time to send this leader a
+            // sample.
             let due = known.probed.is_none_or(|(at, _)| now - at > 1_000);
             if is_unreachable && due && now - lead.since_ms > HEALTH_AGE_MAX.0 {
                 known.probed = Some((now, serves));

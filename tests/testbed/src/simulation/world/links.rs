@@ -1,4 +1,5 @@
-//! The model network: which hosts can send messages to which. A link can be cut in one direction.
+//! The simulation's network: which hosts can send messages to which. A link can be cut in one
+//! direction.
 
 use std::collections::BTreeSet;
 

@@ -1,5 +1,5 @@
-//! An abstract model of Raft: one committed log, one leader per term, and uncommitted entries that
-//! may be lost when the leader changes. It does not interpret commands.
+//! The simulation's abstract model of Raft: one committed log, one leader per term, and uncommitted
+//! entries that may be lost when the leader changes. It does not interpret commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,6 +19,7 @@ pub enum Payload {
         /// Whether this is the intermediate (joint) configuration of a membership change.
         joint: bool,
     },
+    /// A command for the state machine, with its author and timestamps.
     Submission(Box<Submission>),
 }
 
@@ -103,8 +104,8 @@ impl Log {
         self.pending.push(Pending { entry, ready_ms });
     }
 
-    /// Commits the entries that are ready, if `reached` is a quorum, and returns their number. The
-    /// leader and a random set of members that includes a majority store them.
+    /// Commits the entries that are ready and returns their number. Does nothing unless
+    /// `reachable`, the members that the leader can reach, form a quorum.
     pub fn advance(&mut self, reached: &[MemberId], now_ms: u64, random: &mut Random) -> usize {
         let Some(leader) = self.leader else { return 0 };
         if !self.has_quorum(reached) {
@@ -125,6 +126,8 @@ impl Log {
             }
             self.committed.push(pending.entry);
         }
+        // Store the new entries on the leader, on enough random voters for a majority, and possibly
+        // on more members.
         if ready > 0 {
             let length = self.committed.len();
             self.mark_stored(leader, length);
@@ -154,8 +157,8 @@ impl Log {
         voters >= majority(self.voters.len())
     }
 
-    /// Returns whether `reached` can elect the candidate: it is a voter with every committed entry,
-    /// and they form a majority.
+    /// Returns whether the candidate can be elected: it is a voter with every committed entry, and
+    /// the members in `reachable` form a majority.
     pub fn may_lead(&self, candidate: MemberId, reached: &[MemberId]) -> bool {
         self.voters.contains(&candidate)
             && self.stored.get(&candidate).copied().unwrap_or(0) >= self.committed.len()

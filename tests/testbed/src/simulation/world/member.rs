@@ -1,6 +1,9 @@
-//! Models one Raft member: its daemon, its clocks, its copy of the cluster state, and what it
-//! tracks while it believes that it is the leader. Its machine is modelled in `host` and its agent
-//! in `agent`.
+//! Models one Raft member in the simulation: its daemon, its clocks, its copy of the cluster state,
+//! and what it tracks while it believes that it is the leader. Its machine is modelled in `host`,
+//! and its agent (the loop that manages the database) in `agent`.
+//!
+//! A sample is the health report that each host periodically sends to the leader. A tick is the
+//! leader's periodic log entry that advances the replicated clock.
 
 use std::collections::BTreeMap;
 
@@ -42,6 +45,7 @@ pub struct Member {
     /// How often the host has booted.
     pub boot: u64,
     pub booted_ms: u64,
+    /// How far the host's wall clock is from the correct time.
     pub wall_offset_ms: i64,
     /// Earlier clock offsets, as (time of the jump, offset before it).
     pub wall_jumps: Vec<(u64, i64)>,
@@ -50,11 +54,11 @@ pub struct Member {
     pub applied: usize,
     /// When it applied its newest entry.
     pub applied_ms: u64,
-    /// When it applied or stamped its newest entry, whichever was later.
+    /// When it last applied an entry or, as leader, timestamped a new one.
     pub stamped_ms: u64,
-    /// When it received the newest proposed entry.
+    /// When it last received an entry with a command.
     pub appended: Option<Moment>,
-    /// When it received the newest blank entry (the start of a term) since that entry.
+    /// When it last received a blank entry (the start of a term), if that was after `appended`.
     pub elected: Option<Moment>,
     /// The same for the blank entry before that one.
     pub elected_before: Option<Moment>,
@@ -82,7 +86,8 @@ pub struct LeaderState {
     /// Its proposed decisions that it has not applied yet, with the time of each proposal.
     pub in_flight: BTreeMap<ProposalId, u64>,
     pub tick: Option<PendingTick>,
-    /// `None` until the term is open, because this leader must not report earlier delays.
+    /// When the next tick is due. `None` until the leader has committed its first command, because
+    /// it must not report earlier delays.
     pub tick_due_ms: Option<u64>,
     /// The delay of the previous tick, which the next tick must report.
     pub unreported_ms: u64,
@@ -188,6 +193,8 @@ impl LeaderState {
         let known = self.host_evidence.get(name).unwrap_or(&empty);
         let is_fresh = |at_ms: u64| now_ms - at_ms <= HEALTH_AGE_MAX.0;
         let last_ms = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
+        // A fresh sample shows since when the database is down. Without one, a fresh failed probe
+        // means that it has been down since the last sample or healthy probe.
         let lost_since_ms = match &known.newest {
             Some((at, sample)) if is_fresh(*at) => {
                 known.unhealthy_since_ms.filter(|_| !sample.healthy)
@@ -204,7 +211,7 @@ impl LeaderState {
         }
     }
 
-    /// Builds the view of one host that `decide` receives.
+    /// Builds the view of one host that the leader's decision function, `decide`, receives.
     pub fn host_view(&self, name: &NodeName, now_ms: u64) -> HostView {
         let empty = HostEvidence::default();
         let known = self.host_evidence.get(name).unwrap_or(&empty);

@@ -1,15 +1,16 @@
-//! The simulated world of one seed: members on a model Raft log, hosts, clocks and an event queue
-//! in virtual time.
+//! `World` is one run of the deterministic simulation: members on a model Raft log, hosts, clocks
+//! and an event queue in virtual time. A random seed determines the whole run.
 //!
-//! The code under test is real: `apply`, `decide`, `check_permit` and `advance`. This module models
-//! everything around it. `log` and `consensus` replace Raft, `leader` and `agent` replace the
-//! daemon's loops, and `host`, `database` and `effects` replace the machine. Other modules act as
-//! operators and clients.
+//! The code under test is real: `apply` (the state machine), `decide` and `check_permit` (the
+//! leader's decisions) and `advance` (a host's next step). This module models everything around it.
+//! `log` and `consensus` replace Raft, `leader` and `agent` replace the daemon's loops, and `host`,
+//! `database` and `effects` replace the machine. Other modules act as operators and clients.
 //!
 //! A run starts with a fault phase, in which faults and operator commands occur at random. After it
 //! the cluster must settle within `SETTLE_TIMEOUT_MS` (invariant I11): no plan is running and no
-//! healthy node is drained. Invariants are checked by the oracle for committed entries, and against
-//! `GroundTruth` for events on hosts.
+//! healthy node is drained. `Oracle` checks the invariants after each committed entry, and
+//! `GroundTruth` checks them on what really happens on the hosts. `docs/internals/invariants.md`
+//! lists them by number.
 
 pub mod agent;
 pub mod host;
@@ -61,11 +62,14 @@ use super::trace::Trace;
 
 /// Something that happens at a scheduled virtual time. See `World::handle`.
 pub enum Event {
+    /// One consensus step: a commit or an election.
     Raft,
     DaemonStep(MemberId),
     /// A host sends its periodic health sample to the leader.
     Sample(MemberId),
     HealthProbe(MemberId),
+    /// An effect (an operation on a host) makes its change. `incarnation` identifies the start of
+    /// the daemon that began it.
     ApplyEffect {
         member: MemberId,
         effect_id: u64,
@@ -105,6 +109,7 @@ pub enum Event {
         member: MemberId,
     },
     StartDaemon(MemberId),
+    /// A frozen daemon resumes.
     Thaw(MemberId),
     PowerCut(MemberId),
     PowerOn(MemberId),
@@ -226,6 +231,7 @@ impl World {
             if self.now > end {
                 break;
             }
+            // To save time, test for convergence only after every 16th event.
             if self.now > self.config.faults_end_ms && self.coverage.events.is_multiple_of(16) {
                 if convergence::describe_unconverged(self).is_none() {
                     let since = *settled_since.get_or_insert(self.now);
@@ -347,7 +353,9 @@ impl World {
         }
     }
 
-    /// Passes a committed entry to the oracle and acts on what it found.
+    /// Passes a committed entry to the oracle and acts on what it found. A node that was removed or
+    /// declared lost stops counting as down, a finished plan is checked, and a rejection is sent to
+    /// the host.
     fn notify_oracle(&mut self, position: Position, entry: &Entry) {
         self.coverage.entries += 1;
         let refused = self.oracle.apply_entry(
@@ -411,9 +419,10 @@ impl World {
             persistence::all_rows(before).and_then(|rows| persistence::restore(rows.into_iter()));
         match restored {
             Ok(state) if state == *before => self.members[at].state = state,
-            Ok(_) => self
-                .oracle
-                .record_violation("I14", format!("member {id}: the image is not the state")),
+            Ok(_) => self.oracle.record_violation(
+                "I14",
+                format!("member {id}: the reloaded state differs from the original"),
+            ),
             Err(error) => self
                 .oracle
                 .record_violation("I14", format!("member {id}: {error}")),

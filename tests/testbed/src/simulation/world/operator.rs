@@ -1,5 +1,8 @@
-//! Models an operator who creates and executes plans, and sometimes intervenes in them, during the
-//! fault phase. The operator acts on what a status page would show.
+//! A simulated operator who creates and executes update plans, and sometimes intervenes in them.
+//! The operator is active during the fault phase, the first part of a simulation run, and reads the
+//! committed cluster state (`self.oracle.state`) as if from a status page.
+//!
+//! Choices are random. Some use the remainder of `self.now` instead of the random generator.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -36,6 +39,7 @@ impl World {
         if let Some(plan) = state.active_plan().cloned() {
             return self.intervene(&plan);
         }
+        // Execute the newest pending plan, or occasionally cancel it.
         if let Some(pending) = state
             .plans
             .values()
@@ -56,6 +60,8 @@ impl World {
                 }),
             );
         }
+        // No plan is active or pending. Sometimes restore the last update's database backups, roll
+        // back the last plan or lift a quarantine (a ban on a release).
         let plan_count = state.plans.len();
         let last = state
             .plans
@@ -86,6 +92,7 @@ impl World {
             let command = Command::LiftQuarantine(LiftQuarantine { sha256 });
             return self.submit("unquarantine", command);
         }
+        // Otherwise roll out the next release. After the last one, sometimes do other maintenance.
         if plan_count < self.config.releases.len() {
             // Sometimes repeat the previous release, which some nodes may already run.
             let repeats_release = plan_count > 0 && self.random.percent(15);
@@ -110,6 +117,7 @@ impl World {
     /// Issues a random command for an active plan.
     fn intervene(&mut self, plan: &Plan) {
         let id = plan.id;
+        // A paused plan is resumed, repaired or cancelled.
         if let Status::Paused {
             direction: of,
             quorum_lost,
@@ -133,6 +141,7 @@ impl World {
                     );
                 }
                 45..=59 => self.retry(plan),
+                // `true` skips only a failed node.
                 60..=69 => self.skip(plan, true),
                 70..=72 => self.submit("cancel", Command::CancelPlan(CancelPlan { plan: id })),
                 _ => {}
@@ -142,9 +151,11 @@ impl World {
         if !self.config.operator_intervenes {
             return;
         }
+        // Sometimes edit the plan while hosts are still downloading the release.
         if !plan.all_staged() && self.now.is_multiple_of(3) {
             return self.edit(plan, plan.strategy.deadlines.clone());
         }
+        // The width of each range is the command's probability in percent.
         match self.random.between(0, 99) {
             0..=9 => self.submit("pause", Command::PausePlan(PausePlan { plan: id })),
             10..=10 => self.submit("cancel", Command::CancelPlan(CancelPlan { plan: id })),
@@ -163,6 +174,7 @@ impl World {
                 }),
             ),
             18..=27 => self.retry(plan),
+            // `false` skips any node, and `true` only a failed one.
             28..=29 => self.skip(plan, false),
             30..=33 => self.skip(plan, true),
             34..=51 => self.release_slots(),
@@ -254,7 +266,7 @@ impl World {
         }
     }
 
-    /// Creates a plan for the release at index `chosen` in the configuration. `label` names the
+    /// Creates a plan for the release at `release_index` in the configuration. `label` names the
     /// command in the trace.
     pub fn create_plan(&mut self, label: &'static str, chosen: usize) {
         let (release, strategy) = (
