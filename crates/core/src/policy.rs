@@ -1,8 +1,10 @@
-//! The policy for automatic rolls: whether a release may be rolled without an operator's command.
+//! Decides whether a cluster may start a rolling update (a *roll*) to a release automatically,
+//! without an operator's command.
 //!
-//! The result is allow, defer or deny, with every reason that applies. The leader, the API and the
-//! library all use this module. It does not check signatures, which each host does in
-//! `agent::trust`.
+//! The result is allow, defer or deny, with every reason that applies. `Policy::reasons` finds the
+//! reasons that follow from the policy, and callers add those that depend on the cluster's state.
+//! The leader, the API and the library all use this module. It does not check signatures, which
+//! each host does in its `trust` module.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +15,8 @@ use crate::plans::window::Window;
 /// The conditions under which a cluster rolls a release automatically.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
-    /// The cluster's cohorts. A release that is signed for another cohort is denied.
+    /// The cohorts (named groups of clusters) that this cluster belongs to. A release that is
+    /// signed for another cohort is denied.
     pub cohorts: BTreeSet<String>,
     /// The update window. `None` disables automatic rolls.
     pub window: Option<Window>,
@@ -26,7 +29,7 @@ pub struct Policy {
 pub struct Candidate<'a> {
     /// The cohort that the release is limited to, if any.
     pub cohort: Option<&'a str>,
-    /// The signer's advice, compared with `now_unix_ms`.
+    /// The earliest time at which the release's signer advises rolling it.
     pub not_before_unix_ms: Option<u64>,
     /// Whether the old and new versions must never run at the same time.
     pub hard_fork: bool,
@@ -76,6 +79,7 @@ pub enum Reason {
     Planned(PlanId),
     #[error("plan {0} is active")]
     Live(PlanId),
+    /// An operator has put rolls on hold. The value describes the hold.
     #[error("{0}")]
     Held(String),
     /// A manual `roll` would be rejected too.
@@ -86,11 +90,12 @@ pub enum Reason {
 }
 
 impl Policy {
-    /// Returns every reason that this policy has not to roll `candidate`.
+    /// Returns every reason why this policy does not allow rolling `candidate`.
     pub fn reasons(&self, candidate: &Candidate<'_>) -> Vec<Reason> {
         let now = candidate.now_unix_ms;
         let window_reason = match &self.window {
             None => Some(Reason::NotScheduled),
+            // A closed window returns `None`, which compares less than any `Some`.
             Some(window) if window.left_ms(now) >= Some(candidate.takes_ms) => None,
             Some(window) => Some(Reason::Outside(window.clone())),
         };
@@ -143,6 +148,7 @@ impl Reason {
         }
     }
 
+    /// Returns whether the reason can clear without an operator.
     const fn is_transient(&self) -> bool {
         matches!(
             self,
@@ -161,6 +167,7 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
+    /// Returns the decision followed by its reason codes, such as `defer too_early`.
     fn evaluate(policy: &Policy, candidate: Candidate<'_>) -> String {
         let (verdict, reasons) = match policy.reasons(&candidate).into() {
             Decision::Allow => ("allow", Vec::new()),

@@ -1,12 +1,12 @@
-//! Inputs to the host state machine: replicated state, health probes, effect results and time.
+//! Inputs to `advance`, the state machine that decides what a database host does next: replicated
+//! state, health probes, results of operations, and time.
 //!
-//! Inputs that describe a state are level-triggered, so the driver may repeat them at any time.
-//! `EffectDone`, the rejections and `Repaired` are one-time events.
+//! The *driver*, the daemon's loop around `advance`, may repeat an input that describes a state at
+//! any time. `EffectDone`, the rejections and `Repaired` are one-time events.
 //!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
-//! its database. An *effect* is one operation on the host, and the *driver* is the daemon's loop
-//! around `advance`.
+//! The leader assigns work to a node as an *intent*, numbered by an increasing *generation*. The
+//! host carries it out as *effects*, single operations such as a stop. Before it drains or restarts
+//! its database, it needs a *permit*, a short lease from the leader.
 
 use std::collections::BTreeMap;
 
@@ -25,6 +25,7 @@ use crate::plans::plan::Plan;
 pub struct Now {
     /// SHA-256 of the kernel's boot ID. Times from different boots are not comparable.
     pub boot: Digest,
+    /// Milliseconds since that boot.
     pub ms: u64,
 }
 

@@ -52,10 +52,13 @@ impl StepContext<'_> {
                 .flatten();
         }
         let probe = self.memory.probe.clone()?;
+        // The host is isolated. What it may do depends on the current work.
         match self.ledger.work.clone() {
+            // An operator drained the node for maintenance, so leave it alone.
             Some(work) if work.is_drained() => None,
-            // Committed work and a revert run to their end, even without a quorum.
+            // Work past its commit point and a revert run to their end, even without a quorum.
             Some(work) if work.must_finish() => None,
+            // Abandon the update and return the node to rotation. The leader can grant it again.
             Some(work) if self.keeps_out_of_rotation(&work) => {
                 Some(self.revert_and_answer(IntentResult::GrantReturned {
                     reason: format!("the host saw no Raft commit for {ISOLATED_AFTER}"),
@@ -65,7 +68,7 @@ impl StepContext<'_> {
         }
     }
 
-    /// Whether uncommitted work keeps the node out of rotation, or is about to.
+    /// Whether work before its commit point keeps the node out of rotation, or is about to.
     fn keeps_out_of_rotation(&self, work: &Work) -> bool {
         let has_started = matches!(work.phase, Phase::At(step) if step != Step::Staging);
         let out_of_rotation = self.ledger.drained || !self.ledger.ready;
@@ -78,16 +81,21 @@ impl StepContext<'_> {
             return None;
         }
         match self.ledger.recovery {
+            // Starting either binary would be unsafe.
             _ if self.is_in_unresolved_hard_fork() || self.awaits_restore(probe) => None,
+            // The update failed, so restore the previous binary.
             None if self.failed_after_commit_point() => {
                 Some(self.begin_restore(probe, self.rollback_target()))
             }
+            // The first remedy for a stopped database is to start it.
             None if probe.is_down() => self.start_installed_binary(probe),
+            // If that start does not make it healthy in time, restore the previous binary.
             Some(IsolatedRecovery::Started { at_ms }) => {
                 let timed_out = self.startup_timed_out(at_ms);
                 let target = self.rollback_target();
                 timed_out.then(|| self.begin_restore(probe, target))
             }
+            // The database recovered earlier. Start over only if the new outage is not brief.
             Some(IsolatedRecovery::Healed) => (probe.is_down() || self.is_persistently_unhealthy())
                 .then(|| {
                     self.ledger.recovery = None;
@@ -141,11 +149,14 @@ impl StepContext<'_> {
             .ledger
             .external_binary
             .filter(|external| Some(*external) == installed);
+        // Nothing to repair: the database is healthy, or the binary is not an unaccepted external
+        // one.
         let serves = probe.database.healthy;
         if serves || external.is_none() || external == self.ledger.accepted {
             self.ledger.recovery = None;
             return None;
         }
+        // Restore only once, and not during planned work, an operator's stop or a slow startup.
         let in_progress = self.work().is_some_and(|work| !work.is_answered());
         let tried = self.ledger.recovery == Some(IsolatedRecovery::Restored);
         let waits =
@@ -210,6 +221,8 @@ impl StepContext<'_> {
             }
             // The other nodes may already run an incompatible version.
             _ if self.is_in_unresolved_hard_fork() => None,
+            // The previous binary could corrupt the data. `last_good` becomes the new release as
+            // soon as that is installed.
             Some(Goal::Update {
                 irreversible: true, ..
             }) => self.ledger.last_good.clone(),

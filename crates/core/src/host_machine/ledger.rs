@@ -1,14 +1,13 @@
-//! The ledger: the host's durable record of its newest generation, its progress and its pending
-//! reports.
+//! The ledger: the state that a host writes to disk so that it can resume an update after a crash.
+//! It holds the current work, the progress on it, and the reports not yet delivered.
 //!
-//! A generation numbers an intent, the desired state that the leader assigns to the node. The
-//! ledger is plain data, which the driver writes to disk on `Action::Persist`. Volatile state is in
+//! The ledger is plain data, which the daemon stores on `Action::Persist`. Volatile state is in
 //! `memory`.
 //!
-//! An *answer* is the result that the host reports for its assigned work. The *commit point* is the
-//! swap of the binary, after which only a rollback can undo an update. A *permit* is a short lease
-//! that a host needs from the leader before it drains or restarts its database. An *effect* is one
-//! operation on the host.
+//! The leader assigns work to a node as an *intent*, numbered by an increasing *generation*. The
+//! host carries it out as *effects* (single operations, such as a stop) and reports the result as
+//! its *answer*. The swap of the binary is the *commit point*, after which only a rollback can undo
+//! an update. A *permit* is a short lease from the leader to drain or restart the database.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,11 +29,14 @@ use crate::plans::spec::Binary;
 /// Times are boot-time milliseconds of `boot`. `advance` resets them after a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ledger {
+    /// The name of this host's node.
     pub node: NodeName,
+    /// Identifies the boot to which the stored times refer.
     pub boot: Option<Digest>,
     /// The newest accepted generation. Lower ones are ignored, so that a stale intent cannot run.
     #[serde(rename = "newest")]
     pub newest_generation: Generation,
+    /// The current or most recently finished work.
     pub work: Option<Work>,
     /// The number of the newest permit attempt, of any kind.
     #[serde(rename = "attempts")]
@@ -56,9 +58,10 @@ pub struct Ledger {
     /// When `ready` last became false.
     #[serde(rename = "unready_ms")]
     pub unready_since_ms: u64,
-    /// A drain was sent to the adapter, and no undrain has succeeded since.
+    /// The database was told to drain, and no undrain has succeeded since.
     pub drained: bool,
-    /// The binary that is, or may be, prepared beside the install path.
+    /// The binary that is, or may be, copied next to the install path, ready to be renamed into
+    /// place.
     pub prepared: Option<Digest>,
     /// The agent replaced the installed binary and has not started a process from it yet.
     pub swapped: bool,
@@ -70,7 +73,8 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[serde(rename = "copied")]
     pub data_copy: Option<DataCopyRecord>,
-    /// Replicated writes may be stored and waiting for a replay.
+    /// Writes that peers replicated while the database was down may be stored, waiting for a
+    /// replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_writes: bool,
     /// The node has been out of rotation ever since its data was last counted before a restart.
@@ -137,7 +141,7 @@ pub struct Work {
     pub peer_baselines: Option<BTreeMap<String, Option<u64>>>,
     /// How the node was found to have rejoined its peers. `None` until then.
     pub rejoin: Option<Rejoin>,
-    /// `None` until `DataEffect::Protect` has run.
+    /// How the data is protected during the restart. `None` until `DataEffect::Protect` has run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protection: Option<Protection>,
 }
@@ -147,6 +151,7 @@ pub struct Work {
 pub enum Phase {
     /// No step has started. An update waits here for its drain permit.
     Accepted,
+    /// The step is running.
     At(Step),
     /// Returning the node to rotation unchanged. The answer, if any, is reported afterwards.
     #[serde(rename = "PuttingBack")]
@@ -212,7 +217,7 @@ pub struct KnownDatabase {
 pub enum IsolatedRecovery {
     /// The installed binary was started at this time.
     Started { at_ms: u64 },
-    /// The rollback target is being restored, and `part` parts are complete.
+    /// The earlier binary `digest` is being restored, and `part` substeps are complete.
     Restoring { part: u8, digest: Digest },
     /// The database recovered after the swap, so the running binary is being reinstalled.
     Undoing { part: u8, digest: Digest },

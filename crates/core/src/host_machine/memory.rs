@@ -1,7 +1,9 @@
-//! `Host`, the complete state of the host state machine, and `Memory`, its volatile part.
+//! `Host`, the complete state of the state machine that updates one database host, and `Memory`,
+//! its volatile part.
 //!
-//! `Memory` holds the latest probe, counters and retry times. It is lost when the daemon exits, and
-//! rebuilt from new inputs.
+//! `Memory` holds the latest health probe, counters and retry times. It is lost when the daemon
+//! exits, and rebuilt from new inputs. This file also detects crash loops, and computes when the
+//! daemon must next probe or wake up.
 //!
 //! A *generation* numbers the work that the leader assigns to the node. An *effect* is one
 //! operation on the host, such as a download or a stop.
@@ -35,7 +37,9 @@ pub struct Memory {
     /// Whether `Input::Restarted` has been received. `started_ms` is when.
     pub started: bool,
     pub started_ms: u64,
+    /// The node's replicated state, as last received.
     pub applied: Option<AppliedState>,
+    /// The latest health probe.
     pub probe: Option<HealthProbe>,
     /// When the daemon started or the last effect ended. An earlier probe may not reflect that
     /// change.
@@ -147,7 +151,9 @@ impl Host {
         };
         let deadlines = &work.intent.deadlines;
         let (since_ms, wait) = match (step, work.part) {
+            // Part 0 gives load balancers time to notice that the node is no longer ready.
             (Step::Draining, 0) => (self.ledger.unready_since_ms, deadlines.drain_grace),
+            // From part 2 on, the node is ready again.
             (Step::Rejoining, 2..) => (work.since_ms, deadlines.ready_settle),
             (Step::Soaking, _) => {
                 let healthy_since_ms = self.memory.healthy_since_ms?;

@@ -1,8 +1,10 @@
-//! The host agent's state machine, which decides what this host does next.
+//! The state machine that decides what a database host does next during an update, a rollback or a
+//! drain.
 //!
 //! The entry point is `advance`. It is pure: it uses no clock, disk, network, randomness or async
 //! runtime. The host crate's `driver` supplies its inputs and performs the actions that it returns,
-//! so tests and the dry run can run the same code against a model host.
+//! so tests and the dry run can run the same code against a model host. An operation on the host,
+//! such as a download or a stop, is an *effect*, and the driver's *executor* runs it.
 //!
 //! ```text
 //! Input                                         Action
@@ -36,7 +38,8 @@
 //!
 //! Before the commit point, the host can abandon the work and return the node to rotation
 //! unchanged. After it, a failure is only reported, and undoing the update takes a rollback, which
-//! is a new generation. Staging the release is a separate, earlier generation that needs no permit.
+//! is a new generation. `Soaking` checks that the database stays healthy for a set time. Staging
+//! (downloading) the release is a separate, earlier generation that needs no permit.
 //!
 //! | Modules | Role |
 //! |---|---|

@@ -1,11 +1,13 @@
-//! Accepts new generations from the replicated state, and requests permits.
+//! Decides when a host takes on new work from the leader, and requests permission for disruptive
+//! steps.
 //!
-//! A generation numbers the node's intents, the work that the leader assigns to it. The host
-//! accepts only a higher one, and never while an effect of the previous one is running, so that two
-//! generations cannot act at once.
+//! The leader assigns work as an *intent*, numbered by an increasing *generation*. The host accepts
+//! only a higher generation, and never while an operation (*effect*) of the previous one is
+//! running, so that two generations cannot act at once.
 //!
-//! A permit is a short lease to drain, restart or start the database. The leader repeats its safety
-//! checks before it grants one, so that a host cannot take its node down on an outdated decision.
+//! A *permit* is a short lease to drain, restart or start the database. The leader repeats its
+//! safety checks before it grants one, so that a host cannot take its node down on an outdated
+//! decision.
 //!
 //! The *ledger* is the host's durable state. The *commit point* is the swap of the binary, after
 //! which only a rollback can undo an update. An *answer* is the result that the host reports for
@@ -63,8 +65,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Discards work from a ledger that was restored from an old copy. The caller detects that
-    /// because the log has reports that the ledger lacks.
+    /// Discards work from a ledger that was restored from an old copy. The caller detects such a
+    /// ledger by the log containing reports that the ledger lacks.
     ///
     /// Work without an open permit has since ended, or never started. Resuming it could restart a
     /// serving database that the leader does not count as unavailable.
@@ -78,8 +80,8 @@ impl StepContext<'_> {
         }
     }
 
-    /// Makes the newest generation the current work, unless an effect, a restore or committed work
-    /// must finish first.
+    /// Makes the newest generation the current work, unless an effect, a restore or work past its
+    /// commit point must finish first.
     pub fn accept_new_generation(&mut self) {
         let Some(applied) = self.newer_applied_state() else {
             return;
@@ -106,9 +108,9 @@ impl StepContext<'_> {
         }
     }
 
-    /// Cancels a download, drain wait or rehearsal whose generation is superseded, so that it does
-    /// not delay the next one. An isolated host also cancels a drain wait, to return the node to
-    /// rotation.
+    /// Cancels a download, drain wait or rehearsal (a trial run on a copy of the data) whose
+    /// generation is superseded, so that it does not delay the next one. A host that has lost
+    /// contact with the quorum also cancels a drain wait, to return the node to rotation.
     pub fn cancel_if_superseded(&mut self) {
         let Some(in_flight) = &self.ledger.in_flight else {
             return;
@@ -136,6 +138,7 @@ impl StepContext<'_> {
         }
     }
 
+    /// Returns the replicated state if it has a generation that this host has not accepted yet.
     fn newer_applied_state(&self) -> Option<AppliedState> {
         let newest = self.ledger.newest_generation;
         let applied = self.memory.applied.as_ref();
@@ -181,6 +184,7 @@ impl StepContext<'_> {
         else {
             return self.request_permit(kind, self.now.ms);
         };
+        // The permit is usable if it is committed and its lease has not expired.
         let lease_end = request
             .sent_ms
             .map(|sent| sent.saturating_add(PERMIT_LEASE.0));
@@ -189,6 +193,7 @@ impl StepContext<'_> {
         {
             return PermitStatus::Granted { not_after_ms };
         }
+        // Give up when all attempts together have taken too long.
         if self.elapsed(request.first_sent_ms) >= work.permit_wait_ms(kind) {
             let reason = request.rejection.or(request.previous_rejection).unwrap_or_else(|| {
                 format!(
@@ -197,6 +202,7 @@ impl StepContext<'_> {
             });
             return PermitStatus::Expired { reason };
         }
+        // Send a new attempt if the lease has expired, or some time after a rejection.
         let retry_due = request
             .sent_ms
             .is_none_or(|sent| self.elapsed(sent) >= PERMIT_RETRY_INTERVAL.0);
@@ -206,6 +212,7 @@ impl StepContext<'_> {
         PermitStatus::Waiting
     }
 
+    /// Sends a new attempt. `first_sent_ms` is when the first attempt at this permit was sent.
     fn request_permit(&mut self, kind: PermitKind, first_ms: u64) -> PermitStatus {
         self.ledger.last_permit_attempt = self.ledger.last_permit_attempt.saturating_add(1);
         let attempt = self.ledger.last_permit_attempt;

@@ -1,10 +1,11 @@
-//! Updates the machine's view of the database from health probes and effect results.
+//! Updates the host state machine's view of the database from health probes and from the results of
+//! operations on the host (*effects*).
 //!
 //! This module also detects external changes to the process or the binary. It only reports them;
 //! `isolation` decides whether to react.
 //!
-//! The *ledger* is the host's durable state. An *effect* is one operation on the host. The *last
-//! good binary* is the one to which recovery returns.
+//! The *ledger* is the host's durable state. The *last good binary* is the one to which recovery
+//! returns.
 
 use super::action::Effect;
 use super::context::StepContext;
@@ -81,6 +82,8 @@ impl StepContext<'_> {
         let known = self.ledger.expected.clone();
         let seen = &probe.database;
         let mut changes = Vec::new();
+        // The process changed. That is expected under the built-in supervisor, or during an
+        // operator's drain.
         if let (Some(process), Some(before)) = (probe.process, known.process)
             && !process.is_same_process(&before)
         {
@@ -92,6 +95,7 @@ impl StepContext<'_> {
                 ));
             }
         }
+        // The running binary changed.
         if let (Some(runs), Some(ran)) = (seen.digest, known.digest)
             && runs != ran
             // After a crash, the built-in supervisor starts the installed binary. That is expected.
@@ -101,6 +105,7 @@ impl StepContext<'_> {
             let (runs, ran) = (runs.short(), ran.short());
             changes.push(format!("the running binary changed from {ran} to {runs}"));
         }
+        // The installed binary changed.
         if let (Some(installed_now), Some(installed_before)) = (seen.installed, known.installed)
             && installed_now != installed_before
         {
@@ -111,6 +116,7 @@ impl StepContext<'_> {
                 "the installed binary changed from {installed_before} to {installed_now}"
             ));
         }
+        // Expect the new state from now on, so that each change is reported only once.
         let known = &mut self.ledger.expected;
         known.process = probe.process.or(known.process);
         known.digest = seen.digest.or(known.digest);
@@ -155,6 +161,7 @@ impl StepContext<'_> {
             && !is_replaced
             && known != Some(&binary)
         {
+            // If this binary was waiting for a database restore, being healthy ends that wait.
             self.ledger
                 .awaiting_restore
                 .take_if(|digest| *digest == binary.digest);
@@ -230,6 +237,7 @@ impl StepContext<'_> {
         }
     }
 
+    /// Clears everything that is known about the running process.
     fn forget_process(&mut self) {
         self.ledger.expected.process = None;
         self.ledger.expected.digest = None;
@@ -254,7 +262,7 @@ impl StepContext<'_> {
         recent
     }
 
-    /// Whether the cluster is known to have committed since this daemon started.
+    /// Whether this host has seen the cluster commit a Raft entry since this daemon started.
     pub fn has_contact_since_start(&self) -> bool {
         self.memory.contact_ms > Some(self.memory.started_ms)
     }

@@ -88,10 +88,12 @@ impl StepContext<'_> {
     /// Reports a change in the database's state, by repeating the answer or with a notice. Does
     /// nothing during an update's steps or a revert, which send their own reports.
     pub fn report_changes(&mut self) {
+        // Nothing can be compared until the replicated state and a probe have both arrived.
         let (Some(_), Some(_)) = (&self.memory.applied, &self.memory.probe) else {
             return;
         };
         let now = self.database();
+        // If the newest generation's work has ended, its answer carries the change.
         let answered = match self
             .work()
             .map(|work| (&work.phase, work.past_commit_point))
@@ -103,6 +105,8 @@ impl StepContext<'_> {
             }
             _ => None,
         };
+        // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
+        // very first report is sent immediately.
         let last = match &answered {
             Some((_, database, _)) => Some(database),
             None => self.ledger.reported.as_ref(),

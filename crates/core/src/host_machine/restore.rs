@@ -1,9 +1,11 @@
-//! Restores an earlier binary outside a plan, and reports the outcome of any such recovery.
-//! `isolation` decides when a restore is allowed, and chooses the binary.
+//! Restores an earlier database binary without instructions from the leader, and reports the
+//! outcome of any such recovery. `isolation` decides when a restore is allowed, and chooses the
+//! binary.
 //!
-//! The restore prepares the binary, swaps it in, stops the database and starts it again. If the
-//! database recovers before the stop, the restore is abandoned and the swap is undone. Progress is
-//! stored in the ledger, the host's durable state.
+//! A restore has four parts: copy the binary next to the install path (prepare), rename it into
+//! place (swap), stop the database, and start it again. If the database recovers before the stop,
+//! the restore is abandoned and the swap is undone. Progress is stored in the ledger, the host's
+//! durable state.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
@@ -43,6 +45,8 @@ impl StepContext<'_> {
             };
             let abandon = probe.database.healthy || self.rollback_loses_writes(digest);
             if abandon {
+                // If the swap has happened, reinstall the running binary. Otherwise just end the
+                // restore.
                 let running = probe.database.digest.filter(|_| part == SWAPPED);
                 let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
                 self.ledger.recovery =
@@ -111,6 +115,8 @@ impl StepContext<'_> {
                 .then_some(IsolatedRecovery::Undoing { part, digest });
             return;
         }
+        // Advance an unfinished restore. Otherwise the recovery has ended, so describe its outcome.
+        // `restoring` is `None` if the recovery only started the installed binary.
         let restoring = match self.ledger.recovery {
             Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
             _ => None,

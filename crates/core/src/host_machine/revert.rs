@@ -38,6 +38,7 @@ const PREPARED_REMOVED: u8 = 4;
 const UNDRAINED: u8 = 5;
 
 impl StepContext<'_> {
+    /// Starts a revert that ends by reporting `answer`.
     pub fn revert_and_answer(&mut self, answer: IntentResult) -> Flow {
         self.begin_revert(Some(answer));
         Flow::Continue
@@ -66,6 +67,7 @@ impl StepContext<'_> {
         if work.failure.is_some() {
             return self.handle_revert_failure(work);
         }
+        // `part < X` selects the part that ends with `X`.
         match work.part {
             part if part < FILE_RESTORED => self.reinstall_running_binary(part, probe),
             part if part < SUPERVISOR_RESUMED => self.resume_supervisor(),
@@ -73,6 +75,7 @@ impl StepContext<'_> {
                 Some(_) => self.run_for_work(Effect::RemovePrepared),
                 None => self.next_part(),
             },
+            // Replay any writes that were stored during the downtime before the undrain.
             part if part < UNDRAINED && self.can_replay() => {
                 self.run_for_work(Effect::Data(DataEffect::Replay))
             }
@@ -110,6 +113,7 @@ impl StepContext<'_> {
                 timeout: deadlines.backup,
             });
         }
+        // No permit covers a revert, so there is no lease to expire.
         self.run_for_work(Effect::Swap {
             digest: running,
             not_after_ms: None,
@@ -202,6 +206,7 @@ impl StepContext<'_> {
         if must_stay_drained || is_clean || !probe.database.healthy {
             return self.back_up_good_binary(probe).unwrap_or(Flow::Wait);
         }
+        // After a failed update, give the leader time to roll the node back before it serves again.
         let failed = self.work().is_some_and(|work| {
             let answer = match &work.phase {
                 Phase::Answered { answer, .. } => Some(answer),
@@ -214,6 +219,7 @@ impl StepContext<'_> {
         if failed && self.is_plan_active() && self.elapsed(since.max(answered)) < ROLLBACK_GRACE.0 {
             return Flow::Wait;
         }
+        // Return to rotation, one action per call: finish the data checks, undrain, become ready.
         if let Some(effect) = self.overdue_data_effect() {
             return self.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
         }
@@ -261,6 +267,7 @@ impl StepContext<'_> {
         Some(self.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
     }
 
+    /// Handles the result of an operation that `clean_up` started.
     pub fn handle_cleanup_result(
         &mut self,
         effect: &Effect,
@@ -268,6 +275,7 @@ impl StepContext<'_> {
     ) {
         match (effect, result) {
             (_, Ok(_)) => {}
+            // The comparison found that data is missing, which keeps the node out of rotation.
             (Effect::Data(DataEffect::Compare), Err(failure))
                 if failure.kind == FailureKind::Permanent =>
             {

@@ -32,6 +32,7 @@ const PREFLIGHT_DONE: u8 = 1;
 const FETCH_DONE: u8 = 2;
 
 impl StepContext<'_> {
+    /// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
     pub fn drive_staging(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let Goal::Stage {
             target,
@@ -68,10 +69,12 @@ impl StepContext<'_> {
             return Flow::Wait;
         }
         let seen = &probe.database;
+        // Wait a limited time for the installed binary's digest.
         if seen.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
             self.request_probe();
             return Flow::Wait;
         }
+        // The installed binary must be the one that is running.
         if seen.digest.is_some() && seen.digest != seen.installed && !allow_drift {
             let name =
                 |digest: Option<Digest>| digest.map_or("no file".to_owned(), |it| it.short());
@@ -85,8 +88,8 @@ impl StepContext<'_> {
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
         // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
-        // may have caused the stop.
-        // Staging has no URL in a rollback or a restart plan.
+        // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
+        // `intent.restart` tells them apart.
         let is_rollback = matches!(work.intent.goal, Goal::Stage { url: None, .. });
         let forward = work.intent.restart || !is_rollback;
         if probe.manager.stopped_by_operator && probe.process.is_none() && forward {
@@ -96,10 +99,12 @@ impl StepContext<'_> {
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
+        // The process manager must not have changes pending that a rollback could not undo.
         if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
             let detail = format!("{drift}; fix this or add `--allow-drift`");
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
+        // There must be a binary to roll back to.
         let Some(rollback_target) = probe
             .healthy_binary()
             .or_else(|| self.ledger.last_good.clone())
@@ -118,9 +123,11 @@ impl StepContext<'_> {
     fn choose_next_part(&mut self, work: &Work, probe: &HealthProbe, target: &Binary) -> Flow {
         let seen = &probe.database;
         let restarts = work.intent.restart || !probe.serves(target);
+        // Fail if the restart would lose data and the operator has not accepted that loss.
         if let Some(detail) = self.unaccepted_loss(work, restarts) {
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
+        // A restart plan keeps the current binary, so there is nothing to download.
         if work.intent.restart {
             self.update_work(|work| work.part = FETCH_DONE);
             return Flow::Continue;
@@ -128,6 +135,7 @@ impl StepContext<'_> {
         if probe.serves(target) {
             return self.revert_and_answer(IntentResult::AlreadyOnTarget);
         }
+        // The digest matches the target, so the reported version must be what differs.
         if seen.healthy && seen.digest == Some(target.digest) {
             let detail = format!(
                 "the node already runs this binary, but {}",
@@ -204,6 +212,7 @@ impl StepContext<'_> {
         );
         let jitter = Digest::of(seed.as_bytes());
         let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
+        // `jitter` is one byte, which is scaled to between 0% and 25% of the delay.
         doubled + doubled / 4 * jitter / 255
     }
 }

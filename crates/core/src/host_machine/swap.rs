@@ -26,6 +26,7 @@ const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
 /// The delay before a failed start is retried.
 const START_RETRY_INTERVAL: Millis = Millis(1_000);
 
+// Each step consists of numbered parts. `Work::part` counts the completed ones.
 impl StepContext<'_> {
     /// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
     /// 1, obtain the restart permit and rename.
@@ -56,6 +57,7 @@ impl StepContext<'_> {
             self.request_probe();
             return Flow::Wait;
         }
+        // Part 0: verify the prepared file, unless that is done or the binary is already installed.
         if work.part == 0 {
             let installed = probe.database.installed == Some(wanted);
             if installed || self.memory.verified_binary == Some(wanted) {
@@ -65,9 +67,9 @@ impl StepContext<'_> {
             self.update_work(|work| work.permit_attempt = None);
             return self.prepare(work, wanted);
         }
-        // Wait out the drain grace period, or the stop could fail client requests. A previous
-        // daemon may have crashed before load balancers noticed the drain, or the database may be
-        // up again.
+        // Part 1. Wait out the drain grace period, or the stop could fail client requests. A
+        // previous daemon may have crashed before load balancers noticed the drain, or the database
+        // may be up again.
         let unready_ms = self.elapsed(self.ledger.unready_since_ms);
         if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
             return Flow::Wait;
@@ -101,6 +103,7 @@ impl StepContext<'_> {
         if work.intent.backup_to_restore.is_some() {
             self.ledger.awaiting_restore = Some(wanted);
         }
+        // The binary is already in place, so there is nothing to rename.
         if installed == Some(wanted) && self.ledger.prepared != Some(wanted) {
             return self.next_part();
         }
@@ -121,6 +124,8 @@ impl StepContext<'_> {
         };
         match work.part {
             0 => self.stop(work, probe, wanted),
+            // All peers are down too, so there is no baseline. Tell the leader that this node has
+            // stopped.
             1 if work.intent.hard_fork => {
                 self.report(Report::Stopped);
                 self.update_work(|work| {
@@ -144,6 +149,7 @@ impl StepContext<'_> {
         }
     }
 
+    /// Stops the old process. A failed stop is ignored if the database is down anyway.
     fn stop(&mut self, work: &Work, probe: &HealthProbe, wanted: Digest) -> Flow {
         if let Some(failure) = &work.failure {
             return match self.fresh_probe() {
@@ -186,8 +192,9 @@ impl StepContext<'_> {
         })
     }
 
-    /// Builds a start effect for recovery or cleanup. A release that was installed but never
-    /// started still gets its data copy, without which it could not be rolled back.
+    /// Builds the operation that starts the database during recovery or cleanup. A release that was
+    /// installed but never started still gets its data-directory copy, without which it could not
+    /// be rolled back.
     pub fn unplanned_start(&self, digest: Digest) -> Effect {
         let installs_digest = |work: &&Work| {
             work.intent
@@ -292,8 +299,9 @@ impl Work {
 
     /// Returns the data-directory copy to make before the start, if any.
     ///
-    /// The copy is never attributed to the target itself. The target's next start would otherwise
-    /// restore it and discard later writes.
+    /// A copy is labelled with the binary whose data it holds, and is restored when that binary
+    /// next starts. It is therefore never labelled with the update's target, whose next start would
+    /// discard later writes.
     pub fn data_copy(&self) -> Option<DataCopy> {
         let Goal::Update {
             target,
@@ -304,8 +312,8 @@ impl Work {
         else {
             return None;
         };
-        // The copy belongs to the rollback target or, if that is the target, to the binary that ran
-        // before.
+        // Use the rollback target. If that is the same binary as the update's target, use the
+        // binary that ran before.
         let mut owners = [rollback_target.digest]
             .into_iter()
             .chain(self.previous_binary);

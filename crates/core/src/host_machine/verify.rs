@@ -1,11 +1,13 @@
-//! The steps after the restart: `Verifying`, `Rejoining` and `Soaking`.
+//! The steps of a node's update that follow the database restart: `Verifying`, `Rejoining` and
+//! `Soaking`.
 //!
 //! The database must be healthy at the expected version before the node returns to rotation. It
 //! must then *soak*, that is stay healthy for a set time, before the host reports success and the
 //! next node can be updated. This keeps a bad release from reaching clients or further nodes.
 //!
 //! Each step consists of numbered parts (`Work::part`). *Host checks* are the plan's hooks and the
-//! checks in the host's configuration. *Aegis* is the database.
+//! checks in the host's configuration. A *baseline* is the time at which a peer database last saw
+//! this node before the restart. *Aegis* is the database.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +60,7 @@ impl StepContext<'_> {
             }
             return self.enter(Step::Rejoining);
         }
+        // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
         if self.count_crashes(work, probe) >= CRASHES_MAX {
             let detail = format!(
                 "the database restarted unexpectedly {CRASHES_MAX} times during verification"
@@ -116,8 +119,10 @@ impl StepContext<'_> {
         }
         let late = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
         match work.part {
+            // Part 0: wait until a peer sees the node. A rollback does not wait.
             0 if work.rejoin.is_some() => self.next_part(),
             0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.accept_own_health(),
+            // If no peer lists this node at all, stop waiting and rely on the node's own health.
             0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
                 && (late
                     || self.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
@@ -138,6 +143,7 @@ impl StepContext<'_> {
                     timeout: PEERS_TIMEOUT,
                 })
             }
+            // Part 1: undrain, with retries until the step's timeout.
             1 if self.waits_for_others(work) => Flow::Wait,
             1 if !self.ledger.drained => self.return_to_rotation(),
             1 => match &work.failure {
@@ -151,6 +157,7 @@ impl StepContext<'_> {
                 }
                 None => self.run_for_work(Effect::Undrain),
             },
+            // Part 2: become ready, and give load balancers time to notice.
             _ if !self.ledger.ready => self.return_to_rotation(),
             _ if self.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
             _ => self.enter(Step::Soaking),
@@ -197,11 +204,13 @@ impl StepContext<'_> {
             return;
         }
         let baselines = work.peer_baselines.get_or_insert_default();
+        // There is no healthy peer to ask.
         if peers.is_empty() {
             work.rejoin = Some(Rejoin::SelfCheck);
         }
         for (peer, seen) in peers {
             match (baselines.get(&peer), seen) {
+                // The peer has started to list this node.
                 (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
                 (Some(Some(baseline)), Some(seen)) if seen > *baseline => {
                     work.rejoin = Some(Rejoin::Peers);
@@ -268,6 +277,7 @@ impl StepContext<'_> {
                 timeout: CHECK_TIMEOUT,
             });
         };
+        // Derive how long the check has been failing from the number of retries.
         let failing_ms = u64::from(work.failed_attempts.saturating_sub(1))
             .saturating_mul(CHECK_RETRY_INTERVAL.0);
         let grace = work.intent.deadlines.health_grace;

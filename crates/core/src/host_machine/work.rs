@@ -4,7 +4,7 @@
 //! The steps are in `staging`, `drain`, `swap` and `verify`. The swap of the binary is the *commit
 //! point*. A failure before it returns the node to rotation unchanged (a revert). After it, only a
 //! rollback can undo the update. A step consists of numbered parts (`Work::part`), each of which
-//! usually runs one effect.
+//! usually runs one *effect*, an operation on the host such as a stop.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
 //! database. An *answer* is the result that the host reports for its assigned work.
@@ -60,6 +60,7 @@ impl StepContext<'_> {
             Goal::Revert => self.revert_and_answer(IntentResult::Reverted),
             Goal::Stage { .. } if is_active => self.enter(Step::Staging),
             Goal::Update { .. } | Goal::Drain if is_active => self.request_drain(work),
+            // A database that is down may be rolled back even after its plan has ended.
             Goal::Rollback { .. } if is_active || probe.is_down() => self.request_drain(work),
             // The plan ended while this host was unreachable. Do not disrupt the database for it.
             Goal::Stage { .. } | Goal::Update { .. } | Goal::Rollback { .. } | Goal::Drain => {
@@ -100,8 +101,9 @@ impl StepContext<'_> {
 
     /// Moves the work to the start of `step` and reports it.
     pub fn enter(&mut self, step: Step) -> Flow {
-        // Record the installation here too. The swap's result may have been lost in a crash, or the
-        // binary may have been installed already.
+        // Record the installation when the restart begins, and not only when the swap returns. The
+        // swap's result may have been lost in a crash, or the binary may have been installed
+        // already.
         if step == Step::Restarting
             && let Some(wanted) = self
                 .work()
@@ -130,12 +132,14 @@ impl StepContext<'_> {
         Flow::Continue
     }
 
+    /// Modifies the current work, if there is any.
     pub fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
         if let Some(work) = &mut self.ledger.work {
             change(work);
         }
     }
 
+    /// Moves to the next part of the current step.
     pub fn next_part(&mut self) -> Flow {
         self.update_work(|work| {
             work.part = work.part.saturating_add(1);
@@ -145,6 +149,7 @@ impl StepContext<'_> {
         Flow::Continue
     }
 
+    /// Starts an effect whose result goes to `handle_work_result`.
     pub fn run_for_work(&mut self, effect: Effect) -> Flow {
         self.run_effect(EffectOwner::Work, effect)
     }
@@ -154,8 +159,8 @@ impl StepContext<'_> {
     pub fn handle_work_result(&mut self, act: &Effect, result: Result<EffectOutput, Failure>) {
         match result {
             Ok(EffectOutput::Peers(peers)) => self.handle_peer_responses(peers),
-            // Data effects other than the rehearsal are tracked in the ledger, not as parts of a
-            // step.
+            // The ledger (the host's durable state) tracks data effects, so they complete no part.
+            // The exception is the rehearsal, a trial run on a copy of the data.
             Ok(_) if matches!(act, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
                 {}
             Ok(output) => self.complete_part(act, &output),
@@ -180,6 +185,7 @@ impl StepContext<'_> {
         {
             let detail = format!("the new process is running binary {digest} instead of {wanted}");
             self.update_work(|work| {
+                // Exceed every retry limit.
                 work.failed_attempts = u32::MAX;
                 work.failure = Some(Failure::new(FailureKind::Permanent, detail));
             });

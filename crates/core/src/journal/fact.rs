@@ -1,15 +1,15 @@
-//! Every fact (audit event) that the journal can record. A fact states what happened, never what
-//! should happen.
+//! Every fact (audit event) that the cluster's audit journal can record. A fact states what
+//! happened, never what should happen.
 //!
-//! The `facts!` macro requires each fact to declare its fields, the plan and node that it concerns
-//! (`about`), and its message for operators. Facts are hash-chained in their serialized form, so
-//! their stored names must not change.
+//! Each entry of the `facts!` macro has the form `Name { fields } about SUBJECT => MESSAGE;`. The
+//! subject is the plan and node that the fact concerns, and the message is an optional sentence for
+//! operators.
 //!
-//! Stored names therefore differ from the usual terms in places: `Kept` means stored, `Answered` is
-//! a host's result, `CutOff` and `HeardAgain` mean unreachable and reachable, and a `Gate` is a
-//! safety check. A *grant* lets a plan disrupt a node and gives it a *slot*, one unit of
-//! `max_unavailable`. A *permit* is the lease for one disruptive step, and a *generation*
-//! identifies one version of a node's desired state.
+//! Facts are hash-chained in their serialized form, so their stored names must not change. The
+//! names therefore differ from the usual terms in places, which the comments below explain.
+//!
+//! A *roll* is a rolling update. A *grant* lets a plan disrupt a node and gives it a *slot*, one
+//! unit of `max_unavailable`. A *generation* identifies one version of a node's desired state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -69,10 +69,12 @@ impl<'a> Subject<'a> for (&'a PlanId, &'a NodeName) {
     }
 }
 
+/// Formats a fact's message as `Some(String)`.
 macro_rules! say {
     ($($words:tt)*) => { Some(format!($($words)*)) };
 }
 
+/// Generates the `Fact` enum and its `about` and `sentence` methods.
 macro_rules! facts {
     ($($(#[doc = $doc:literal])* $name:ident {
         $($(#[$meta:meta])* $field:ident: $type:ty),*
@@ -94,7 +96,7 @@ macro_rules! facts {
             ///
             /// Returns `None` if another fact describes the same event, and for steps that take
             /// only a moment. `status` shows a step that takes longer.
-            #[allow(unused_variables, reason = "people are told what matters to them")]
+            #[allow(unused_variables, reason = "a message uses only some of the fields")]
             pub fn sentence(&self) -> Option<String> {
                 match self { $(Self::$name { $($field),* } => $told,)* }
             }
@@ -112,6 +114,7 @@ facts! {
         about node => say!("the cluster was recovered from {node} after a majority was permanently lost");
     NodeRemoved { node: NodeName }
         about node => say!("{node} was removed from the cluster");
+    /// The node is no longer observe-only.
     NodeArmed { node: NodeName }
         about node => say!("{node} was armed: plans can now update it");
     /// `labels` is the node's complete new set.
@@ -121,10 +124,13 @@ say!("all labels were removed from {node}")
 } else {
 say!("{node} is labelled {}", labels.join(", "))
 };
+    /// The node's addresses changed.
     NodeMoved { node: NodeName, address: String, peer: String }
         about node => say!("the address of {node} changed to {peer}");
+    /// A Raft membership change started.
     MembershipOpened { change: String }
         about () => say!("membership change started: {change}");
+    /// The membership change ended. `done` is false if it was aborted.
     MembershipClosed { done: bool }
         about () => (!done).then(|| "membership change aborted".to_owned());
     MembershipChanged { voters: Vec<MemberId>, members: Vec<MemberId> }
@@ -139,6 +145,7 @@ say!("{node} is labelled {}", labels.join(", "))
     /// `root` is the digest of the pinned root.
     RepositoryTrusted { url: String, product: String, root: Digest }
         about () => say!("repository {url} is now trusted; releases must be signed by it");
+    /// The cluster stored new metadata of the trusted repository.
     MetadataKept { versions: Versions }
         about () => None;
     /// The trusted repository offered this release for the first time.
@@ -148,6 +155,7 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("release {version} was uploaded");
     BuildersDisagree { version: String, sha256: Digest, builder: String }
         about () => say!("ALARM: {builder} built a different binary from the source of {version}");
+    /// The update window for automatic rolls changed. `None` disables them.
     RollsScheduled {
         window: Option<Window>,
         #[serde(default, skip_serializing_if = "BTreeSet::is_empty")] cohorts: BTreeSet<String>
@@ -156,11 +164,13 @@ say!("{node} is labelled {}", labels.join(", "))
         about () => say!("release {version} was quarantined: {why}");
     QuarantineLifted { version: String, sha256: Digest }
         about () => say!("release {version} was removed from quarantine");
+    /// An operator temporarily stopped all rolls.
     RollsHeld { reason: String, until_wall_ms: u64 }
         about () => say!("rolls were put on hold: {reason}");
     /// `of` lists the holders whose holds were released.
     HoldReleased { of: Vec<String> }
         about () => say!("the hold by {} was released", of.join(" and "));
+    /// A scope (a named group of nodes) was created or changed.
     ScopeKept {
         scope: NodeName,
         nodes: BTreeSet<NodeName>,
@@ -208,12 +218,14 @@ say!("{node} is labelled {}", labels.join(", "))
         changes: Vec<String>,
         #[serde(default, skip_serializing_if = "std::ops::Not::not")] other_file: bool
     } about plan => say!("plan {plan} was edited: {}", changes.join(", "));
+    /// An operator overrode a safety check (gate), or withdrew the override.
     GateOverridden { plan: PlanId, gate: Gate, #[serde(default)] withdrawn: bool }
         about plan => if *withdrawn {
 say!("plan {plan}: the override of check `{gate}` was withdrawn")
 } else {
 say!("plan {plan}: check `{gate}` was overridden")
 };
+    /// A node was permitted to restart on an irreversible release.
     NoReturn { plan: PlanId, node: NodeName }
         about (plan, node) => say!("plan {plan} passed its point of no return on {node}");
     RestoreOrdered { plan: PlanId, node: NodeName, backup: String }
@@ -221,6 +233,8 @@ say!("plan {plan}: check `{gate}` was overridden")
     QuorumLost { plan: PlanId, cause: String }
         about plan => say!("plan {plan}: quorum was lost: {cause}");
 
+    /// Before its update, a host reported what it runs and the binary that a rollback would
+    /// restore.
     Preflight { plan: PlanId, node: NodeName, running: Database, rollback_target: Binary }
         about (plan, node) => None;
     /// `first` is set if this grant gave the node its slot. `evidence` and `others` are the health
@@ -237,10 +251,12 @@ say!("plan {plan}: check `{gate}` was overridden")
     } about (plan, node) => (goal == "rollback").then(|| format!("{node} is rolling back"));
     Reverted { node: NodeName, generation: Generation }
         about node => say!("{node} is left unchanged");
+    /// The leader gave a host the short lease that it needs for one disruptive step.
     Permitted { node: NodeName, generation: Generation, kind: PermitKind, attempt: u64 }
         about node => None;
     StepEntered { plan: PlanId, node: NodeName, generation: Generation, step: Step }
         about (plan, node) => describe_step(node, *step);
+    /// A host reported the result of its work.
     Answered {
         plan: PlanId,
         node: NodeName,
@@ -249,6 +265,7 @@ say!("plan {plan}: check `{gate}` was overridden")
         detail: Option<String>,
         database: Database
     } about (plan, node) => describe_result(node, answer, detail, database);
+    /// The node no longer counts against `max_unavailable`.
     SlotFreed { node: NodeName, how: String }
         about node => (how == RELEASED).then(|| format!("the slot of {node} was released"));
     NodeStatus {
@@ -262,6 +279,7 @@ say!("plan {plan}: check `{gate}` was overridden")
     /// The node's host became unreachable. `class` is the consequence for the plan.
     CutOff { plan: PlanId, node: NodeName, class: Class }
         about (plan, node) => say!("{node} is unreachable");
+    /// The node's host is reachable again.
     HeardAgain { plan: PlanId, node: NodeName, after_ms: u64 }
         about (plan, node) => say!("{node} is reachable again after {}", format_duration(*after_ms));
     ExternalChange { node: NodeName, detail: String }

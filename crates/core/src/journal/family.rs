@@ -56,6 +56,7 @@ impl Family {
             Fact::Permitted { .. } | Fact::Reverted { .. } | Fact::SlotFreed { .. } => {
                 Self::UpgradeExecution
             }
+            // Any other fact has a category only if it concerns a plan.
             other => other.about().0.map(|_plan| Self::UpgradeExecution)?,
         })
     }

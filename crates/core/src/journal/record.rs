@@ -1,5 +1,5 @@
-//! Journal records. A record is one fact (audit event) with its log position, timestamps, actor and
-//! reason, linked to the previous record by a hash.
+//! Records of the cluster's audit journal. A record is one fact (audit event) with its Raft log
+//! position, timestamps, actor and reason, linked to the previous record by a hash.
 //!
 //! This file also has the helpers that shorten and match a record's actor.
 
@@ -18,11 +18,15 @@ pub struct Record<F = Fact> {
     /// that entry.
     pub index: u64,
     pub ordinal: u32,
+    /// The Raft term of that entry.
     pub term: u64,
-    /// The replicated run clock, which nearly stops while the cluster has no quorum.
+    /// Milliseconds on the replicated run clock, which nearly stops while the cluster has no
+    /// quorum.
     pub run_ms: u64,
+    /// Milliseconds since the Unix epoch.
     pub wall_ms: u64,
-    /// A kind and a name, such as `token alice`, `person anna@db1`, `host db1` or `member db1`.
+    /// Who caused the fact, as a kind and a name, such as `token alice`, `person anna@db1`, `host
+    /// db1` or `member db1`.
     pub actor: String,
     pub reason: Option<String>,
     pub fact: F,
@@ -174,6 +178,7 @@ mod tests {
             records.push(record);
         }
         assert_eq!(first_break(start, &records), None);
+        // Changing record 3 and removing record 2 both break the chain at record 3.
         let mut forged = records.clone();
         forged[2].actor = "b".into();
         assert_eq!(first_break(start, &forged), Some((3, 0)));

@@ -1,4 +1,4 @@
-//! Approvals of a plan by operators other than its author.
+//! Approvals of an update plan by operators other than its author, and the text that they sign.
 //!
 //! Approvers sign on their own machines, so an attacker who compromises the cluster cannot forge an
 //! approval.
@@ -11,6 +11,7 @@ use super::spec::Release;
 use crate::base::base64::Base64;
 use crate::base::ids::PlanId;
 
+/// One operator's approval, as stored in the plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Approval {
     /// The id of the approver's API token.
@@ -19,11 +20,12 @@ pub struct Approval {
     pub key: Base64,
     /// The plan's revision that was approved; a later one needs a new approval.
     pub revision: u64,
+    /// When the plan was approved, in milliseconds since the Unix epoch.
     pub wall_ms: u64,
 }
 
 /// Returns the text that an approver signs. It binds the approval to the cluster, the plan and its
-/// revision, the release and the data policy.
+/// revision, the release, and the data policy (the checks skipped and the losses accepted).
 pub fn statement(
     cluster: &str,
     plan: PlanId,

@@ -1,4 +1,4 @@
-//! What an operator allows a plan to do to the database's data.
+//! The settings with which an operator lets a plan skip data checks or accept a loss of data.
 //!
 //! The data checks look for data that an update or rollback would lose. They include a rehearsal,
 //! which runs the release on a copy of the data. A data model is one kind of data in the database,
@@ -11,8 +11,8 @@ use utoipa::ToSchema;
 
 use crate::base::version::Cluster;
 
-/// Stands for the writes that peers replicate to a node while it is down. It is accepted like a
-/// data model, on hosts that cannot store those writes.
+/// A pseudo data model for the writes that peers replicate to a node while it is down. Operators
+/// list it in `accept_loss` if a host cannot store those writes.
 pub const REPLICATED_WRITES: &str = "replicated-writes";
 
 const MODELS_MAX: usize = 32;
@@ -64,7 +64,7 @@ impl DataPolicy {
         *self == Self::default()
     }
 
-    /// The first cluster version in which a command may carry this policy.
+    /// Returns the lowest cluster protocol version in which a Raft command may carry this policy.
     pub fn min_cluster_version(&self) -> Cluster {
         if self.is_default() {
             Cluster::FIRST
@@ -77,7 +77,7 @@ impl DataPolicy {
         self.accept_loss.contains(model)
     }
 
-    /// One line per deviation from the default. Approvers sign these lines.
+    /// Returns one line per operator-chosen deviation from the default. Approvers sign these lines.
     pub fn statement_lines(&self) -> Vec<String> {
         let accepted = self.accept_loss.iter();
         let mut lines: Vec<_> = accepted
@@ -89,6 +89,7 @@ impl DataPolicy {
     }
 }
 
+/// Returns whether `name` is a well-formed name for a data model.
 pub fn is_model_name(name: &str) -> bool {
     let is_allowed = |byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'_');
     (1..=MODEL_NAME_MAX).contains(&name.len()) && name.bytes().all(is_allowed)

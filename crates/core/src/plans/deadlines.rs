@@ -12,10 +12,13 @@ use utoipa::ToSchema;
 
 use crate::base::duration::Millis;
 
+// The plain comments on the fields stay out of the OpenAPI schema. A duration that is named after a
+// step is that step's timeout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct Deadlines {
     pub staging: Millis,
+    // The time for load balancers to notice that the node is not ready, before the drain starts.
     pub drain_grace: Millis,
     pub drain: Millis,
     /// How in-flight client work is handled during a drain.
@@ -26,11 +29,16 @@ pub struct Deadlines {
     pub start: Millis,
     pub verify: Millis,
     pub rejoin: Millis,
+    // The time for load balancers to notice that the node is ready again.
     pub ready_settle: Millis,
+    // How long the new binary must stay healthy.
     pub soak: Millis,
+    // How long the database may be unhealthy after verification before the node fails.
     pub health_grace: Millis,
+    // The interval and timeout of health probes.
     pub health_interval: Millis,
     pub health_timeout: Millis,
+    // The number of consecutive healthy probes that verification requires.
     #[schema(maximum = 4294967295_u64)]
     pub health_successes: u32,
     #[schema(maximum = 4294967295_u64)]

@@ -6,5 +6,6 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hold {
     pub reason: String,
+    /// When the hold expires, in milliseconds since the Unix epoch.
     pub until_wall_ms: u64,
 }

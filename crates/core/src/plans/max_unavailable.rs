@@ -1,5 +1,5 @@
-//! The forms in which an operator can give `max_unavailable`. A plan stores the resulting node
-//! count.
+//! Parses `max_unavailable`, the number of nodes that an update may take down at once. An operator
+//! can give a count, a percentage or `auto`, and a plan stores the resulting node count.
 
 use std::fmt;
 use std::str::FromStr;
@@ -18,9 +18,11 @@ pub enum AtOnce {
     Share(Share),
 }
 
+/// A limit relative to the size of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Share {
     Percent(usize),
+    /// As many nodes as still leave a majority after one further failure.
     Auto,
 }
 

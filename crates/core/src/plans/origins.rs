@@ -1,8 +1,8 @@
-//! The allowlist of URLs from which binaries may be fetched.
+//! The allowlist of URLs from which database binaries may be fetched.
 //!
-//! The state machine checks each plan's URL against it, and each host checks its own downloads.
-//! This module also defines two URL conventions: `upload://NODE` and the `#sha256=` fragment. It
-//! fetches nothing.
+//! The replicated state machine checks each plan's URL against it, and each host checks its own
+//! downloads. This module also defines two URL conventions: `upload://NODE` for a binary that was
+//! uploaded to a node, and the `#sha256=` fragment for an archive's digest. It fetches nothing.
 
 use std::fmt;
 
@@ -52,7 +52,7 @@ pub fn with_archive_digest(url: &str, archive: &Digest) -> String {
     format!("{plain}{DIGEST_FRAGMENT}{archive}")
 }
 
-/// Returns the URL of a binary that an operator uploaded to this node's member.
+/// Returns the URL of a binary that an operator uploaded to the daemon on `node`.
 pub fn upload_url(node: &NodeName) -> String {
     format!("{UPLOAD_SCHEME}://{node}")
 }
@@ -106,6 +106,8 @@ impl Origins {
         if path.contains("%5c") || (suspicious && parsed.scheme() == "file") {
             return reject("the path contains an encoded slash, dot or backslash");
         }
+        // A matching entry is enough for a plain path. An encoded slash or dot also needs an entry
+        // for the whole host, which leaves no directory to escape from.
         let covering = |allowed: &&AllowlistEntry| allowed.covers(&parsed);
         let mut covering = self.allowed.iter().filter(covering);
         let why = match covering.next() {
@@ -389,6 +391,7 @@ mod tests {
 
     #[test]
     fn numeric_host_is_normalized() {
+        // 2130706433 is 127.0.0.1 written as one integer.
         assert!(!allows(
             &["http://releases.example.org/"],
             "http://2130706433/x"

@@ -72,8 +72,8 @@ pub struct Plan {
     #[serde(rename = "asked_nodes")]
     pub requested_nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
-    /// Increases with every change by an operator. Proposals carry the revision that they are based
-    /// on.
+    /// Increases with every change by an operator. The leader's commands carry the revision that
+    /// they are based on.
     pub revision: u64,
     pub creator: String,
     pub created_wall_ms: u64,
@@ -94,7 +94,8 @@ pub struct Plan {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     #[serde(rename = "back_by_hand")]
     pub is_manual_rollback: bool,
-    /// Set when quorum was lost. When run time reaches it, every node is rolled back.
+    /// Set when quorum was lost, to give an operator time to intervene. When the run clock reaches
+    /// it, every node is rolled back.
     #[serde(rename = "notice_until_run_ms")]
     pub rollback_notice_until_run_ms: Option<u64>,
     /// When the plan last made progress, for `progress_deadline`.
@@ -131,7 +132,8 @@ pub struct Plan {
     /// The state snapshot taken before the first node is updated, if the strategy requires one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotId>,
-    /// `None` if the plan started before cluster version 2, and so runs without data checks.
+    /// The data checks to run and the losses to accept. `None` if the plan started before cluster
+    /// version 2, and so runs without data checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub data: Option<DataPolicy>,
     /// The data policy that the operator gave when rolling this plan back while it was active.
@@ -177,6 +179,7 @@ impl Plan {
             .filter(|_| self.is_rollback_plan())
     }
 
+    /// Starts a pending plan.
     pub fn execute(&mut self) -> Result<(), InvalidPlanTransition> {
         self.transition(
             "execute",
@@ -200,6 +203,7 @@ impl Plan {
         Ok(())
     }
 
+    /// Resumes a paused plan in `direction`. This also ends a canary pause.
     pub fn resume(&mut self, direction: Direction) -> Result<(), InvalidPlanTransition> {
         let to = match direction {
             Direction::Forward => Status::InProgress,
@@ -222,6 +226,7 @@ impl Plan {
             return Err(self.invalid_transition("turn"));
         }
         self.rollback = Some(match (self.rollback.take(), rollback_cause) {
+            // Both rollbacks name nodes, so cover the union.
             (
                 Some(RollbackCause {
                     scope: Scope::Nodes(mut covered),
@@ -240,6 +245,7 @@ impl Plan {
                     since_run_ms,
                 }
             }
+            // An existing rollback of all nodes already covers the new one.
             (
                 Some(
                     old @ RollbackCause {
@@ -270,6 +276,7 @@ impl Plan {
         Ok(())
     }
 
+    /// Marks the rollback as complete.
     pub fn rolled_back(&mut self) -> Result<(), InvalidPlanTransition> {
         self.transition(
             "rolled_back",
@@ -278,6 +285,7 @@ impl Plan {
         )
     }
 
+    /// Marks the plan as cancelled. A plan that is rolling back cannot be cancelled.
     pub fn cancelled(&mut self) -> Result<(), InvalidPlanTransition> {
         let is_allowed = |status: &Status| {
             matches!(

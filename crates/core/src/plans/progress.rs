@@ -1,9 +1,10 @@
-//! The state machine of one node within a plan.
+//! The status of one node within an update plan, and its allowed transitions.
 //!
 //! Each transition is a method of `Status`, named for its event, that returns the new status or an
 //! error. A *grant* is the leader's decision to disrupt the node, and a *permit* is the lease that
 //! its host then needs for each disruptive step. *Staging* fetches and verifies the binary, and
-//! *soaking* watches the new binary before the node counts as updated.
+//! *soaking* watches the new binary before the node counts as updated. A *revert* abandons an
+//! update before the binary is swapped.
 //!
 //! Fields ending in `_run_ms` use the replicated run clock, which nearly stops while the cluster
 //! has no quorum.
@@ -444,6 +445,7 @@ impl Progress {
     pub fn enter(&mut self, status: Status, run_ms: u64) -> bool {
         self.since_run_ms = run_ms;
         let milestone = status.milestone();
+        // A status without a milestone, such as `Updated` or `Failed`, always counts as progress.
         let is_progress = milestone.is_none() || milestone > self.reached;
         if is_progress {
             self.reached = milestone;

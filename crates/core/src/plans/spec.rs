@@ -1,4 +1,5 @@
-//! A request for a plan, and the types that identify releases and binaries.
+//! `Spec`, an operator's request for a plan (a rolling update, restart or drain), and the types
+//! that identify releases and binaries.
 
 use std::collections::BTreeSet;
 
@@ -56,7 +57,7 @@ pub struct Release {
     pub irreversible: bool,
 }
 
-/// A release that was uploaded to a member ahead of any plan.
+/// A release that an operator uploaded to a daemon before creating a plan for it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UploadedRelease {
     /// A sequence number that increases with each upload.
@@ -119,6 +120,7 @@ pub struct Spec {
     /// The nodes to include. `None` means every node that is registered when the plan is executed.
     pub nodes: Option<BTreeSet<NodeName>>,
     pub strategy: Strategy,
+    /// The data checks to run and the losses to accept.
     #[serde(default, skip_serializing_if = "DataPolicy::is_default")]
     pub data: DataPolicy,
 }

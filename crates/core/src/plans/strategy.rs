@@ -1,8 +1,7 @@
-//! The settings that control how a plan runs: its disruption budget, node order, deadlines and
-//! failure handling.
+//! The settings that control how an update plan runs: how many nodes may be down at once, the node
+//! order, timeouts and failure handling. This file also estimates how long a plan takes.
 //!
-//! The disruption budget is `max_unavailable`. A handoff is the leadership transfer that precedes
-//! the update of the leader's node.
+//! A *handoff* is the Raft leadership transfer that precedes the update of the leader's node.
 
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -163,7 +162,7 @@ impl Default for Strategy {
 }
 
 impl Strategy {
-    /// Returns the strategy with the settings that a hard fork implies. Other strategies are
+    /// Returns the strategy with the settings that `hard_fork` implies. Other strategies are
     /// unchanged.
     pub fn normalized(self) -> Self {
         if self.hard_fork {

@@ -40,6 +40,7 @@ fn strip_v_prefix(text: &str) -> &str {
 /// `1.2.0`, and `2026.01.05` is accepted.
 fn parse_reported(text: &str) -> Option<Version> {
     let text = strip_v_prefix(text);
+    // Split off any pre-release or build suffix, and normalize the numbers before it.
     let (numbers, label) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
     let numbers: Result<Vec<u64>, _> = numbers.split('.').map(str::parse).collect();
     let (major, minor, patch) = match numbers.ok()?[..] {

@@ -77,6 +77,7 @@ impl FromStr for Window {
         };
         let (days, hours) = text.trim().split_once(' ').ok_or_else(invalid)?;
         let (begins, ends) = hours.trim().split_once('-').ok_or_else(invalid)?;
+        // Parses `daily` or one day's name into a flag for each weekday.
         let named = |day: &str| match day.to_ascii_lowercase().as_str() {
             DAILY => Some([true; 7]),
             day => {
@@ -136,6 +137,7 @@ mod tests {
 
     #[test]
     fn window_handles_days_hours_and_midnight() {
+        // `day` counts from Monday, which is 0. The closure also checks that the text round-trips.
         let inside = |window: &str, day: u64, hour: u64, minute: u64| {
             let window: Window = window.parse().unwrap();
             assert_eq!(window.to_string().parse(), Ok(window.clone()));
@@ -149,6 +151,7 @@ mod tests {
         assert!(inside("sun 22:00-02:00", 6, 23, 0));
         assert!(inside("sun 22:00-02:00", 0, 1, 59));
         assert!(!inside("sun 22:00-02:00", 6, 1, 0));
+        // Returns the hours until the window closes and until it next opens, at `hour` on Monday.
         let at = |window: &str, hour: u64| {
             let (window, at) = (window.parse::<Window>().unwrap(), MONDAY + hour * HOUR);
             let left = window.left_ms(at).map(|left| left / HOUR);

@@ -27,10 +27,13 @@ impl AttestationPolicy {
         manifest: &Manifest,
         binary: &Digest,
     ) -> Result<BTreeSet<String>, AttestationError> {
+        // The manifest's release ID must match its source and this binary.
         let provenance = manifest.provenance.as_ref();
         if provenance.is_some_and(|claimed| !claimed.matches(&manifest.product, binary)) {
             return Err(AttestationError::ReleaseIdMismatch);
         }
+        // Enough trusted builders must have built this binary, from the commit that the manifest
+        // names.
         let mut certified = Certified::default();
         if let Some(builders) = &self.builders {
             certified = builders.verify(&manifest.certificates, binary)?;
@@ -46,6 +49,7 @@ impl AttestationPolicy {
                 });
             }
         }
+        // Check the TEE attestation and the local rebuild, if they are required.
         enclave::verify(&self.verifiers, &manifest.certificates, binary)?;
         match &self.rebuilt {
             Some(rebuilt) if !rebuilt.contains(binary) => Err(AttestationError::NotRebuilt),

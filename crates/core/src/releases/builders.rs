@@ -1,5 +1,7 @@
 //! Checks build certificates to confirm that enough independent builders produced the same binary
-//! from the same source.
+//! from the same source. A certificate is a signed statement in the SLSA provenance format.
+//!
+//! This file also creates the statement that a builder signs, and defines `AttestationError`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroUsize;
@@ -166,6 +168,7 @@ impl Builders {
         certificates: &[Certificate],
         file: &Digest,
     ) -> Result<Certified, AttestationError> {
+        // Group the trusted builders by the source that they built.
         let (mut keys, mut names) = (BTreeSet::new(), BTreeSet::new());
         let mut by_source: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for certificate in certificates {
@@ -184,6 +187,7 @@ impl Builders {
                 by_source.entry(source).or_default().insert(builder);
             }
         }
+        // The largest group must reach the required number.
         let needed = self.needed;
         let found = by_source.into_iter().max_by_key(|(_, names)| names.len());
         let (commits, found) = found.unwrap_or_default();

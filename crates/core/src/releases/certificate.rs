@@ -1,8 +1,10 @@
 //! Build certificates, in which a builder attests that building a release from source produced a
 //! given file.
 //!
-//! A certificate is an in-toto statement (v1) with SLSA provenance (v1) in a DSSE envelope (v1),
-//! the format that build services produce. Each host configures the keys that it trusts.
+//! A certificate uses the standard format that build services produce. A DSSE (Dead Simple Signing
+//! Envelope, v1) signs an in-toto statement (v1). The statement names files, its *subjects*, and
+//! makes a claim about them, its *predicate*, such as SLSA provenance (v1). Each host configures
+//! the keys that it trusts.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -159,6 +161,7 @@ impl<P: Predicate> Statement<P> {
     /// Parses a payload. Returns `None` for another type of statement, or for JSON that other
     /// parsers could read differently.
     fn parse(payload: &[u8]) -> Option<Self> {
+        // The first parse only rejects ambiguous JSON.
         serde_json::from_slice::<StrictJson>(payload).ok()?;
         let statement: Self = serde_json::from_slice(payload).ok()?;
         let is_match = statement.kind == STATEMENT && statement.predicate_type == P::TYPE;

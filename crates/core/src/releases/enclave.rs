@@ -2,8 +2,9 @@
 //! machine's owner cannot inspect or alter.
 //!
 //! Each hardware vendor signs evidence in its own format, so hosts do not check it directly. A
-//! verifier checks it and issues an in-toto statement with a SCAI report (v0.3), signed like a
-//! build certificate. Each host configures the verifiers that it trusts.
+//! verifier checks it and issues an in-toto statement with a SCAI (Software Supply Chain Attribute
+//! Integrity, v0.3) report, signed like a build certificate. Each host configures the verifiers
+//! that it trusts.
 
 use std::collections::BTreeSet;
 
@@ -15,6 +16,7 @@ use crate::base::digest::Digest;
 
 const ATTRIBUTE: &str = "BUILT_IN_TEE";
 
+/// A SCAI report: the attributes that its producer asserts about a file.
 #[derive(Serialize, Deserialize)]
 struct Report {
     attributes: Vec<Attribute>,

@@ -1,11 +1,10 @@
-//! The manifest, in which a publisher describes a release.
+//! The manifest, in which a publisher describes a database release.
 //!
-//! It is stored as the `custom` object of the release's TUF target (TUF 1.0, section 4.5). One
-//! signature therefore covers both the manifest and the file's digest, and the manifest cannot be
-//! paired with another file.
+//! Releases are published with The Update Framework (TUF). The manifest is the `custom` object of
+//! the release's TUF target (TUF 1.0, section 4.5). One signature therefore covers both the
+//! manifest and the file's digest, and the manifest cannot be paired with another file.
 //!
-//! A *roll* is a rolling update. TUF is The Update Framework. A *cohort* is a named group of
-//! clusters that opt in to a release.
+//! A *roll* is a rolling update. A *cohort* is a named group of clusters that opt in to a release.
 
 use semver::Version;
 use serde::{Deserialize, Serialize};
@@ -44,6 +43,7 @@ pub struct Manifest {
     /// The SHA-256 of the binary, if the target file is an archive that contains it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub program: Option<Digest>,
+    /// The source from which the publisher built the release.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub provenance: Option<Provenance>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,6 +139,7 @@ mod tests {
 
     #[test]
     fn unknown_fields_are_ignored_unless_critical() {
+        // `needs` stands for a field from a future version.
         let custom = |critical: Value| {
             json!({
                 "product": "aegis-server", "version": "0.3.0", "platform": "x86_64-linux",

@@ -1,7 +1,9 @@
-//! Tests the detection of a database that crashes repeatedly.
+//! Tests how a host detects and handles a database that crashes repeatedly.
 //!
-//! `rollback(true)` is a rollback that was granted because the node was unhealthy, and
-//! `rollback(false)` is an ordinary one.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node,
+//! and `rollback(false)` that of a healthy one.
 
 use super::harness::{Harness, new, rollback, update};
 use crate::base::failure::Class;
@@ -26,8 +28,9 @@ fn two_crashes_in_a_minute_mark_database_unhealthy() {
     crash_database(&mut rig);
     assert!(
         !is_healthy(&rig) && rig.ready,
-        "clients are served all the same"
+        "a crash-looping database should be unhealthy but stay in rotation"
     );
+    // The database is healthy again once it has stayed up for a minute.
     rig.run_for(50_000);
     assert!(!is_healthy(&rig));
     rig.run_for(12_000);
@@ -53,7 +56,10 @@ fn three_crashes_fail_verification_immediately() {
         matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
         "{answer:?}"
     );
-    assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
+    assert!(
+        rig.now.ms - began_ms < 5_000,
+        "verification should fail well before its timeout"
+    );
 }
 
 /// The process exits too quickly for any probe to see it. Without the manager's count, the node
@@ -78,10 +84,14 @@ fn manager_restart_count_fails_verification() {
         matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
         "{answer:?}"
     );
-    assert!(rig.now.ms - began_ms < 5_000, "long before its deadline");
+    assert!(
+        rig.now.ms - began_ms < 5_000,
+        "verification should fail well before its timeout"
+    );
 }
 
-/// Otherwise a rollback with a short verify timeout would fail after a release that crash-loops.
+/// The new release's crashes must not count against the old binary. Otherwise a rollback with a
+/// short verify timeout would fail after a release that crash-loops.
 #[test]
 fn crashes_of_release_do_not_fail_rollback() {
     let mut rig = Harness::new();

@@ -1,10 +1,14 @@
-//! Tests daemon crashes and reboots. After a crash before or after any effect, the work resumes at
-//! the same step, and no step takes effect twice.
+//! Tests that a host's update survives daemon crashes, reboots and lost reports. After a crash
+//! before or after any *effect* (an operation on the host), the work resumes at the same step, and
+//! no step takes effect twice.
 //!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. A *permit* is a short lease that a host needs from the leader before it drains or restarts
-//! its database. A *revert* returns a node to rotation on its unchanged binary. The `false` in
-//! `rollback(false)` means that the node was healthy when the rollback was granted.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
+//!
+//! A *generation* numbers the work that the leader assigns. A *permit* is a short lease that a host
+//! needs from the leader before it drains or restarts its database. A *revert* returns a node to
+//! rotation on its unchanged binary.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::fleet::intent::PermitKind;
@@ -12,6 +16,7 @@ use crate::fleet::observation::{IntentResult, Notice};
 use crate::host_machine::Effect;
 use crate::plans::progress::Step;
 
+/// The effects of an update, up to the start of the new process.
 const EFFECTS: [&str; 9] = [
     "drain",
     "wait_drained",
@@ -36,7 +41,10 @@ fn update_resumes_after_crash_at_any_effect() {
                 matches!(answer, IntentResult::Updated { .. }),
                 "{effect} {crash_point:?}: {answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{effect} was reached");
+            assert_eq!(
+                rig.crash_at, None,
+                "the crash at {effect} should have happened"
+            );
             assert_eq!(rig.starts, 1, "{effect} {crash_point:?}");
             assert_eq!(rig.running, Some(new().digest));
             assert_eq!(
@@ -59,6 +67,7 @@ fn revert_resumes_after_crash() {
     for effect in ["remove_prepared", "undrain"] {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
             let mut rig = Harness::new();
+            // Without a restart permit, the update times out and the host reverts.
             rig.allowed_permits.remove(&PermitKind::Restart);
             rig.crash_at = Some((effect, crash_point));
             rig.apply_intent(update());
@@ -67,7 +76,10 @@ fn revert_resumes_after_crash() {
                 matches!(answer, IntentResult::GrantReturned { .. }),
                 "{answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{effect} was reached");
+            assert_eq!(
+                rig.crash_at, None,
+                "the crash at {effect} should have happened"
+            );
             rig.assert_clean();
         }
     }
@@ -88,7 +100,10 @@ fn rollback_resumes_after_crash() {
                 matches!(answer, IntentResult::RolledBack { .. }),
                 "{answer:?}"
             );
-            assert_eq!(rig.crash_at, None, "{effect} was reached");
+            assert_eq!(
+                rig.crash_at, None,
+                "the crash at {effect} should have happened"
+            );
             assert_eq!(
                 (rig.starts, rig.running),
                 (1, Some(old().digest)),
@@ -139,12 +154,17 @@ fn reboot_invalidates_permit_lease() {
     while rig.permit_requests.len() == request_count {
         rig.run_for(250);
     }
-    let granted = rig.permit_requests.last().cloned().expect("it asked");
+    let granted = rig
+        .permit_requests
+        .last()
+        .cloned()
+        .expect("a permit request");
     // After a reboot, the clock can have the same value as when the permit was requested.
     rig.now.boot = crate::base::digest::Digest::of(b"another boot");
     rig.applied.open_permits.push(granted.clone());
     rig.crash();
-    // The drain grace period starts over.
+    // The drain grace period starts over. The host must then request a new permit instead of using
+    // the old one.
     while rig.permit_requests.last() == Some(&granted) {
         assert!(!rig.effects.contains(&"swap"));
         rig.run_for(250);
@@ -160,6 +180,7 @@ fn reboot_invalidates_permit_lease() {
 #[test]
 fn report_is_resent_until_applied() {
     let mut rig = Harness::new();
+    // Without contact to the cluster, reports stay in the outbox.
     rig.contact = false;
     rig.apply_intent(stage(None));
     rig.run_for(3_000);

@@ -1,6 +1,12 @@
-//! Tests the order of the data checks' effects, and what a node with missing data may do.
+//! Tests the checks that detect data loss during an update: the order in which they run, and what a
+//! node with missing data may do.
 //!
-//! The `false` in `rollback(false)` means that the node was healthy when the rollback was granted.
+//! The host rehearses the release on a copy of the data, protects the data before the stop,
+//! compares it after the start, and replays the writes that it missed while down.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
 
 use super::harness::{Harness, rollback, stage, update};
 use crate::fleet::intent::Goal;
@@ -16,6 +22,7 @@ fn run(rig: &mut Harness, goal: Goal) -> IntentResult {
     rig.finish()
 }
 
+/// Returns the index at which the named operation first ran.
 fn position(rig: &Harness, effect: &str) -> Option<usize> {
     rig.effects.iter().position(|name| *name == effect)
 }
@@ -48,6 +55,7 @@ fn data_is_compared_and_replayed_before_the_undrain() {
 #[test]
 fn failed_rehearsal_drains_nothing() {
     let mut rig = Harness::new();
+    // The rehearsal reports a loss in the `vault` data model.
     rig.failures
         .push(("rehearse", Failure::new(FailureKind::Permanent, "vault")));
     assert!(matches!(
@@ -61,6 +69,7 @@ fn failed_rehearsal_drains_nothing() {
 #[test]
 fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
     let mut rig = Harness::new();
+    // The comparison after the restart finds that data is missing.
     rig.failures
         .push(("compare_data", Failure::new(FailureKind::Permanent, "keys")));
     assert!(matches!(

@@ -1,8 +1,10 @@
 //! Tests releases that change the data format. The data is copied while the database is down, and a
 //! host never discards client writes automatically.
 //!
-//! A host is *isolated* if it has seen no Raft commit for some time. `contact = false` simulates
-//! that.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `contact = false` *isolates* the host: it sees no Raft
+//! commits, and must recover without the leader.
 
 use super::harness::{Harness, new, old};
 use crate::base::ids::PlanId;
@@ -58,6 +60,8 @@ fn rollback_plan_starts_with_previous_settings() {
 fn isolated_restore_requires_no_client_writes() {
     for has_served in [false, true] {
         let mut rig = Harness::new();
+        // Either finish the update, so that clients can write, or block it at the start of the new
+        // binary.
         rig.apply_intent(update());
         if has_served {
             assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
@@ -67,6 +71,7 @@ fn isolated_restore_requires_no_client_writes() {
                 rig.run_for(250);
             }
         }
+        // The new binary fails on an isolated host. If it has served clients, it also exits.
         rig.unhealthy.insert(new().digest);
         rig.release();
         rig.contact = false;
@@ -78,10 +83,12 @@ fn isolated_restore_requires_no_client_writes() {
 }
 
 /// The cluster can start an automatic rollback without knowing that the node has served clients.
+/// Such a rollback sets `must_keep_writes`, and the host rejects it if writes would be lost.
 #[test]
 fn only_operator_rollback_discards_writes() {
     for (has_served, keeps_writes) in [(true, true), (true, false), (false, true)] {
         let mut rig = Harness::new();
+        // An unhealthy release never returns to rotation, so it serves no clients.
         rig.unhealthy.extend((!has_served).then(|| new().digest));
         rig.apply_intent(update());
         rig.finish();
@@ -99,6 +106,7 @@ fn only_operator_rollback_discards_writes() {
 
 #[test]
 fn isolated_host_never_undoes_irreversible_update() {
+    // In the last case, the new binary is already installed when the update starts.
     for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {
         let mut rig = Harness::new();
         rig.installed = installed.digest;
@@ -146,6 +154,8 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
             must_keep_writes: false,
         });
         fail_at_stop(&mut rig);
+        // The old binary is installed, but the new one still serves. When it crashes, starting the
+        // old one would restore the data copy, so the database must stay down.
         assert!(rig.ready && rig.installed == old().digest);
         (rig.running, rig.contact) = (None, contact);
         rig.run_for(300_000);
@@ -153,6 +163,8 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
     }
 }
 
+/// A data copy is labelled with the binary that wrote the data. Here the rollback target is the new
+/// binary itself, so a copy is made only if another binary was installed before.
 #[test]
 fn data_copy_is_never_attributed_to_target() {
     for (had_the_data, copies) in [(new(), vec![]), (old(), vec![old().digest])] {
@@ -181,6 +193,7 @@ fn ignored_stop_does_not_undo_irreversible_update() {
         irreversible: true,
     });
     fail_at_stop(&mut rig);
+    // The old process finally exits, and the new binary comes up unhealthy on an isolated host.
     rig.unhealthy.insert(new().digest);
     (rig.running, rig.contact) = (Some(new().digest), false);
     rig.run_for(300_000);

@@ -1,9 +1,14 @@
-//! Tests recovery on a host without a quorum, and the detection of external changes.
+//! Tests recovery on a host without a quorum, and the detection of changes made outside
+//! aegis-updates.
 //!
-//! A host is *isolated* if it has seen no Raft commit for some time. The *commit point* is the swap
-//! of the binary, after which only a rollback can undo an update. A *revert* returns a node to
-//! rotation on its unchanged binary. A *permit* is a short lease that a host needs from the leader
-//! before it drains or restarts its database. Tests simulate isolation with `contact = false`.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `contact = false` *isolates* the host, which it notices
+//! after some time without a Raft commit.
+//!
+//! The *commit point* is the swap of the binary. Before it, a *revert* returns the node to rotation
+//! unchanged. After it, only a rollback can undo the update. A *permit* is a short lease that a
+//! host needs from the leader before it drains or restarts its database.
 
 use super::harness::{Harness, binary, new, old, stage, update};
 use crate::base::digest::Digest;
@@ -32,6 +37,7 @@ fn isolation_before_commit_point_reverts_node() {
 #[test]
 fn isolation_after_commit_point_finishes_update() {
     let mut rig = Harness::new();
+    // The first start fails, so the update is still running when contact is lost.
     rig.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
     rig.apply_intent(update());
     while !rig.effects.contains(&"stop") {
@@ -56,9 +62,11 @@ fn isolated_host_restores_rollback_target_once() {
     rig.contact = false;
     rig.run_for(60_000);
     assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
+    // The restored binary fails too, but the host does not try again.
     rig.unhealthy.insert(old().digest);
     rig.run_for(60_000);
-    assert_eq!(rig.starts, 2, "once");
+    assert_eq!(rig.starts, 2, "the restore should be attempted only once");
+    // When contact returns, the host reports the failure and its own action.
     rig.unhealthy.remove(&old().digest);
     rig.run_for(1_000);
     rig.contact = true;
@@ -80,6 +88,7 @@ fn recovery_before_swap_cancels_restore() {
         rig.run_for(250);
     }
     rig.contact = false;
+    // The database becomes healthy while the restore prepares the old binary.
     rig.heals_at = Some("prepare");
     rig.run_for(60_000);
     assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
@@ -115,7 +124,7 @@ fn isolated_host_never_starts_unknown_binary() {
     let mut rig = Harness::new();
     rig.contact = false;
     rig.run_for(15_000);
-    rig.installed = Digest::of(b"somebody else's");
+    rig.installed = Digest::of(b"unknown binary");
     rig.running = None;
     rig.run_for(60_000);
     assert!(rig.effects.is_empty());
@@ -124,19 +133,21 @@ fn isolated_host_never_starts_unknown_binary() {
 #[test]
 fn only_external_changes_are_reported_once() {
     let mut rig = Harness::new();
-    rig.installed = Digest::of(b"somebody else's");
+    // A replaced file is reported once.
+    rig.installed = Digest::of(b"unknown binary");
     rig.run_for(5_000);
     assert!(matches!(
         rig.notices().as_slice(),
         [Notice::ExternalChange { .. }]
     ));
+    // A new PID is an external change only if the built-in supervisor does not manage the process.
     let mut rig = Harness::new();
     rig.pid = 77;
     rig.run_for(5_000);
     assert_eq!(
         rig.notices(),
         Vec::<&Notice>::new(),
-        "our supervisor restarted it"
+        "a restart by the built-in supervisor is not an external change"
     );
     rig.supervised = false;
     rig.pid = 78;
@@ -144,7 +155,7 @@ fn only_external_changes_are_reported_once() {
     assert_eq!(rig.notices().len(), 1);
     // The supervisor starts only the installed binary, so any other is an external change.
     let mut rig = Harness::new();
-    rig.running = Some(Digest::of(b"somebody else's"));
+    rig.running = Some(Digest::of(b"unknown binary"));
     rig.run_for(5_000);
     assert_eq!(rig.notices().len(), 1);
     let process = |pid| Process {
@@ -177,6 +188,7 @@ fn isolation_returns_unready_node_to_rotation() {
         !rig.drained,
         "the adapter drains only after the grace period"
     );
+    // A new update supersedes the first and gets no permit. The host then loses contact.
     rig.allowed_permits.clear();
     rig.apply_intent(update());
     rig.contact = false;
@@ -213,6 +225,7 @@ fn isolated_restore_waits_for_plan_timeouts() {
     let Some(IsolatedRecovery::Started { at_ms }) = rig.host.ledger.recovery else {
         panic!("{:?}", rig.host.ledger.recovery);
     };
+    // The restore begins exactly when the start and verify timeouts have both elapsed.
     let deadlines = Harness::deadlines();
     rig.now.ms = at_ms + deadlines.start.0 + deadlines.verify.0 - 1;
     rig.send(Input::HealthProbe(rig.probe()));
@@ -307,6 +320,7 @@ fn flapping_database_is_swapped_only_once() {
     (rig.contact, rig.heals_at) = (false, Some("swap"));
     rig.run_for(75_000);
     rig.heals_at = None;
+    // Brief outages do not start another restore.
     for _ in 0..5 {
         rig.unhealthy.insert(new().digest);
         rig.run_for(1_000);
@@ -320,6 +334,7 @@ fn flapping_database_is_swapped_only_once() {
         "expected one swap and its undo: {:?}",
         rig.effects
     );
+    // A lasting outage does.
     rig.unhealthy.insert(new().digest);
     rig.run_for(75_000);
     assert_eq!(

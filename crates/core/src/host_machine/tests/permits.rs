@@ -1,11 +1,15 @@
-//! Tests permits that are rejected, expire or arrive late, and generations that supersede each
-//! other.
+//! Tests when a host may disrupt its database: permits that are rejected, expire or arrive late,
+//! and new work that supersedes the current work.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(true)` is the rollback of a node that the
+//! leader saw as unhealthy.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. A *generation* is the increasing number of an *intent*, the work that the leader
-//! assigns to a node. The *commit point* is the swap of the binary, after which only a rollback can
-//! undo an update. A *revert* returns a node to rotation on its unchanged binary. The `true` in
-//! `rollback(true)` means that the node was unhealthy when the rollback was granted.
+//! database. A *generation* numbers the work that the leader assigns. The *commit point* is the
+//! swap of the binary. Before it, a *revert* returns the node to rotation unchanged. After it, only
+//! a rollback can undo the update.
 
 use super::harness::{Harness, new, old, rollback, stage, update};
 use crate::base::limits::{PERMIT_LEASE, PERMIT_WAIT};
@@ -23,7 +27,7 @@ fn rejected_permit_reverts_node() {
         let since = rig.now.ms;
         let answer = rig.finish();
         assert!(
-            matches!(&answer, IntentResult::GrantReturned { reason } if reason == "gates are shut"),
+            matches!(&answer, IntentResult::GrantReturned { reason } if reason == "a safety check failed"),
             "{answer:?}"
         );
         let waited = rig.now.ms - since;
@@ -54,14 +58,18 @@ fn freeze_longer_than_lease_invalidates_permit() {
         rig.run_for(250);
     }
     // The permit is committed, but the host freezes before it sees it.
-    let late = rig.permit_requests.last().cloned().expect("it asked");
+    let late = rig
+        .permit_requests
+        .last()
+        .cloned()
+        .expect("a permit request");
     assert_eq!(late.kind, PermitKind::Restart);
     rig.now.ms += PERMIT_LEASE.0 + 1;
     rig.applied.open_permits.push(late.clone());
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.run_for(500);
     assert!(!rig.effects.contains(&"swap"));
-    let newest = rig.permit_requests.last().expect("it asked again");
+    let newest = rig.permit_requests.last().expect("a second permit request");
     assert!(newest.attempt > late.attempt);
     rig.allowed_permits.insert(PermitKind::Restart);
     assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
@@ -96,7 +104,11 @@ fn permit_for_older_attempt_is_ignored() {
     rig.allowed_permits.clear();
     rig.apply_intent(update());
     rig.run_for(3_000);
-    let older = rig.permit_requests.first().cloned().expect("it asked");
+    let older = rig
+        .permit_requests
+        .first()
+        .cloned()
+        .expect("a permit request");
     rig.applied.open_permits.push(older);
     rig.run_for(500);
     assert!(!rig.effects.contains(&"drain"), "{:?}", rig.effects);
@@ -130,7 +142,7 @@ fn only_rollback_supersedes_committed_work() {
     rig.run_for(1_000);
     assert_eq!(
         rig.host.ledger.newest_generation, first,
-        "the work is finished first"
+        "a revert must not supersede work past its commit point"
     );
     rig.apply_intent(rollback(true));
     let rejoin = Rejoin::SelfCheck;
@@ -148,6 +160,7 @@ fn lower_generation_is_ignored() {
     rig.apply_intent(Goal::Revert);
     rig.finish();
     let newest = rig.host.ledger.newest_generation;
+    // Deliver the earlier generation again.
     rig.applied.generation = applied.generation;
     rig.applied.intent = applied.intent;
     rig.applied.result = None;
@@ -175,14 +188,20 @@ fn cleanup_removes_file_left_by_revert() {
     let mut rig = Harness::new();
     rig.allowed_permits.remove(&PermitKind::Restart);
     let failure = Failure::new(FailureKind::Transient, "no");
+    // Enough failures for the revert to give up, and for the first cleanup attempt to fail.
     rig.failures = vec![("remove_prepared", failure); 4];
     rig.apply_intent(update());
     assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
-    assert!(rig.prepared.is_some(), "the answer does not wait for it");
+    assert!(
+        rig.prepared.is_some(),
+        "the result should be reported before the file is removed"
+    );
     rig.run_for(5_000);
     rig.assert_clean();
 }
 
+/// An operator can make the leader stop counting a node as being updated (release its slot). The
+/// host then sees a new generation without any work.
 #[test]
 fn released_slot_ends_work_without_answer() {
     let mut rig = Harness::new();
@@ -198,9 +217,11 @@ fn released_slot_ends_work_without_answer() {
     rig.assert_clean();
 }
 
+/// A rollback that was granted because the node was unhealthy is abandoned if the node recovers.
 #[test]
 fn marked_rollback_skips_recovered_node() {
     let mut rig = Harness::new();
+    // Set up an unhealthy node on the new binary, for the second case below.
     (rig.running, rig.installed) = (Some(new().digest), new().digest);
     rig.crash();
     rig.run_for(1_000);
@@ -338,5 +359,8 @@ fn isolation_cancels_drain_wait() {
     rig.apply_intent(stage(Some("http://origin/db")));
     rig.contact = false;
     rig.run_for(15_000);
-    assert!(rig.cancelled.is_empty(), "a download may go on");
+    assert!(
+        rig.cancelled.is_empty(),
+        "isolation should not cancel a download"
+    );
 }

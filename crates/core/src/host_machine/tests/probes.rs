@@ -1,9 +1,12 @@
-//! Tests health probes: which ones are accepted, how old they may be, and how they are counted and
-//! described.
+//! Tests a host's health probes: which ones are accepted, how old they may be, and how they are
+//! counted, reported and described.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. An *effect* is one operation on the host, and a probe that started before the last one
-//! ended is outdated.
+//! database. A probe is outdated if it started before the last change on the host (`changed_ms`).
 
 use super::harness::{CrashPoint, Harness, new, old, update};
 use crate::base::digest::Digest;
@@ -20,7 +23,11 @@ fn outdated_probe_is_ignored() {
     let mut rig = Harness::new();
     rig.crash();
     let changed_ms = rig.host.memory.changed_ms;
-    assert!(changed_ms + 1 >= rig.now.ms, "a daemon's start is a change");
+    assert!(
+        changed_ms + 1 >= rig.now.ms,
+        "a daemon restart should count as a change"
+    );
+    // Returns whether a probe that started at `at_ms` replaces the stored one.
     let mut is_accepted = |at_ms: u64, known: Option<HealthProbe>| {
         rig.host.memory.probe = known;
         let mut probe = rig.probe();
@@ -30,6 +37,7 @@ fn outdated_probe_is_ignored() {
     };
     let mut known = Harness::new().probe();
     known.at_ms = changed_ms + 10;
+    // A probe must not be older than the last change, or than the stored probe.
     assert!(!is_accepted(changed_ms - 1, None));
     assert!(is_accepted(changed_ms, None));
     assert!(!is_accepted(known.at_ms - 1, Some(known.clone())));
@@ -40,7 +48,7 @@ fn outdated_probe_is_ignored() {
 #[test]
 fn startup_requests_one_probe_at_a_time() {
     let rig = Harness::new();
-    let ledger = Ledger::new("node-1".parse().expect("a good name"));
+    let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
     let mut host = Host::new(ledger);
     let mut probe_requests = |input: Input| {
         let actions = advance(&mut host, input, rig.now);
@@ -56,7 +64,7 @@ fn startup_requests_one_probe_at_a_time() {
     assert_eq!(
         probe_requests(Input::HealthProbe(early)),
         1,
-        "it began too early"
+        "a probe from before the daemon started should be requested again"
     );
     assert_eq!(probe_requests(Input::Tick), 0);
     assert_eq!(probe_requests(Input::HealthProbe(rig.probe())), 0);
@@ -122,7 +130,8 @@ fn unready_node_is_reported_as_drained() {
         !rig.drained,
         "the adapter drains only after the grace period"
     );
-    rig.installed = Digest::of(b"somebody else's");
+    // An external change triggers a report, which includes the database's state.
+    rig.installed = Digest::of(b"unknown binary");
     rig.send(Input::HealthProbe(rig.probe()));
     let reported = rig.host.ledger.outbox.last().expect("a notice");
     let noticed =
@@ -169,10 +178,10 @@ fn describe_summarizes_probe() {
     let mut probe = Harness::new().probe();
     assert!(probe.describe().contains("healthy with version 1.0.0"));
     probe.database.healthy = false;
-    probe.detail = Some("it does not answer".to_owned());
-    let unhealthy = "the database is not healthy (it does not answer)";
+    probe.detail = Some("connection refused".to_owned());
+    let unhealthy = "the database is not healthy (connection refused)";
     assert_eq!(probe.describe(), unhealthy);
     probe.process = None;
-    let down = "the database is not running (it does not answer)";
+    let down = "the database is not running (connection refused)";
     assert_eq!(probe.describe(), down);
 }

@@ -1,10 +1,11 @@
-//! A randomized test that combines crashes, reboots, isolation, rejected permits, unhealthy
-//! binaries, failing effects and new intents. When the faults stop, the node must return to
-//! rotation.
+//! A randomized test of the host state machine. It combines crashes, reboots, lost contact with the
+//! cluster, rejected permits, unhealthy binaries, failing operations (*effects*) and new work from
+//! the leader. When the faults stop, the node must return to rotation.
 //!
-//! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. An *intent* is the work that the leader assigns to a node. `contact = false` isolates
-//! the host from the cluster.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. A *permit* is a short lease that a host needs from the
+//! leader before it drains or restarts its database.
 
 use super::harness::{CrashPoint, Harness, new, old, rollback, stage, update};
 use crate::base::digest::Digest;
@@ -48,7 +49,7 @@ impl SeededRng {
         let drawn = u64::from_le_bytes([
             bytes[0], bytes[1], bytes[2], bytes[3], bytes[4], bytes[5], bytes[6], bytes[7],
         ]);
-        usize::try_from(drawn % end as u64).expect("smaller than a usize")
+        usize::try_from(drawn % end as u64).expect("the value should fit in a usize")
     }
 
     fn choose<T: Copy>(&mut self, choices: &[T]) -> T {
@@ -56,9 +57,11 @@ impl SeededRng {
     }
 }
 
+/// Injects or clears one random fault, or assigns new work.
 fn inject_fault(rig: &mut Harness, rng: &mut SeededRng) {
     match rng.below(16) {
         0 => rig.crash(),
+        // Reboot the host.
         1 => {
             rig.now.boot = Digest::of(&rig.now.ms.to_le_bytes());
             rig.crash();
@@ -81,10 +84,11 @@ fn inject_fault(rig: &mut Harness, rng: &mut SeededRng) {
         8 | 9 => {
             let (effect, kind) = (rng.choose(&EFFECTS), rng.choose(&KINDS));
             let times = rng.below(3) + 1;
-            let failure = Failure::new(kind, "planned");
+            let failure = Failure::new(kind, "injected failure");
             rig.failures
                 .extend(std::iter::repeat_n((effect, failure), times));
         }
+        // Freeze the host for longer than a permit's lease.
         10 => rig.freeze_ms_before = Some((rng.choose(&EFFECTS), 20_000)),
         11 => rig.unseen_by_peers = !rig.unseen_by_peers,
         12 => rig.applied.is_plan_active = !rig.applied.is_plan_active,
@@ -109,6 +113,7 @@ fn recover(rig: &mut Harness, seed: u64) {
     rig.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
     for _ in 0..10 {
         rig.run_for(1_000);
+        // The argument of `rollback` states whether the leader sees the node as unhealthy.
         let healthy = rig.running.is_some();
         rig.apply_intent(rollback(!healthy));
         if matches!(rig.finish(), IntentResult::RolledBack { .. }) {
@@ -146,6 +151,7 @@ fn node_recovers_after_random_faults() {
             .count();
         recover(&mut rig, seed);
     }
+    // Guard against a run in which the faults block every update, which would test little.
     assert!(
         updated > 10 && swaps > 50,
         "the faults should let some updates progress: {updated} updated, {swaps} swaps"

@@ -1,9 +1,13 @@
-//! Tests the report outbox: ordering, resending, dropping and debouncing.
+//! Tests the outbox in which a host queues its reports for the Raft log: ordering, resending,
+//! dropping and debouncing.
 //!
-//! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
-//! node. An *answer* is the result that the host reports for its assigned work. A *notice* reports
-//! a change outside any work. `contact = false` cuts the host off from the cluster, so reports stay
-//! in the outbox.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `contact = false` cuts the host off from the cluster,
+//! so reports stay in the outbox.
+//!
+//! A *generation* numbers the work that the leader assigns, and an *answer* is the reported result
+//! of that work. A *notice* reports a change outside any work.
 
 use super::harness::{Harness, new, old, stage, update};
 use crate::fleet::intent::{Goal, PermitKind};
@@ -45,6 +49,7 @@ fn oldest_report_is_resent_every_second() {
 fn health_changes_are_debounced() {
     let mut rig = Harness::new();
     let reported = rig.reports.len();
+    // Only a change that lasts for a second is reported.
     flap(&mut rig, 750);
     assert_eq!(rig.reports.len(), reported);
     flap(&mut rig, 1_000);
@@ -67,13 +72,16 @@ fn rejected_report_is_dropped_unless_awaited() {
     };
     let entered = |report: &Report| matches!(report, Report::Entered(_));
     let answered = |report: &Report| matches!(report, Report::Finished { .. });
+    // A rejected step report is dropped.
     let pending = outbox(&rig).len();
     let sequence = find_report(&rig, entered).expect("a step");
     rig.send(Input::ReportRefused { sequence });
     assert_eq!(outbox(&rig).len(), pending - 1);
+    // A rejected answer stays while the leader is waiting for it.
     let sequence = find_report(&rig, answered).expect("an answer");
     rig.send(Input::ReportRefused { sequence });
     assert_eq!(find_report(&rig, answered), Some(sequence));
+    // It is dropped once the work is withdrawn.
     rig.applied.intent = None;
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.send(Input::ReportRefused { sequence });
@@ -132,6 +140,7 @@ fn outbox_is_bounded_during_isolation() {
 
 #[test]
 fn health_notices_are_suppressed_except_during_staging() {
+    // Returns the notices that a brief outage produces while the named operation is blocked.
     let notices_during = |held: &'static str, goal: Goal| {
         let mut rig = Harness::new();
         rig.hold(held);
@@ -178,6 +187,8 @@ fn repeated_answer_replaces_pending_one() {
     );
 }
 
+/// An operator can make the leader stop counting a node as being updated (release its slot). The
+/// host then sees a new generation without any work.
 #[test]
 fn change_after_slot_release_uses_newest_generation() {
     let mut rig = Harness::new();

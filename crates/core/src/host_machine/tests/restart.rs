@@ -1,9 +1,11 @@
-//! Tests the swap and restart: binaries that are already installed or changed externally, probes of
-//! the old process, and restart plans.
+//! Tests how a host swaps the binary and restarts its database: binaries that are already installed
+//! or changed externally, probes of the old process, and plans that only restart.
 //!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. The `true` in `rollback(true)` means that the node was unhealthy when the rollback was
-//! granted.
+//! database.
 
 use super::harness::{Harness, new, old, rollback, update};
 use crate::base::failure::Class;
@@ -48,6 +50,7 @@ fn installed_target_skips_prepare_and_swap() {
 #[test]
 fn external_change_before_swap_fails_without_restart() {
     let mut rig = Harness::new();
+    // The target is already installed, so the host prepares no file to swap in.
     rig.installed = new().digest;
     rig.allowed_permits.remove(&PermitKind::Restart);
     rig.failures = vec![("swap", Failure::new(FailureKind::Permanent, "not prepared"))];
@@ -55,6 +58,7 @@ fn external_change_before_swap_fails_without_restart() {
     while !rig.entered_steps().contains(&Step::Swapping) {
         rig.run_for(250);
     }
+    // The old binary is reinstalled externally while the host waits for its permit.
     rig.installed = old().digest;
     rig.run_for(250);
     rig.allowed_permits.insert(PermitKind::Restart);
@@ -71,6 +75,7 @@ fn external_change_before_swap_fails_without_restart() {
 #[test]
 fn crash_during_stop_does_not_stop_new_process() {
     let count = |rig: &Harness, name| rig.effects.iter().filter(|effect| **effect == name).count();
+    // A replacement process on the new binary is kept. One on the old binary needs a second stop.
     for (runs, stops) in [(new(), 1), (old(), 2)] {
         let mut rig = Harness::new();
         rig.hold("stop");
@@ -129,6 +134,7 @@ fn rollback_restores_previous_settings() {
     }
     rig.unhealthy.insert(old().digest);
     assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    // The binary is unchanged, so it is the previous settings that make the database healthy again.
     rig.heals_at = Some("start");
     rig.apply_intent(rollback(true));
     assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));

@@ -1,18 +1,23 @@
-//! Tests failures during a revert, which returns a node to rotation unchanged. A failing effect is
-//! retried a few times, the answer is reported anyway, and cleanup finishes later.
+//! Tests failures during a *revert*, which abandons an update and returns the node to rotation
+//! unchanged. A failing operation is tried three times, the result (the *answer*) is reported
+//! anyway, and cleanup finishes later. Also tests when a node that failed its update may serve
+//! again.
 //!
-//! An *answer* is the result that the host reports for its assigned work. The `true` in
-//! `rollback(true)` means that the node was unhealthy when the rollback was granted.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
 
 use super::harness::{Harness, new, rollback, update};
 use crate::base::limits::RECONNECT_GRACE;
 use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};
 
+/// Returns `times` transient failures of the named operation.
 fn failing(name: &'static str, times: usize) -> Vec<(&'static str, Failure)> {
     vec![(name, Failure::new(FailureKind::Transient, "no")); times]
 }
 
+/// Returns how often the named operation ran.
 fn count(rig: &Harness, name: &str) -> usize {
     rig.effects.iter().filter(|effect| **effect == name).count()
 }
@@ -33,6 +38,7 @@ fn recovered_after_swap(failures: Vec<(&'static str, Failure)>) -> Harness {
     rig.unhealthy.clear();
     rig.failures = failures;
     rig.effects.clear();
+    // Let time pass, so that the last unhealthy probe predates the end of the swap.
     rig.now.ms += 5;
     rig.release();
     assert_eq!(rig.finish(), IntentResult::Recovered);
@@ -43,6 +49,8 @@ fn recovered_after_swap(failures: Vec<(&'static str, Failure)>) -> Harness {
 #[test]
 fn failing_undrain_does_not_block_answer() {
     let mut rig = Harness::new();
+    // The failed flush causes the revert. Its three undrains fail, and so does the first one of the
+    // cleanup.
     rig.failures = failing("undrain", 4);
     rig.failures.extend(failing("flush", 1));
     rig.apply_intent(update());
@@ -103,7 +111,12 @@ fn recovered_node_waits_for_rollback_before_serving() {
     assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
     rig.unhealthy.clear();
     rig.run_for(250);
-    let healthy_since_ms = rig.host.memory.healthy_since_ms.expect("it healed");
+    let healthy_since_ms = rig
+        .host
+        .memory
+        .healthy_since_ms
+        .expect("the database should be healthy");
+    // The node returns to rotation exactly `RECONNECT_GRACE` after it became healthy.
     rig.now.ms = healthy_since_ms + RECONNECT_GRACE.0 - 1;
     rig.send(Input::Tick);
     assert!(!rig.effects.contains(&"undrain") && !rig.ready);

@@ -1,5 +1,9 @@
-//! Tests a ledger (the host's durable state) that was restored from an old copy, and so shows
-//! finished work as still in progress.
+//! Tests a host whose durable state (its *ledger*) was restored from an old copy, and so shows a
+//! finished update as still in progress. The host must not restart the database again.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result.
 
 use super::harness::{Harness, new, update};
 use crate::fleet::observation::IntentResult;
@@ -33,6 +37,7 @@ fn stale_ledger_stops_nothing_before_log_catch_up() {
     rig.send(Input::Restarted);
     rig.run_for(120_000);
     assert_eq!(rig.effects, Vec::<&str>::new());
+    // The host catches up with the log. The only start remains that of the original update.
     rig.applied = current;
     rig.send(Input::AppliedState(rig.applied.clone()));
     rig.contact = true;

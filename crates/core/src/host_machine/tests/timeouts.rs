@@ -1,9 +1,12 @@
-//! Tests timeouts and retry delays: exactly when each wait ends, and the reason that it reports.
+//! Tests a host's timeouts and retry delays: exactly when each wait ends, and the reason that it
+//! reports. Also tests work whose plan has ended.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result.
 //!
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
-//! database. An *answer* is the result that the host reports for its assigned work. An operator can
-//! release a node's *slot*, so that the leader stops counting it as being updated. The host then
-//! sees a new generation (work number) without any work.
+//! database. *Staging* downloads and verifies the new binary.
 
 use super::harness::{Harness, new, rollback, stage, update};
 use crate::base::limits::PERMIT_WAIT;
@@ -52,6 +55,8 @@ fn staging_waits_30s_for_installed_digest() {
 
 #[test]
 fn permit_timeout_reports_its_own_rejection_reason() {
+    // The leader first rejects one kind of permit, and then ignores requests for one kind. Returns
+    // the reason that the host reports when it gives up.
     let expired = |refused: PermitKind, unanswered: PermitKind| {
         let mut rig = Harness::new();
         rig.allowed_permits.remove(&refused);
@@ -60,13 +65,13 @@ fn permit_timeout_reports_its_own_rejection_reason() {
         rig.allowed_permits.insert(refused);
         rig.unanswered = Some(unanswered);
         let IntentResult::GrantReturned { reason } = rig.finish() else {
-            panic!("expected a `Returned` answer");
+            panic!("expected `GrantReturned`");
         };
         reason
     };
     assert_eq!(
         expired(PermitKind::Drain, PermitKind::Drain),
-        "gates are shut"
+        "a safety check failed"
     );
     let unanswered = expired(PermitKind::Drain, PermitKind::Restart);
     assert!(unanswered.contains("no reason was given"), "{unanswered}");
@@ -81,6 +86,7 @@ fn rollback_of_ended_plan_runs_only_if_down() {
         rig.run_for(1_000);
         rig.running = rig.running.filter(|_| !down);
         rig.applied.is_plan_active = false;
+        // The argument states whether the leader sees the node as unhealthy.
         rig.apply_intent(rollback(down));
         rig.run_for(PERMIT_WAIT.0 + 5_000);
         assert_eq!(rig.permit_requests.is_empty(), !down);
@@ -90,6 +96,8 @@ fn rollback_of_ended_plan_runs_only_if_down() {
     }
 }
 
+/// An operator can make the leader stop counting a node as being updated (release its slot). The
+/// host then sees a new generation (work number) without any work.
 #[test]
 fn released_slot_leaves_failed_node_unchanged() {
     let mut rig = Harness::new();
@@ -119,10 +127,18 @@ fn staging_backoff_doubles_with_jitter() {
             waits.push(at - rig.now.ms);
         }
     }
+    // The first delay, of one second, was set before the loop and is not recorded.
     let bases: [u64; 3] = [2_000, 4_000, 8_000];
-    assert_eq!(waits.len(), bases.len(), "after the first: {waits:?}");
+    assert_eq!(
+        waits.len(),
+        bases.len(),
+        "expected three delays after the first: {waits:?}"
+    );
+    // Jitter adds up to 25% to each delay.
     let fits = |(wait, base): (&u64, u64)| (base..=base + base / 4).contains(wait);
     assert!(waits.iter().zip(bases).all(fits), "{waits:?}");
+    // The jitter comes from one byte. It must be scaled beyond 255 ms, and must not always be the
+    // maximum.
     let more = |(wait, base): (&u64, u64)| *wait > base + 255;
     assert!(waits.iter().zip(bases).any(more), "{waits:?}");
     let less = |(wait, base): (&u64, u64)| *wait < base + base / 4;

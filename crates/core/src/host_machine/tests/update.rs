@@ -1,6 +1,12 @@
-//! Tests successful updates and rollbacks, and a failure in each step. The *commit point* is the
-//! swap of the binary, and the *answer* is the reported result. `rollback(true)` is the rollback of
-//! an unhealthy node.
+//! Tests one host's successful updates and rollbacks, and a failure in each step.
+//!
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(true)` is the rollback of an unhealthy node.
+//!
+//! *Staging* downloads the binary. The *commit point* is the swap of the binary, after which only a
+//! rollback can undo the update. To *soak* is to stay healthy for a set time afterwards. *Effects*
+//! are the operations that ran on the host, and the *answer* is the reported result.
 
 use super::harness::{Harness, binary, new, old, rollback, stage, update};
 use crate::base::failure::Class;
@@ -9,6 +15,7 @@ use crate::fleet::observation::{IntentResult, Notice, Rejoin, Report};
 use crate::host_machine::{Failure, FailureKind, Input, ManagerStatus};
 use crate::plans::progress::Step;
 
+/// Returns a predicate that matches a failure at `step` with `class`.
 fn failed(step: Step, class: Class) -> impl Fn(&IntentResult) -> bool {
     move |answer| matches!(answer, IntentResult::Failed { step: at, class: actual_class, .. } if *at == step && *actual_class == class)
 }
@@ -45,6 +52,7 @@ fn update_runs_every_step_once() {
         "undrain",
         "check",
     ];
+    // Only the final check runs after the soak has started.
     let until_it_soaks = effects.len() - 1;
     assert_eq!(
         (rig.effects.as_slice(), soaks),
@@ -90,6 +98,7 @@ fn timed_waits_report_their_wakeup_time() {
         "an idle host has no timer"
     );
     rig.apply_intent(update());
+    // Record the first wait of each step.
     let mut waits = Vec::new();
     while rig.applied.result.is_none() {
         let (step, now_ms) = (rig.host.ledger.step(), rig.now.ms);
@@ -165,6 +174,8 @@ fn staging_skips_node_already_on_target() {
 
 #[test]
 fn staging_retries_only_transient_errors() {
+    // (failure kind, injected failures, expected class, expected attempts). The default allows five
+    // retries.
     let cases = [
         (FailureKind::Transient, 6, Class::StagingFailed, 6),
         (FailureKind::Permanent, 1, Class::StagingFailed, 1),
@@ -179,6 +190,7 @@ fn staging_retries_only_transient_errors() {
         assert_eq!(rig.effects.len(), tries, "{kind:?}");
         assert!(!rig.passed_commit_point());
     }
+    // The last retry can still succeed.
     let mut rig = Harness::new();
     rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no")); 5];
     rig.apply_intent(stage(Some("http://origin/db")));
@@ -227,6 +239,8 @@ fn failure_before_commit_point_reverts_node() {
 
 #[test]
 fn failure_after_commit_point_waits_for_rollback() {
+    // (effect, injected failures, expected step, expected class). A start is retried once, so it
+    // must fail twice.
     let cases = [
         ("swap", 1, Step::Swapping, Class::ApplyFailed),
         ("stop", 1, Step::Restarting, Class::LauncherActivationFailed),
@@ -355,6 +369,7 @@ fn rejoin_uses_own_health_without_healthy_peers() {
 
 #[test]
 fn brief_outage_restarts_soak_and_long_outage_fails() {
+    // The harness tolerates an outage of 3 s, and soaks for 2 s.
     for (unhealthy_ms, fails) in [(1_000, false), (5_000, true)] {
         let mut rig = Harness::new();
         rig.apply_intent(update());
@@ -366,7 +381,11 @@ fn brief_outage_restarts_soak_and_long_outage_fails() {
         rig.run_for(unhealthy_ms);
         rig.unhealthy.clear();
         rig.run_for(1_500);
-        assert_eq!(rig.applied.result.is_some(), fails, "the timer restarted");
+        assert_eq!(
+            rig.applied.result.is_some(),
+            fails,
+            "a brief outage should restart the soak, and a long one should fail it"
+        );
         let answer = rig.finish();
         assert_eq!(
             failed(Step::Soaking, Class::HealthGateFailed)(&answer),
@@ -395,8 +414,8 @@ fn answer_is_repeated_when_database_changes() {
     );
 }
 
-/// Otherwise the plan would find the problem only after the drain, or start a database that an
-/// operator stopped.
+/// These problems must fail the update before the drain. Otherwise the plan would find them too
+/// late, or start a database that an operator stopped.
 #[test]
 fn process_manager_problems_fail_staging() {
     let held = ManagerStatus {
@@ -404,12 +423,12 @@ fn process_manager_problems_fail_staging() {
         ..ManagerStatus::default()
     };
     let masked = ManagerStatus {
-        drift: Some("it is masked".to_owned()),
+        drift: Some("the unit is masked".to_owned()),
         ..ManagerStatus::default()
     };
     for (managed, running, expected) in [
         (held, None, "the database was stopped through"),
-        (masked, Some(old().digest), "it is masked"),
+        (masked, Some(old().digest), "the unit is masked"),
     ] {
         let mut rig = Harness::new();
         (rig.manager, rig.running) = (managed, running);
@@ -491,7 +510,7 @@ fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
             "{effect}"
         );
     }
-    // There is nothing to stop.
+    // A failed stop is ignored if the database is already down, and fails the update otherwise.
     let mut down = failing_at("stop");
     down.running = None;
     down.apply_intent(update());

@@ -1,10 +1,11 @@
-//! Tests the `Verifying`, `Rejoining` and `Soaking` steps: what passes, what fails, and exactly
-//! when.
+//! Tests the steps after a database restart: what passes, what fails, and exactly when. `Verifying`
+//! waits for health at the right version, `Rejoining` waits for peers to see the node, and
+//! `Soaking` checks that it stays healthy for a set time.
 //!
-//! To *soak* is to stay healthy in rotation for a set time after the restart. An *intent* is the
-//! work that the leader assigns to a node. The *ledger* is the host's durable record of its
-//! progress on that work. The `false` in `rollback(false)` means that the node was healthy when the
-//! rollback was granted.
+//! `Harness` runs the host state machine against a model database, disk and Raft log, on simulated
+//! time. The host starts healthy on the binary `old()`, `update()` moves it to `new()`, and
+//! `finish` runs until it reports a result. `rollback(false)` is the rollback of a healthy node.
+//! The *ledger* is the host's durable record of its progress.
 
 use std::collections::BTreeMap;
 
@@ -17,6 +18,7 @@ use crate::fleet::observation::{IntentResult, Rejoin};
 use crate::host_machine::{Action, Effect, Failure, FailureKind, Input, advance};
 use crate::plans::progress::Step;
 
+/// Returns a host whose update has just entered `Soaking`.
 fn soaking() -> Harness {
     let mut rig = Harness::new();
     rig.apply_intent(update());
@@ -42,6 +44,8 @@ fn late_wrong_version_fails_as_version_mismatch() {
     while rig.host.ledger.step() != Some(Step::Verifying) {
         rig.run_for(250);
     }
+    // The database becomes healthy just before the timeout, with a version that the plan does not
+    // expect.
     let since_ms = rig.host.ledger.work.as_ref().expect("active work").since_ms;
     let ends_ms = since_ms + Harness::deadlines().verify.0;
     while rig.now.ms + 500 < ends_ms {
@@ -106,6 +110,8 @@ fn failed_undrain_is_retried_until_rejoin_timeout() {
     }
 }
 
+/// Host checks are operator-defined checks that run at the end of the soak. A `Permanent` failure
+/// means that the check failed, and a `Transient` one that it gave no result.
 #[test]
 fn host_check_fails_node_only_after_grace_period() {
     let grace_ms = Harness::deadlines().health_grace.0;
@@ -116,11 +122,13 @@ fn host_check_fails_node_only_after_grace_period() {
         let answer = rig.finish();
         (answer, rig.now.ms - since_ms)
     };
+    // A check that fails briefly is tolerated.
     let (recovered, _) = run_with_failures(FailureKind::Permanent, 2);
     assert!(
         matches!(recovered, IntentResult::Updated { .. }),
         "{recovered:?}"
     );
+    // A check that keeps failing fails the node after the grace period.
     let (wrong, after_ms) = run_with_failures(FailureKind::Permanent, 10_000);
     let class = Class::HealthGateFailed;
     assert!(
@@ -128,6 +136,7 @@ fn host_check_fails_node_only_after_grace_period() {
         "{wrong:?}"
     );
     assert!(after_ms >= grace_ms, "{after_ms}");
+    // A check without a result is retried, even beyond the grace period.
     let (inconclusive, after_ms) = run_with_failures(FailureKind::Transient, 40);
     assert!(
         matches!(inconclusive, IntentResult::Updated { .. }),
@@ -135,6 +144,7 @@ fn host_check_fails_node_only_after_grace_period() {
     );
     assert!(after_ms > 2 * grace_ms, "{after_ms}");
 
+    // Time without a result does not count towards an earlier failure's grace period.
     let mut rig = soaking();
     let failure = |kind| ("check", Failure::new(kind, "no"));
     rig.failures = vec![failure(FailureKind::Permanent)];
@@ -155,6 +165,7 @@ fn unlisted_node_rejoins_on_its_own_health() {
     while !rig.entered_steps().contains(&Step::Rejoining) {
         rig.run_for(250);
     }
+    // The host waits 10 s for a peer to list it.
     rig.run_for(9_000);
     assert!(
         !rig.ready,
@@ -194,6 +205,7 @@ fn stale_probe_does_not_complete_soak() {
         let probe = rig.host.memory.probe.as_ref().expect("a probe");
         rig.now.ms = probe.at_ms + age_ms;
         let actions = advance(&mut rig.host, Input::Tick, rig.now);
+        // The host check starts only when the soak is complete.
         let checks = |action: &Action| {
             matches!(
                 action,
@@ -221,12 +233,14 @@ fn node_fails_only_after_health_grace() {
         let since_ms = rig.host.memory.unhealthy_since_ms;
         rig.now.ms = since_ms.expect("the database is unhealthy") + unhealthy_ms;
         rig.send(Input::HealthProbe(rig.probe()));
+        // Failed work has no current step.
         let step = rig.host.ledger.step();
         assert_eq!(step.is_none(), fails, "{unhealthy_ms}");
     }
 }
 
-/// The node's update still does not finish until a peer sees it.
+/// A database that needs no peers returns to rotation early, but its update does not finish until a
+/// peer sees it.
 #[test]
 fn standalone_database_serves_before_peers_see_it() {
     let mut rig = Harness::new();

@@ -1,4 +1,5 @@
-//! Applies each effect to the harness's model host, and asserts the effect's preconditions.
+//! Simulates the operations that the host state machine requests (*effects*), such as a drain or a
+//! stop, on the test harness's model host. It also asserts their preconditions.
 
 use super::Harness;
 use crate::host_machine::{
@@ -9,22 +10,28 @@ impl Harness {
     pub(super) fn apply_effect(&mut self, effect: Effect) -> Result<EffectOutput, Failure> {
         match effect {
             Effect::Drain { .. } => {
-                assert!(!self.ready, "readiness is off before the drain");
+                assert!(
+                    !self.ready,
+                    "the node must not be ready when the drain starts"
+                );
                 self.drained = true;
             }
             Effect::Undrain => self.drained = false,
+            // Preparing copies the binary next to the install path and verifies it.
             Effect::Prepare { digest, .. } => {
                 self.prepared = Some(digest);
                 self.verified = true;
             }
             Effect::RemovePrepared => self.prepared = None,
+            // The swap renames the prepared file into place. `not_after_ms` is when the leader's
+            // permission for it expires.
             Effect::Swap {
                 digest,
                 not_after_ms,
                 ..
             } => {
                 if not_after_ms.is_some_and(|end| self.now.ms > end) {
-                    return Err(Failure::new(FailureKind::LeaseExpired, "too late"));
+                    return Err(Failure::new(FailureKind::LeaseExpired, "the lease expired"));
                 }
                 if self.installed != digest {
                     assert_eq!(
@@ -44,6 +51,7 @@ impl Harness {
             Effect::Stop { stays_down, .. } => {
                 self.stays_down = stays_down;
                 self.running = None;
+                // A drain does not outlive the process.
                 self.drained = false;
             }
             Effect::Start {
@@ -66,7 +74,7 @@ impl Harness {
                     Some(digest),
                     "the started binary must match the requested digest"
                 );
-                let process = self.probe().process.expect("it runs");
+                let process = self.probe().process.expect("a running process");
                 return Ok(EffectOutput::Started { process, digest });
             }
             Effect::AskPeers { .. } => return Ok(EffectOutput::Peers(self.peers.clone())),

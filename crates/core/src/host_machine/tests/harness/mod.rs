@@ -44,6 +44,7 @@ pub fn new() -> Binary {
     binary("1.1.0")
 }
 
+/// Updates from the old binary to the new one.
 pub fn update() -> Goal {
     Goal::Update {
         target: new(),
@@ -88,6 +89,7 @@ pub struct Harness {
     /// The ledger as last persisted. Only this survives a crash.
     disk: Ledger,
     pub now: Now,
+    /// The node's replicated state in the model Raft log.
     pub applied: AppliedState,
     /// Whether the host can reach a quorum.
     pub contact: bool,
@@ -95,9 +97,12 @@ pub struct Harness {
     pub allowed_permits: BTreeSet<PermitKind>,
     /// Requests for this kind of permit get no response.
     pub unanswered: Option<PermitKind>,
+    /// The binary of the running process, or `None` if the database is down.
     pub running: Option<Digest>,
+    /// The database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
     pub manager: ManagerStatus,
+    /// The binary at the install path.
     pub installed: Digest,
     /// The file beside the install path.
     pub prepared: Option<Digest>,
@@ -106,8 +111,10 @@ pub struct Harness {
     pub pid: u32,
     /// Binaries that are unhealthy when they run.
     pub unhealthy: BTreeSet<Digest>,
+    /// Whether load balancers may send clients to the node.
     pub ready: bool,
     pub drained: bool,
+    /// When each peer database last saw this node, or `None` if it does not list the node.
     pub peers: BTreeMap<String, Option<u64>>,
     /// Peers no longer see this node.
     pub unseen_by_peers: bool,
@@ -128,11 +135,15 @@ pub struct Harness {
     pub freeze_ms_before: Option<(&'static str, u64)>,
     /// The names of the effects that ran, in order.
     pub effects: Vec<&'static str>,
+    /// The reports that the log accepted, in order.
     pub reports: Vec<Report>,
+    /// The number of database processes that the machine started.
     pub starts: u32,
+    /// The binary that an update last saved for a rollback.
     pub backed_up: Option<Digest>,
     /// The binaries whose data was copied between a stop and a start.
     pub data_copies: Vec<Digest>,
+    /// Whether the latest stop asked for the database to stay down.
     stays_down: bool,
     /// New intents belong to a restart plan.
     pub restart: bool,
@@ -150,7 +161,7 @@ pub struct Harness {
 impl Harness {
     /// Creates a host whose database is healthy on the old binary.
     pub fn new() -> Self {
-        let ledger = Ledger::new("node-1".parse().expect("a good name"));
+        let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
         let mut rig = Self {
             host: Host::new(ledger.clone()),
             disk: ledger,
@@ -211,6 +222,7 @@ impl Harness {
         rig
     }
 
+    /// Returns the short timeouts that every intent in these tests uses.
     pub fn deadlines() -> Deadlines {
         Deadlines {
             drain_grace: Millis(1_000),
@@ -249,6 +261,7 @@ impl Harness {
         });
     }
 
+    /// Returns what a health probe of the model database shows now.
     pub fn probe(&self) -> HealthProbe {
         let digest = self.running;
         let healthy = digest.is_some_and(|digest| !self.unhealthy.contains(&digest));
@@ -282,6 +295,7 @@ impl Harness {
     pub fn run_for(&mut self, ms: u64) {
         for _ in 0..ms.div_ceil(250) {
             self.now.ms += 250;
+            // Each peer's `last_seen` time advances while it can see the database.
             for seen in self.peers.values_mut().flatten() {
                 *seen += u64::from(self.running.is_some() && !self.unseen_by_peers);
             }
@@ -303,7 +317,7 @@ impl Harness {
             }
             self.run_for(250);
         }
-        panic!("no answer: {:?}", self.host);
+        panic!("the host reported no result: {:?}", self.host);
     }
 
     /// Whether the reported answer says that the work passed its commit point, the swap of the
@@ -317,8 +331,8 @@ impl Harness {
 
     /// Kills and restarts the daemon. Only the persisted ledger survives.
     pub fn crash(&mut self) {
-        let text = serde_json::to_string(&self.disk).expect("a ledger is written");
-        self.host = Host::new(serde_json::from_str(&text).expect("a ledger is read"));
+        let text = serde_json::to_string(&self.disk).expect("the ledger should serialize");
+        self.host = Host::new(serde_json::from_str(&text).expect("the ledger should deserialize"));
         self.verified = false;
         self.send(Input::Restarted);
     }
@@ -327,6 +341,7 @@ impl Harness {
     pub fn send(&mut self, input: Input) {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
+        // Compare the ledgers without their outboxes, which are checked separately.
         let mut changed = self.host.ledger.clone();
         let only_acknowledged = before.outbox.ends_with(&changed.outbox);
         changed.outbox.clone_from(&before.outbox);
@@ -359,6 +374,8 @@ impl Harness {
         }
     }
 
+    /// Models the log, which accepts only a new report of the newest generation from a connected
+    /// host.
     fn apply_report(&mut self, observation: Observation) {
         self.proposed.push((observation.sequence, self.now.ms));
         let reachable = self.contact && observation.sequence > self.applied.sequence;
@@ -385,6 +402,7 @@ impl Harness {
         self.reports.push(observation.report);
     }
 
+    /// Models the leader, which grants, rejects or ignores the request.
     fn handle_permit_request(&mut self, permit: Permit) {
         self.permit_requests.push(permit.clone());
         if !self.contact || self.unanswered == Some(permit.kind) {
@@ -396,7 +414,7 @@ impl Harness {
             self.applied.open_permits.push(permit);
             self.send(Input::AppliedState(self.applied.clone()));
         } else {
-            let reason = "gates are shut".to_owned();
+            let reason = "a safety check failed".to_owned();
             self.send(Input::PermitRefused { permit, reason });
         }
     }
@@ -414,6 +432,7 @@ impl Harness {
             self.send(Input::EffectDone(EffectDone { id, result }));
             return true;
         }
+        // Inject the faults that precede the effect.
         let name = effect.name();
         if self.crash_at == Some((name, CrashPoint::Before)) {
             self.crash_at = None;
@@ -435,6 +454,7 @@ impl Harness {
         if self.revives_before.take_if(|at| *at == name).is_some() {
             self.running.get_or_insert(self.installed);
         }
+        // Run the effect, unless a failure is queued for it.
         let planned = self.failures.iter().position(|(at, _)| *at == name);
         let result = match planned {
             Some(at) => Err(self.failures.remove(at).1),
@@ -445,6 +465,7 @@ impl Harness {
             self.crash();
             return false;
         }
+        // Every effect takes 5 ms.
         self.now.ms += 5;
         self.send(Input::EffectDone(EffectDone { id, result }));
         true
@@ -455,6 +476,7 @@ impl Harness {
         self.held_name = Some(name);
     }
 
+    /// Completes the effect that `hold` blocked.
     pub fn release(&mut self) {
         if let Some((id, effect)) = self.held.take() {
             let result = self.apply_effect(effect);
@@ -470,6 +492,7 @@ impl Harness {
         steps.collect()
     }
 
+    /// Returns the reported notices, without routine health changes.
     pub fn notices(&self) -> Vec<&Notice> {
         let notices = self.reports.iter().filter_map(|report| match report {
             Report::Noticed(notice) if *notice != Notice::Changed => Some(notice),
