@@ -1,4 +1,5 @@
-//! The binary that `cargo xtask demo` runs.
+//! The demo binary that `cargo xtask demo` runs. It parses the command line and calls `driver`,
+//! which runs update scenarios on a local test cluster.
 
 use std::process::ExitCode;
 

@@ -1,10 +1,11 @@
-//! Groups the step events in the journal (the cluster's audit log) into node updates. A node update
-//! covers one node from its grant (the leader's decision to disrupt it) to its result. A rollback
-//! of the node counts as a separate update. Staging, which downloads and verifies the binary,
-//! happens before the grant and is timed separately.
+//! Computes per-node timings for the scenario report, by grouping the step events in the journal
+//! (the cluster's audit log) into node updates. A node update covers one node from its grant (the
+//! leader's decision to disrupt it) to its result. A rollback of the node counts as a separate
+//! update. Staging, which downloads and verifies the binary, happens before the grant and is timed
+//! separately.
 //!
-//! Step durations come from the journal. The process times that the observer reads from `/proc`
-//! separate the overhead of aegis-updates from the time that the database takes.
+//! Step durations come from the journal. The process start and exit times that `observer` reads
+//! from `/proc` separate the overhead of aegis-updates from the time that the database takes.
 
 use crate::observations::{Observations, Process};
 
@@ -15,6 +16,7 @@ pub struct StepFact {
     pub node: String,
     /// The name of the step or node status in the API, such as `Granted`, `Draining` or `Updated`.
     pub step: String,
+    /// The Raft term of the event.
     pub term: u64,
     /// Whether the node's daemon was the leader at that moment.
     pub leader: bool,
@@ -50,7 +52,9 @@ pub struct Overhead {
     pub detection_ms: u64,
 }
 
+/// The statuses of a node that has not been disrupted.
 const BEFORE_GRANT: [&str; 3] = ["Pending", "Staging", "Staged"];
+/// The statuses that end a node update.
 const RESULTS: [&str; 5] = [
     "Updated",
     "RolledBack",
@@ -117,6 +121,7 @@ pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
             // disrupted.
             None if ends_update(&fact.step) => {}
             open => {
+                // This event starts an update, so close any update of the node that is still open.
                 if let Some(update) = open {
                     update.end_ms = Some(fact.at_ms);
                 }

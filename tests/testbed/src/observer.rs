@@ -1,5 +1,6 @@
-//! Observes the databases without relying on the daemons. It records the start, exit and binary
-//! digest of every database process from `/proc`, and polls each database's `/health`.
+//! Records what the databases of a test cluster really do, without relying on the aegis-updates
+//! daemons under test. It reads the start, exit and binary digest of every database process from
+//! `/proc`, and polls each database's `/health`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -54,6 +55,7 @@ pub struct Observer {
 }
 
 impl Observer {
+    /// Starts one health polling task per database, and one thread that scans the processes.
     pub fn start(databases: Vec<Database>, clock: Clock) -> std::io::Result<Self> {
         let observations = Arc::new(Mutex::new(Observations::default()));
         let (stop, stopped) = channel();
@@ -106,6 +108,7 @@ impl Drop for Observer {
     }
 }
 
+/// The state of the thread that records process starts and exits.
 struct ProcessWatcher {
     clock: Clock,
     observations: Arc<Mutex<Observations>>,
@@ -113,6 +116,7 @@ struct ProcessWatcher {
 }
 
 impl ProcessWatcher {
+    /// Watches the processes of `databases` until the `Observer` is stopped.
     fn run(&self, databases: &[Database]) {
         let mut scanner = Scanner::new(
             databases
@@ -125,6 +129,7 @@ impl ProcessWatcher {
         let mut hashing = Vec::new();
         let mut last_scan_ms = None;
         for tick in 0_u32.. {
+            // Record the processes that have exited.
             alive.retain(|instance, index| {
                 let is_alive = process::instance(instance.pid) == Some(*instance);
                 if !is_alive {
@@ -132,6 +137,7 @@ impl ProcessWatcher {
                 }
                 is_alive
             });
+            // Periodically scan for new processes.
             if tick % SCAN_EVERY == 0
                 && let Ok(found) = scanner.scan(self.clock.now_ms())
             {

@@ -79,7 +79,7 @@ impl Origin {
         self.sent.load(Ordering::Relaxed)
     }
 
-    /// Stalls downloads of files whose name contains `part`. `None` lets them continue.
+    /// Stalls downloads of files whose name contains `pattern`. `None` lets them continue.
     pub fn block_downloads(&self, part: Option<&str>) {
         self.blocked_pattern.send_replace(part.map(str::to_owned));
     }

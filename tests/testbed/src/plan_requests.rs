@@ -13,6 +13,7 @@ use super::wait::wait_for;
 /// Safety checks normally pass within seconds. The rest is slack for a loaded machine.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
+// `Api` is the test harness's HTTP client for the cluster.
 impl Api {
     /// Creates a plan and executes it. A failed execute request is retried until the timeout,
     /// because a safety check may block the plan briefly. `key` is the idempotency key.

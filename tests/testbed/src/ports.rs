@@ -22,6 +22,7 @@ pub struct Port {
 }
 
 impl Port {
+    /// Leases the first port that is neither locked by another process nor in use.
     pub fn lease() -> io::Result<Self> {
         let directory = std::env::temp_dir().join("aegis-updates-test-ports");
         fs::create_dir_all(&directory)?;

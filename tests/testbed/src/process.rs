@@ -54,6 +54,7 @@ impl Scanner {
             else {
                 continue;
             };
+            // Stop reading the command line of a process that has not matched for long enough.
             let first_seen_ms = self.unmatched.get(&pid).copied().unwrap_or(now_ms);
             if self.unmatched.contains_key(&pid)
                 && now_ms.saturating_sub(first_seen_ms) > RECHECK_FOR_MS
@@ -72,6 +73,7 @@ impl Scanner {
         Ok(found)
     }
 
+    /// Returns the index of the watched directory that the process uses, if any.
     fn directory_of(&self, pid: u32) -> Option<usize> {
         let bytes = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let text = String::from_utf8_lossy(&bytes);
@@ -163,26 +165,26 @@ mod tests {
     #[test]
     fn reads_start_time_and_digest_of_current_process() {
         let pid = std::process::id();
-        let instance = instance(pid).expect("this process is alive");
+        let instance = instance(pid).expect("the current process should exist");
         assert!(start_boot_us(instance) > 0);
         let own =
-            digest(open_executable(pid).expect("its executable can be read")).expect("and hashed");
-        let file = File::open(std::env::current_exe().expect("it has a path"))
-            .expect("which can be opened");
-        assert_eq!(own, digest(file).expect("and hashed"));
+            digest(open_executable(pid).expect("open /proc/PID/exe")).expect("hash /proc/PID/exe");
+        let file = File::open(std::env::current_exe().expect("find the test binary"))
+            .expect("open the test binary");
+        assert_eq!(own, digest(file).expect("hash the test binary"));
     }
 
     #[test]
     fn zombie_counts_as_exited() {
         let mut child = std::process::Command::new("true")
             .spawn()
-            .expect("`true` runs");
+            .expect("spawn `true`");
         let mut attempts = 0_u64;
         while instance(child.id()).is_some() {
             attempts += 1;
             assert!(attempts < 10_000_000, "`true` did not exit");
             std::thread::yield_now();
         }
-        child.wait().expect("it can be waited for");
+        child.wait().expect("reap the child");
     }
 }

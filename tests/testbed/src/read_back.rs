@@ -1,5 +1,5 @@
-//! Verifies that no acknowledged write was lost, by reading each one from the node that accepted
-//! it.
+//! Verifies at the end of a test run that the databases lost none of the writes that they
+//! acknowledged to the load generator. Each write is read from the node that accepted it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -58,6 +58,7 @@ pub async fn read_back(
     result
 }
 
+/// Reads `writes` from the database at `address` and compares their values.
 async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack {
     let mut result = ReadBack {
         checked: writes.len(),
@@ -88,6 +89,7 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
     result
 }
 
+/// Reads the value of `key`. Reuses `connection` if it is open, and reconnects otherwise.
 async fn read_one(
     address: &str,
     connection: &mut Option<Connection>,

@@ -86,6 +86,7 @@ impl Recipe {
     }
 }
 
+/// Runs `command` to completion. `action` is a verb for the error message.
 async fn run(mut command: Command, what: &str) -> Result<(), Error> {
     let program = command.as_std().get_program().display().to_string();
     let output = command.output().await.map_err(Error::io("run", &program))?;

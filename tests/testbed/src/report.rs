@@ -71,6 +71,7 @@ fn render_scenario(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Re
     writeln!(text)
 }
 
+/// Writes the order in which the nodes were updated, with each node's Raft role at the time.
 fn render_order(
     text: &mut String,
     scenario: &ScenarioResult,
@@ -97,6 +98,8 @@ fn render_order(
     writeln!(text, "  order      {order}")
 }
 
+/// Writes the staging (download) times, a table of step durations with one row per node update, and
+/// the median overhead.
 fn render_node_updates(
     text: &mut String,
     scenario: &ScenarioResult,
@@ -163,6 +166,7 @@ fn render_node_updates(
     Ok(())
 }
 
+/// Writes one line for each database process that was alive during the scenario.
 fn render_databases(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Result {
     writeln!(
         text,
@@ -189,6 +193,8 @@ fn render_databases(text: &mut String, scenario: &ScenarioResult) -> std::fmt::R
     Ok(())
 }
 
+/// Writes the request counts and latencies, the first failed requests, and each change in the load
+/// balancer's rotation.
 fn render_traffic(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Result {
     let mut latencies_us: Vec<u64> = scenario
         .load

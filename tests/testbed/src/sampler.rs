@@ -33,6 +33,7 @@ impl Sampler {
         Self { events, task }
     }
 
+    /// Stops polling and returns the recorded events.
     pub fn finish(self) -> Vec<TraceEvent> {
         let mut events = self.events.lock().unwrap_or_else(PoisonError::into_inner);
         std::mem::take(&mut *events)

@@ -22,6 +22,7 @@ pub struct ScenarioResult {
     pub facts: Vec<StepFact>,
     /// The node whose daemon was the leader when the plan started.
     pub initial_leader: Option<String>,
+    /// The number of client connections that the load generator used.
     pub connections: u32,
     pub load: load::Log,
     pub read_back: ReadBack,

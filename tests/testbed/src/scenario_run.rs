@@ -23,8 +23,9 @@ use crate::node_updates::StepFact;
 use crate::observations::{Health, Observations};
 use crate::scenario_result::{Expected, ScenarioResult};
 
-/// The load must reach `RATE_MIN_PER_S`. The configured rate is higher and uses many connections,
-/// because each connection waits for its response and a few would fall short on a busy machine.
+/// The load generator's target rate, in requests per second. A scenario must reach
+/// `RATE_MIN_PER_S`. The target is higher and is spread over many connections, because each
+/// connection waits for its response and a few would fall short on a busy machine.
 pub const RATE_PER_S: u32 = 240;
 pub const CONNECTIONS: u32 = 24;
 pub const RATE_MIN_PER_S: f64 = 200.0;
@@ -116,6 +117,7 @@ impl ScenarioRun {
         cluster: &Cluster,
         spec: ScenarioSpec,
     ) -> Result<Self, Error> {
+        // Start observing, and wait until every database is healthy and in rotation.
         let clock = cluster.tools.clock;
         let observed = cluster
             .hosts
@@ -126,6 +128,7 @@ impl ScenarioRun {
             Observer::start(observed, clock).map_err(Error::io("start", "the observer"))?;
         wait_all_healthy(cluster, &observer).await?;
         wait_all_in_rotation(cluster, load_balancer.as_ref()).await?;
+        // Start the load and let it warm up.
         let load = Load::start(
             &load::LoadConfig {
                 balancer: load_balancer.address(),
@@ -140,6 +143,7 @@ impl ScenarioRun {
             load.sent() > REQUESTS_BEFORE_AND_AFTER
         })
         .await?;
+        // Skip the existing journal records, then start the plan.
         let mut journal = Journal::new(cluster.api.clone());
         journal.fetch_new().await?;
         let start = journal.records.len();
@@ -262,6 +266,8 @@ impl ScenarioRun {
             .unwrap_or_else(|| "Pending".to_owned())
     }
 
+    /// Prints new changes in the balancer's rotation, and the number of failed requests if it has
+    /// grown.
     fn show_traffic(&mut self) {
         let events = self.load_balancer.events();
         for event in events

@@ -122,6 +122,7 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
         "demo",
         &format!("killed the leader's daemon on {leader} with SIGKILL"),
     );
+    // Keep printing progress while the daemon is down.
     let restart_at = tokio::time::Instant::now() + cluster.tools.timings.daemon_down.as_duration();
     while tokio::time::Instant::now() < restart_at {
         run.follow().await?;
@@ -143,8 +144,8 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
     })
 }
 
-/// Scenario d: rolls back a completed update with one request, while the download server is
-/// stopped.
+/// Scenario d: rolls back a completed update with one request, while the download server (the
+/// origin) is stopped. The hosts must therefore use the binaries that they saved.
 pub async fn roll_back(
     cluster: &mut Cluster,
     roll: &FinishedScenario,
@@ -202,7 +203,7 @@ fn strategy(timings: &Timings, on_node_failure: OnNodeFailure) -> Strategy {
 }
 
 /// Returns the default expectations: every node is restarted once and ends on `release`. The only
-/// other binary that may run is `other`.
+/// other binary that may run is `other_release`.
 pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
     let database = scenario_result::ExpectedDatabase {
         digest: release.sha256.clone(),
@@ -245,6 +246,7 @@ async fn wait_for_restart(run: &mut ScenarioRun) -> Result<String, Error> {
     let what = "a node is down";
     let found = wait_for(STEP_TIMEOUT, what, async || match run.follow().await {
         Ok(facts) => facts.iter().any(restarting).then_some(()),
+        // Stop waiting. The error is returned below.
         Err(error) => {
             failed = Some(error);
             Some(())

@@ -1,8 +1,9 @@
-//! Checks that secrets do not leak. Collects a cluster's tokens and private keys, then searches for
-//! them in logs, stores, metrics, API responses and the errors for rejected requests. It also tries
-//! to create tokens without the admin role.
+//! Checks that a test cluster does not leak secrets. Collects its tokens and private keys, then
+//! searches for them in logs, stores, metrics, API responses and the errors for rejected requests.
+//! It also tries to create tokens without the admin role.
 //!
-//! The results are trace events, on which `rules::access_control` checks invariant I23.
+//! The results are recorded as trace events. `rules::access_control` evaluates them for invariant
+//! I23: unauthorized requests change nothing, and secrets never leak.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -49,7 +50,7 @@ impl Secrets {
             secrets.secret_files.insert(host.config_path());
             for path in files(&host.directory) {
                 if let Some(text) = secret_part(&fs::read_to_string(&path).unwrap_or_default()) {
-                    secrets.add(&format!("what {} holds", path.display()), text);
+                    secrets.add(&format!("the secret in {}", path.display()), text);
                     secrets.secret_files.insert(path);
                 }
             }
@@ -125,6 +126,7 @@ impl Secrets {
             let (token, status) = (id, response.status.as_u16());
             events.push(TraceEvent::TokenRequested { token, status });
         }
+        // A download URL outside the allow list must be rejected without echoing the token in it.
         let url = format!("http://admin:{admin}@127.0.0.1:1/release?token={admin}");
         let plan = json!({ "version": "9.0.0", "binary_url": url, "sha256": "0".repeat(64) });
         match cluster
@@ -133,9 +135,9 @@ impl Secrets {
             .await
         {
             Err(refused) => responses += &refused.0,
-            Ok(_) => return Err(Error("a plan with a foreign origin was made".to_owned())),
+            Ok(_) => return Err(Error("a disallowed download URL was accepted".to_owned())),
         }
-        events.push(self.scan("the refusals", responses.as_bytes()));
+        events.push(self.scan("the error responses", responses.as_bytes()));
         Ok(events)
     }
 
@@ -178,6 +180,7 @@ fn secret_part(text: &str) -> Option<&str> {
     events.next()?.get(48..64)
 }
 
+/// Lists the files under `directory` recursively, except those under an `EXCLUDED` name.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {

@@ -8,6 +8,7 @@ use crate::trace::{Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations = Vec::new();
+    // Every searched location must be readable and free of secrets.
     for event in &trace.events {
         let TraceEvent::SecretSearch {
             place,
@@ -26,6 +27,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
                 .map(|secret| format!("{place} contains {secret}")),
         );
     }
+    // An unauthorized request must not have created its token.
     let created = trace.tokens();
     for (token, status) in trace.token_requests() {
         let unauthorized = token.starts_with(UNAUTHORIZED_PREFIX) || matches!(status, 401 | 403);

@@ -19,6 +19,7 @@ use crate::trace::Trace;
 /// The approval requirements, approver keys and approvals at one position in the journal.
 #[derive(Default)]
 struct ApprovalState<'a> {
+    /// How many approvals an update needs.
     needed: usize,
     /// The public key of each unrevoked token that has one, by token ID.
     keys: BTreeMap<&'a str, &'a Base64>,
@@ -29,6 +30,7 @@ struct ApprovalState<'a> {
     approvals: Vec<&'a Fact>,
 }
 
+/// Replays the journal and checks the approvals of each plan at the moment it starts.
 pub fn check(trace: &Trace) -> Vec<String> {
     let (mut state, mut violations) = (ApprovalState::default(), Vec::new());
     for entry in trace.all_facts() {
@@ -83,6 +85,7 @@ impl ApprovalState<'_> {
         let plan_info = trace
             .plans()
             .find(|plan_info| plan_info.id == plan.to_string());
+        // A valid approval is signed by an unrevoked key, and its statement contains these lines.
         let mut required_lines = vec![format!("plan {plan}"), format!("revision {revision}")];
         required_lines.extend(plan_info.map(|plan_info| format!("sha256 {}", plan_info.sha256)));
         let valid_approvals = self.approvals.iter().filter_map(|fact| {
@@ -105,6 +108,7 @@ impl ApprovalState<'_> {
         // Collecting by key first counts each key only once.
         let approved_by: BTreeSet<&str> =
             BTreeMap::from_iter(valid_approvals).into_values().collect();
+        // Find the plan's nodes, and the approvers of every scope that contains one of them.
         let subjects = trace.all_facts().map(|entry| entry.fact.about());
         let nodes: BTreeSet<&NodeName> = subjects
             .filter_map(|(of, node)| node.filter(|_| of == Some(plan)))
@@ -115,10 +119,10 @@ impl ApprovalState<'_> {
             .filter(|(of, _)| of.iter().any(|node| nodes.contains(node)));
         let mut scope_approvers = affected_scopes.flat_map(|(_, approvers)| approvers.iter());
         match scope_approvers.find(|id| *id != author && !approved_by.contains(id.as_str())) {
-            Some(missing) => Some(format!("{plan} began without the approval of {missing}")),
+            Some(missing) => Some(format!("{plan} started without the approval of {missing}")),
             None => (approved_by.len() < self.needed).then(|| {
                 format!(
-                    "{plan} began with {} of {} approvals",
+                    "{plan} started with {} of {} approvals",
                     approved_by.len(),
                     self.needed
                 )
@@ -135,10 +139,11 @@ mod tests {
     use crate::rules::fixtures::{fact, node, valid_trace};
 
     const PLAN: PlanId = PlanId(1);
+    /// The statement that an approver signs for the plan in `valid_trace`.
     const SIGNED: &str = "plan p-1\nrevision 1\nsha256 new\n";
 
-    /// Returns the facts that create a token with a key derived from `number` and record its
-    /// approval.
+    /// Returns the facts that create the token `by`, with a key derived from `key_seed`, and record
+    /// its approval.
     fn approval_facts(by: &str, number: u8, statement: &str) -> Vec<Fact> {
         let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
         let key = Base64::from(pair.public_key().as_ref().to_vec());
@@ -157,8 +162,7 @@ mod tests {
         vec![token_created, approved]
     }
 
-    /// Checks a plan that needs two approvals and starts after Anna's approval and the facts in
-    /// `more`.
+    /// Checks a plan that needs two approvals and starts after Anna's approval and `extra_facts`.
     fn check_start_after(more: Vec<Fact>) -> Vec<String> {
         let needed = Fact::SettingsChanged {
             url_allow: Vec::new(),
@@ -203,15 +207,15 @@ mod tests {
             rollback: None,
         };
         for (what, facts) in [
-            ("too few", Vec::new()),
+            ("too few approvals", Vec::new()),
             ("one key twice", approval_facts("ben", 1, SIGNED)),
-            ("its maker", approval_facts("admin", 2, SIGNED)),
+            ("approved by the author", approval_facts("admin", 2, SIGNED)),
             (
-                "another digest",
+                "wrong digest",
                 approval_facts("ben", 2, &SIGNED.replace("new", "old")),
             ),
             (
-                "another's key",
+                "wrong signing key",
                 then(approval_facts("ben", 3, SIGNED).remove(0)),
             ),
             (
@@ -228,7 +232,7 @@ mod tests {
                     changes: Vec::new(),
                 }),
             ),
-            ("a participant is missing", then(scope)),
+            ("missing scope approver", then(scope)),
         ] {
             assert_eq!(check_start_after(facts).len(), 1, "{what}");
         }

@@ -28,14 +28,15 @@ pub fn check(trace: &Trace) -> Vec<String> {
     violations
 }
 
-/// Checks one journal fact (an audit log event) against the state before it.
+/// Checks that a journal fact (an audit log event) does not repeat an earlier grant, permit or
+/// result.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     match fact {
         Fact::Granted {
             node, generation, ..
         } => match before.nodes.get(node).map(|node| node.newest_generation) {
             Some(newest) if newest >= *generation => {
-                Err(format!("{node} was taken as {generation} after {newest}"))
+                Err(format!("{node} was granted {generation} after {newest}"))
             }
             _ => Ok(()),
         },
@@ -97,7 +98,7 @@ pub fn check_effect_count(
         return Ok(());
     }
     Err(format!(
-        "{what} was done {times} times with effect for one generation"
+        "{what} took effect {times} times in one generation"
     ))
 }
 
@@ -157,7 +158,7 @@ mod tests {
         assert!(
             violations
                 .iter()
-                .any(|violations| violations.contains("was taken as"))
+                .any(|violations| violations.contains("was granted"))
         );
         assert!(
             violations
@@ -175,7 +176,7 @@ mod tests {
     fn detects_second_start_in_one_update() {
         let mut trace = valid_trace();
         trace.events.push(process("n2", 3_400, Some(3_450), "new"));
-        assert!(check(&trace)[0].contains("a start of n2 by p-1 was done 2 times"));
+        assert!(check(&trace)[0].contains("a start of n2 by p-1 took effect 2 times"));
     }
 
     #[test]

@@ -1,6 +1,6 @@
-//! Checks invariant I9 on a trace (the recorded events of a test run): a database's install path
-//! always holds a complete old or new binary, with its original mode and owner. A path that was
-//! never observed also counts as a violation.
+//! Checks invariant I9 on a trace (the recorded events of a test run): the path at which a
+//! database's binary is installed always holds a complete old or new binary, with its original mode
+//! and owner. A path that was never observed also counts as a violation.
 
 use std::collections::BTreeMap;
 
@@ -30,7 +30,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
             (path.mode, path.owner, path.group) == (initial.mode, initial.owner, initial.group);
         if !unchanged {
             violations.push(format!(
-                "the file of {name} at {} has mode {:o} of {}:{}, it had {:o} of {}:{}",
+                "the binary of {name} at {} has mode {:o} and owner {}:{}, but had {:o} and {}:{}",
                 path.at_ms,
                 path.mode,
                 path.owner,
@@ -43,7 +43,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     }
     let missing = trace.header.nodes.iter();
     let missing = missing.filter(|name| !first.contains_key(name.as_str()));
-    violations.extend(missing.map(|name| format!("nobody looked at the install path of {name}")));
+    violations.extend(missing.map(|name| format!("{name}'s install path was never observed")));
     violations
 }
 
@@ -72,6 +72,6 @@ mod tests {
         trace
             .events
             .retain(|event| !matches!(event, TraceEvent::Path(path) if path.database == "n3"));
-        assert!(check(&trace)[0].contains("nobody looked"));
+        assert!(check(&trace)[0].contains("never observed"));
     }
 }

@@ -2,7 +2,7 @@
 //! never lost, and no client request fails unless a fault or a bad release takes down a serving
 //! database.
 //!
-//! A run without traffic, or in which some writes were not read back, also counts as a violation.
+//! It is also a violation if the run had no traffic, or if some writes were not read back.
 
 use crate::trace::{Trace, TraceEvent};
 
@@ -24,12 +24,12 @@ pub fn check(trace: &Trace) -> Vec<String> {
         }
         if traffic.read_back != traffic.acknowledged {
             violations.push(format!(
-                "{} of {} acknowledged writes were looked for",
+                "{} of {} acknowledged writes were read back",
                 traffic.read_back, traffic.acknowledged
             ));
         }
         let lost = traffic.lost.iter();
-        violations.extend(lost.map(|lost| format!("an acknowledged write is lost: {lost}")));
+        violations.extend(lost.map(|lost| format!("an acknowledged write was lost: {lost}")));
     }
     if sent == 0 {
         violations.push("there was no traffic".to_owned());
@@ -61,9 +61,9 @@ mod tests {
         assert_eq!(check(&failed), Vec::<String>::new());
         let mut lost = trace_with_traffic(|traffic| traffic.lost.push("key".to_owned()));
         lost.events.push(fault("kill", &[], &["n1"]));
-        assert!(check(&lost)[0].contains("is lost"));
+        assert!(check(&lost)[0].contains("was lost"));
         let unread = trace_with_traffic(|traffic| traffic.read_back = 0);
-        assert!(check(&unread)[0].contains("looked for"));
+        assert!(check(&unread)[0].contains("read back"));
         let no_traffic = trace_with_traffic(|traffic| *traffic = Default::default());
         assert!(check(&no_traffic)[0].contains("no traffic"));
     }

@@ -20,6 +20,8 @@ pub fn check(trace: &Trace) -> Vec<String> {
     violations
 }
 
+/// Checks one plan's final status against the binaries and versions that its nodes ran at that
+/// time.
 fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
     let nodes = trace.nodes_of(&state.plan);
     let mut running = running_at(trace, state.at_ms);
@@ -42,6 +44,7 @@ fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
             ));
         }
     }
+    // Nodes may end on different binaries only if the plan failed or was cancelled, and reports it.
     let digests: BTreeSet<&str> = running.values().copied().collect();
     let ended_mixed = ["Failed", "Cancelled"].contains(&state.status.as_str());
     let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&state.status.as_str());
@@ -110,6 +113,8 @@ mod tests {
 
     #[test]
     fn ignores_only_nodes_removed_before_plan_ends() {
+        // Checks a trace in which n3 stays on the old binary. The arguments are the log indexes at
+        // which n3 is removed and the plan completes.
         let on_old = |removed: u64, ended: u64| {
             let mut trace = valid_trace();
             for event in &mut trace.events {

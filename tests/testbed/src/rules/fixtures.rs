@@ -52,7 +52,7 @@ pub fn valid_trace() -> Trace {
     Trace {
         header: Header {
             format: FORMAT,
-            cluster: "by hand".to_owned(),
+            cluster: "synthetic".to_owned(),
             nodes: NAMES.map(str::to_owned).to_vec(),
             max_unavailable: 1,
             quorum_loss_grace_ms: 6_000,
@@ -65,6 +65,7 @@ pub fn valid_trace() -> Trace {
     }
 }
 
+/// Returns the facts with which the three nodes join the cluster.
 fn members() -> Vec<TraceEvent> {
     let member = |index: u64, name: &str| Fact::NodeJoined {
         node: node(name),
@@ -124,6 +125,7 @@ fn node_update(plan: PlanId, position: u64, name: &str, term: u64, leader: u64) 
     ]
 }
 
+/// Returns a healthy sample for each of the three nodes.
 pub fn all_healthy() -> Vec<Evidence> {
     NAMES.map(|name| health_sample(name, true)).to_vec()
 }
@@ -195,6 +197,7 @@ pub fn token_created(index: u64, id: &str) -> TraceEvent {
     fact(index, 2, created)
 }
 
+/// Returns the event in which a host reports `result` for a generation.
 pub fn answered(index: u64, name: &str, number: u64, result: &str) -> TraceEvent {
     fact(index, 2, answer(name, number, result))
 }
@@ -229,6 +232,8 @@ pub fn health(at_ms: u64, name: &str, version: Option<&str>) -> TraceEvent {
     }
 }
 
+/// Returns an observation of the file at a node's install path. A `sha256` of `None` means that the
+/// file is missing.
 pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> TraceEvent {
     TraceEvent::Path(InstallPath {
         at_ms,
@@ -240,7 +245,7 @@ pub fn path(at_ms: u64, name: &str, sha256: Option<&str>, mode: u32) -> TraceEve
     })
 }
 
-/// Returns a fault that lasts from 3 s to 7 s.
+/// Returns a fault that affects the named daemons and databases from 3 s to 7 s.
 pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> TraceEvent {
     let set = |names: &[&str]| -> BTreeSet<String> {
         names.iter().map(|name| (*name).to_owned()).collect()
@@ -255,6 +260,7 @@ pub fn fault(kind: &str, daemons: &[&str], databases: &[&str]) -> TraceEvent {
     })
 }
 
+/// Returns the plan's final status, with every node ready for clients.
 pub fn final_state(at_ms: u64, status: &str) -> TraceEvent {
     TraceEvent::FinalState(FinalState {
         at_ms,

@@ -1,7 +1,7 @@
-//! The cluster state just before a journal fact (an event in the cluster's audit log), for the
-//! invariant checks that evaluate one fact at a time. A test suite that sees only the journal
-//! rebuilds it by applying every fact from the first. A suite that sees the real state can fill it
-//! in directly.
+//! A model of the cluster state, for the invariant checks that evaluate one journal fact (an event
+//! in the cluster's audit log) against the state just before it. A test suite that sees only the
+//! journal rebuilds the model by applying every fact from the first. A suite that sees the real
+//! state can fill it in directly.
 //!
 //! A grant is the leader's decision to update or roll back a node. A permit is the host's committed
 //! request to drain, restart or start its database. `Fact::Answered` is the host's result.

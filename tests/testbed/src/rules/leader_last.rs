@@ -32,7 +32,7 @@ pub fn check_fact(before: &JournalState, term: u64, fact: &Fact) -> Result<(), S
             let exempt = before.handoff_failed_in == Some(term)
                 || before.voters.is_some_and(|voters| voters <= 1);
             if member == Some(*leader) && !exempt {
-                return Err(format!("{node} led term {term} and was taken first"));
+                return Err(format!("{node} got a slot while leading term {term}"));
             }
             Ok(())
         }
@@ -45,7 +45,7 @@ pub fn check_fact(before: &JournalState, term: u64, fact: &Fact) -> Result<(), S
             let granted = before.nodes.get(node).and_then(|node| node.granted);
             if granted != Some((*generation, term)) {
                 return Err(format!(
-                    "the drain of {node} began in term {term}, but its grant (generation, term) is {granted:?}"
+                    "the drain of {node} started in term {term}, but its grant (generation, term) is {granted:?}"
                 ));
             }
             Ok(())
@@ -67,7 +67,7 @@ mod tests {
             1,
             granted(50, "n1", 9, "update", all_healthy()),
         ));
-        assert!(check(&trace)[0].contains("taken first"));
+        assert!(check(&trace)[0].contains("while leading"));
     }
 
     #[test]
@@ -76,6 +76,6 @@ mod tests {
         trace
             .events
             .push(permitted(60, "n2", 99, PermitKind::Drain, 1));
-        assert!(check(&trace)[0].contains("began in term"));
+        assert!(check(&trace)[0].contains("started in term"));
     }
 }

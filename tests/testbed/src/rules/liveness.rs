@@ -10,24 +10,25 @@ pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations = Vec::new();
     for plan in trace.plans() {
         if !trace.final_states().any(|state| state.plan == plan.id) {
-            violations.push(format!("{} never came to rest", plan.id));
+            violations.push(format!("{} never ended or paused", plan.id));
         }
     }
     for state in trace.final_states() {
         if !SETTLED_STATUSES.contains(&state.status.as_str()) {
             violations.push(format!("{} is still {}", state.plan, state.status));
         }
+        // The deadline counts from the end of the last fault, or from the start of the run.
         let before = trace.faults().filter(|fault| fault.from_ms <= state.at_ms);
         let last = before.map(|fault| fault.until_ms).max();
         let since = last.unwrap_or_default().max(trace.header.from_ms);
         let elapsed_ms = state.at_ms.saturating_sub(since);
         if elapsed_ms > trace.header.settle_within_ms {
-            violations.push(format!("{} came to rest after {elapsed_ms} ms", state.plan));
+            violations.push(format!("{} settled only after {elapsed_ms} ms", state.plan));
         }
         for (name, ready) in &state.ready {
             // A database has a version only while it is healthy.
             if !ready && trace.version_at(name, state.at_ms).is_some() {
-                violations.push(format!("{name} is healthy and left out of traffic"));
+                violations.push(format!("{name} is healthy but out of rotation"));
             }
         }
     }
@@ -47,7 +48,7 @@ mod tests {
         without_final_state
             .events
             .retain(|event| !matches!(event, TraceEvent::FinalState(_)));
-        assert!(check(&without_final_state)[0].contains("never came to rest"));
+        assert!(check(&without_final_state)[0].contains("never ended or paused"));
         let mut unfinished = valid_trace();
         unfinished.events.push(final_state(8_000, "InProgress"));
         assert!(check(&unfinished)[0].contains("still InProgress"));
@@ -64,6 +65,6 @@ mod tests {
                 state.ready.insert("n2".to_owned(), false);
             }
         }
-        assert!(check(&trace)[0].contains("left out of traffic"));
+        assert!(check(&trace)[0].contains("out of rotation"));
     }
 }

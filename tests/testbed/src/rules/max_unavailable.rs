@@ -31,6 +31,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
         .collect();
     down.sort_unstable();
     let mut violations = Vec::new();
+    // The number of nodes that are down rises only when a downtime starts, so check those instants.
     for (from, _, _) in &down {
         let names: std::collections::BTreeSet<&str> = down
             .iter()
@@ -51,7 +52,7 @@ pub fn check_down_count<T: ToString>(down: &[T], allowed: usize) -> Result<(), S
     }
     let down: Vec<String> = down.iter().map(T::to_string).collect();
     Err(format!(
-        "plans took {} down together, but the limit is {allowed}",
+        "plans took {} down at once, but the limit is {allowed}",
         down.join(", ")
     ))
 }
@@ -108,7 +109,7 @@ mod tests {
             trace.events.push(health(7_010, name, None));
             trace.events.push(health(8_000, name, Some("1.1.0")));
         }
-        assert!(check(&trace)[0].contains("together"));
+        assert!(check(&trace)[0].contains("at once"));
     }
 
     /// On a loaded machine, an exit can be noticed after the next process is already healthy. The

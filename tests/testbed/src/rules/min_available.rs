@@ -67,7 +67,7 @@ pub fn check_min_available(
         return Ok(());
     }
     Err(format!(
-        "{node} was granted with {healthy} healthy others, but {needed} are required"
+        "{node} was granted with {healthy} other healthy nodes, but {needed} are required"
     ))
 }
 
@@ -88,7 +88,7 @@ mod tests {
             health_sample("n3", false),
         ];
         trace.events.push(granted(50, "n1", 9, "update", evidence));
-        assert!(check(&trace)[0].contains("healthy others"));
+        assert!(check(&trace)[0].contains("other healthy"));
     }
 
     #[test]

@@ -42,9 +42,10 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
         }
         match sampled_health(evidence, name) {
             Some(true) => {}
+            // Two unhealthy nodes of the same plan do not block each other.
             Some(false) if is_unhealthy && membership.is_some() => {}
-            Some(false) => return Err(format!("{node} was taken while {name} was unhealthy")),
-            None => return Err(format!("{node} was taken while {name} was unknown")),
+            Some(false) => return Err(format!("{node} was granted while {name} was unhealthy")),
+            None => return Err(format!("{node} was granted while {name} was unknown")),
         }
     }
     Ok(())
@@ -96,7 +97,7 @@ mod tests {
             .push(granted(50, "n1", 9, "update", all_healthy()));
         assert_eq!(
             check(&trace),
-            ["n1 was taken while n4 was unknown (entry 50)"]
+            ["n1 was granted while n4 was unknown (entry 50)"]
         );
         trace.events.push(fact(51, 2, removed));
         trace

@@ -32,16 +32,18 @@ pub fn check(trace: &Trace) -> Vec<String> {
     let mut plans_with_quorum_loss = BTreeSet::new();
     for entry in trace.facts() {
         match &entry.fact {
+            // A permit needs a majority of the daemons to be available.
             Fact::Permitted { node, .. } => {
                 let unavailable = unavailable(trace, entry.at_ms);
                 let available_count = trace.header.nodes.len().saturating_sub(unavailable.len());
                 if available_count < majority(trace.header.nodes.len()) {
                     violations.push(format!(
-                        "{node} got a permit at entry {} while {unavailable:?} were away",
+                        "{node} got a permit at entry {} while {unavailable:?} were down",
                         entry.index
                     ));
                 }
             }
+            // A recorded quorum loss needs an outage longer than the grace period.
             Fact::QuorumLost { plan, cause } => {
                 plans_with_quorum_loss.insert(plan.to_string());
                 // Only a cause that mentions the voters reports an outage that the sampler can
@@ -58,6 +60,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
                     );
                 }
             }
+            // A working release may fail only after a quorum loss, or a fault that can explain it.
             Fact::NodeStatus {
                 plan,
                 node,
@@ -75,7 +78,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
                         .any(|fault| fault.may_fail_plan || !fault.databases.is_empty());
                 if release_works && !excused {
                     violations.push(format!(
-                        "{node} failed in {plan} with a sound release: {detail:?}"
+                        "{node} failed in {plan} with a working release: {detail:?}"
                     ));
                 }
             }
@@ -103,7 +106,7 @@ pub fn check_quorum_loss(outage_ms: u64, slack_ms: u64, grace_ms: u64) -> Result
         return Ok(());
     }
     Err(format!(
-        "quorum was called lost after an outage of {outage_ms} ms, but the grace period is {grace_ms} ms"
+        "quorum was reported lost after an outage of {outage_ms} ms, but the grace period is {grace_ms} ms"
     ))
 }
 
@@ -150,7 +153,7 @@ mod tests {
         trace.events.push(fault("freeze", &["n1"], &[]));
         assert_eq!(check(&trace), Vec::<String>::new());
         trace.events.push(fault("freeze", &["n3"], &[]));
-        assert!(check(&trace)[0].contains("were away"));
+        assert!(check(&trace)[0].contains("were down"));
     }
 
     #[test]
@@ -161,12 +164,12 @@ mod tests {
         trace
             .events
             .push(fact(50, 2, Fact::QuorumLost { plan, cause }));
-        assert!(check(&trace)[0].contains("called lost after"));
+        assert!(check(&trace)[0].contains("reported lost after"));
         trace.events.push(TraceEvent::Outage {
             from_ms: 2_000,
             until_ms: 4_000,
         });
-        assert!(check(&trace)[0].contains("called lost after"));
+        assert!(check(&trace)[0].contains("reported lost after"));
         trace.events.push(TraceEvent::Outage {
             from_ms: 4_100,
             until_ms: 8_000,
@@ -186,6 +189,6 @@ mod tests {
             detail: None,
         };
         trace.events.push(fact(50, 2, failed));
-        assert!(check(&trace)[0].contains("with a sound release"));
+        assert!(check(&trace)[0].contains("with a working release"));
     }
 }

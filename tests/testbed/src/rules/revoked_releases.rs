@@ -25,7 +25,7 @@ pub fn check_fact(before: &JournalState, _: u64, fact: &Fact) -> Result<(), Stri
     };
     let version = before.plan_versions.get(plan).filter(|_| goal == "update");
     match version.filter(|version| before.quarantined.contains(*version)) {
-        Some(version) => Err(format!("{node} is given {version}, which is in quarantine")),
+        Some(version) => Err(format!("{node} was granted quarantined version {version}")),
         None => Ok(()),
     }
 }
@@ -56,7 +56,7 @@ mod tests {
         let mut trace = valid_trace();
         trace.events.insert(0, fact(1, 1, created));
         trace.events.insert(1, fact(1, 1, quarantined));
-        assert!(check(&trace)[0].contains("1.1.0, which is in quarantine"));
+        assert!(check(&trace)[0].contains("quarantined version 1.1.0"));
         let lifted = Fact::QuarantineLifted { version, sha256 };
         trace.events.insert(2, fact(1, 1, lifted));
         assert_eq!(check(&trace), Vec::<String>::new());

@@ -26,6 +26,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     violations
 }
 
+/// Checks that a journal fact does not carry an older generation than its node's newest.
 pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), String> {
     let (node, generation) = match fact {
         Fact::Granted {
@@ -58,16 +59,19 @@ pub fn check_action_start(
 ) -> Result<(), String> {
     if let Some(older) = running {
         return Err(format!(
-            "an effect for {generation} starts while effect {older} runs"
+            "an action for {generation} started while action {older} was running"
         ));
     }
     if generation < newest {
-        return Err(format!("{generation} acts after {newest}"));
+        return Err(format!("{generation} acted after {newest}"));
     }
     Ok(())
 }
 
+/// Returns a violation for each pair of processes that used one database's data directory at the
+/// same time.
 fn overlapping_processes(trace: &Trace) -> Vec<String> {
+    // The observer may notice an exit as late as its longest gap between two scans.
     let gap_ms = trace.events.iter().find_map(|event| match event {
         TraceEvent::ScanGap { ms } => Some(*ms),
         _ => None,
@@ -86,7 +90,7 @@ fn overlapping_processes(trace: &Trace) -> Vec<String> {
             let end = first.ended_ms.unwrap_or(u64::MAX);
             if end > second.started_ms + slack_ms {
                 violations.push(format!(
-                    "two processes of {name} lived together: pid {} until {end}, pid {} from {}",
+                    "two processes of {name} overlapped: pid {} until {end}, pid {} from {}",
                     first.pid, second.pid, second.started_ms
                 ));
             }
@@ -107,7 +111,7 @@ mod tests {
         let mut trace = valid_trace();
         assert_eq!(check(&trace), Vec::<String>::new());
         trace.events.push(process("n2", 4_000, None, "old"));
-        assert!(check(&trace)[0].contains("lived together"));
+        assert!(check(&trace)[0].contains("overlapped"));
     }
 
     #[test]
@@ -119,7 +123,7 @@ mod tests {
         trace
             .events
             .push(permitted(51, "n2", 8, PermitKind::Restart, 3));
-        assert!(check(&trace)[0].contains("acts after"));
+        assert!(check(&trace)[0].contains("acted after"));
     }
 
     #[test]

@@ -51,7 +51,7 @@ pub fn check_started_binary<T: Ord + Display>(
         return Ok(());
     }
     Err(format!(
-        "{started} was started, and neither verified nor kept there"
+        "{started} was started, but was neither staged nor saved for rollback"
     ))
 }
 
@@ -97,7 +97,7 @@ mod tests {
         let mut trace = valid_trace();
         assert_eq!(check(&trace), Vec::<String>::new());
         trace.events.push(process("n1", 4_000, None, "other"));
-        assert!(check(&trace)[0].contains("neither verified nor kept"));
+        assert!(check(&trace)[0].contains("neither staged nor saved"));
     }
 
     #[test]

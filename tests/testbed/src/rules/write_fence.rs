@@ -20,6 +20,7 @@ use crate::trace::{FactEntry, Trace, TraceEvent};
 /// by `RUN_STEP_MAX` between entries.
 const FENCE_DURATION_MAX_MS: u64 = FENCE_MAX.0 + RUN_STEP_MAX.0;
 
+/// One period in which the write fence was up.
 struct Fence<'a> {
     snapshot: SnapshotId,
     /// The log index at which the fence was raised.
@@ -63,21 +64,24 @@ pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations: Vec<String> = fences(trace)
         .flat_map(|fence| check_fence(trace, &fence))
         .collect();
+    // The response to each token request must match whether the token was created.
     let created = trace.tokens();
     for (token, status) in trace.token_requests() {
         match (status, created.contains(token)) {
-            (423, true) => violations.push(format!("{token} was refused as fenced, and made")),
-            (200..300, false) => violations.push(format!("{token} was acknowledged, and not made")),
+            (423, true) => violations.push(format!("{token} was created despite HTTP 423")),
+            (200..300, false) => violations.push(format!("{token} was acknowledged but not created")),
             _ => {}
         }
     }
     violations
 }
 
+/// Checks that the fence was lifted in time, that no fenced write took effect while it was up, and
+/// that no node held a slot when it was raised.
 fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
     let (snapshot, mut violations) = (fence.snapshot, Vec::new());
     match fence.duration_ms() {
-        None => violations.push(format!("the fence of {snapshot} did not come down")),
+        None => violations.push(format!("the fence of {snapshot} was never lifted")),
         Some(ms) if ms > FENCE_DURATION_MAX_MS => {
             violations.push(format!("the fence of {snapshot} was up for {ms} ms"))
         }
@@ -89,12 +93,12 @@ fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
         if entry.index <= fence.index {
             state.apply(entry.term, &entry.fact);
         } else if entry.index <= end && is_fenced(&entry.fact) {
-            violations.push(format!("inside the fence of {snapshot}: {:?}", entry.fact));
+            violations.push(format!("write during the fence of {snapshot}: {:?}", entry.fact));
         }
     }
     let in_progress = state.members().filter(|(_, node)| node.slot.is_some());
     violations.extend(
-        in_progress.map(|(name, _)| format!("the fence of {snapshot} went up with {name} in hand")),
+        in_progress.map(|(name, _)| format!("the fence of {snapshot} was raised while {name} held a slot")),
     );
     violations
 }
@@ -135,7 +139,7 @@ mod tests {
         };
         trace
             .events
-            .extend([fact(index, 2, proposed), token_created(60, "made")]);
+            .extend([fact(index, 2, proposed), token_created(60, "created")]);
         trace.events.extend(end.map(|end| fact(end, 2, aborted)));
         trace.events.extend([
             TraceEvent::Fence { snapshot, index },
@@ -147,7 +151,7 @@ mod tests {
     #[test]
     fn detects_fenced_write_and_overdue_fence() {
         assert_eq!(
-            check_with_fence(50, Some(55), "made", 201),
+            check_with_fence(50, Some(55), "created", 201),
             Vec::<String>::new()
         );
         assert_eq!(
@@ -156,25 +160,25 @@ mod tests {
         );
         for (violations, wanted) in [
             (
-                check_with_fence(50, Some(65), "made", 201),
-                "inside the fence",
+                check_with_fence(50, Some(65), "created", 201),
+                "during the fence",
             ),
             (
-                check_with_fence(50, Some(55), "made", 423),
-                "refused as fenced, and made",
+                check_with_fence(50, Some(55), "created", 423),
+                "created despite HTTP 423",
             ),
             (
                 check_with_fence(50, Some(55), "other", 201),
-                "acknowledged, and not made",
+                "acknowledged but not created",
             ),
-            (check_with_fence(70, None, "made", 201), "did not come down"),
+            (check_with_fence(70, None, "created", 201), "was never lifted"),
             (
-                check_with_fence(70, Some(30_000), "made", 201),
+                check_with_fence(70, Some(30_000), "created", 201),
                 "was up for",
             ),
             (
-                check_with_fence(12, Some(55), "made", 201),
-                "with n2 in hand",
+                check_with_fence(12, Some(55), "created", 201),
+                "while n2 held a slot",
             ),
         ] {
             assert!(

@@ -1,6 +1,6 @@
-//! The configuration of a simulated run: cluster size, strategy, releases and fault rate. It is
-//! either generated from a seed or fixed, for scripted scenarios. Deadlines are short, so that a
-//! plan takes about a minute of virtual time.
+//! The configuration of a run of the deterministic cluster simulation: cluster size, update
+//! strategy, releases and fault rate. It is either generated from a seed or fixed, for scripted
+//! scenarios. Deadlines are short, so that a plan takes about a minute of virtual time.
 
 use std::collections::BTreeMap;
 
@@ -32,17 +32,19 @@ pub struct WorldConfig {
     pub releases: Vec<Asked>,
     /// How each binary behaves when it runs.
     pub catalog: Catalog,
-    /// The hosts are spread over two zones.
+    /// Whether the hosts are spread over two zones.
     pub zones: bool,
     /// Fault frequency, as a percentage of the normal rate.
     pub fault_rate: u64,
     /// When random faults and operator commands stop.
     pub faults_end_ms: u64,
-    /// The operator also issues optional commands, such as pause, cancel and rollback.
+    /// Whether the simulated operator also issues optional commands, such as pause, cancel and
+    /// rollback.
     pub operator_intervenes: bool,
-    /// Databases can serve clients before their peers have seen them rejoin.
+    /// Whether a database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
-    /// The cluster is at version 2, which enables data checks in plans.
+    /// Whether the cluster is at version 2, which lets plans compare a node's data before and after
+    /// its update.
     pub checks_data: bool,
     pub colleagues: Vec<Colleague>,
     /// A lasting failure of the checks that one host runs at the end of an update: host index,
@@ -53,18 +55,27 @@ pub struct WorldConfig {
 /// An optional actor that issues commands alongside the operator.
 #[derive(Debug, Clone, Copy)]
 pub enum Colleague {
+    /// Blocks all updates for a time, and labels nodes.
     Holds,
+    /// Overrides safety checks.
     Overrides,
+    /// Previews pending plans.
     Previews,
+    /// Proposes and aborts state snapshots.
     Snapshots,
+    /// Approves plans, and manages tokens and administrators.
     Approvers,
+    /// Reads and invalidates cached values.
     Caches,
+    /// Sends commands that must be rejected.
     Intruder,
 }
 
 impl WorldConfig {
+    /// Draws a random configuration.
     pub fn generate(random: &mut Random) -> Self {
         let hosts: usize = *random.pick(&[2, 3, 3, 3, 4, 5, 5]).unwrap_or(&3);
+        // Use an odd number of voters.
         let voters = if hosts.is_multiple_of(2) {
             hosts - 1
         } else {
@@ -86,6 +97,7 @@ impl WorldConfig {
                 .entry(planned.sha256)
                 .and_modify(|new| new.data_format = data_format);
         }
+        // In a hard fork, the old and the new release must never serve at the same time.
         let hard_fork = random.percent(8);
         let mut config = Self {
             hosts,
@@ -148,6 +160,7 @@ impl WorldConfig {
         if random.percent(25) {
             strategy.hooks.extend("migrate".parse().ok());
         }
+        // If the plan updates a canary node first, sometimes use two.
         strategy.canary *= random.between(1, 2) as u32;
         if random.percent(8) {
             let host = random.between(0, self.hosts as u64 - 1) as usize;
@@ -261,6 +274,7 @@ fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usi
     release_spec(version, sha256).unwrap_or_else(|| unreachable!("{version} is a version"))
 }
 
+/// Draws a random update strategy.
 fn strategy(random: &mut Random, hosts: usize) -> Strategy {
     let allows_two_down = hosts >= 5 && random.percent(40);
     Strategy {
@@ -303,6 +317,7 @@ fn strategy(random: &mut Random, hosts: usize) -> Strategy {
     }
 }
 
+/// Returns the shortened step deadlines that every simulated plan uses.
 fn deadlines() -> Deadlines {
     Deadlines {
         staging: Millis(20_000),

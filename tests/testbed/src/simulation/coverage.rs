@@ -1,5 +1,6 @@
-//! Coverage counters for faults, status transitions (edges) and plan outcomes. Long runs must meet
-//! minimums, because a simulation that reaches no hard cases proves nothing.
+//! Counts what the simulation's seeds exercised: faults, status transitions (edges) and plan
+//! outcomes. Long runs must meet minimums, because a simulation that reaches no hard cases proves
+//! nothing.
 //!
 //! A scope is a group of nodes with a status of its own. A situation is a named event from
 //! `REQUIRED_SITUATIONS`.
@@ -30,7 +31,9 @@ const ROLLED_BACK_PERCENT_MIN: u64 = 20;
 #[derive(Debug, Default, Clone)]
 pub struct Coverage {
     pub seeds: u64,
+    /// Applied Raft log entries.
     pub entries: u64,
+    /// Processed simulator events.
     pub events: u64,
     pub virtual_ms: u64,
     pub faults: BTreeMap<&'static str, u64>,
@@ -55,6 +58,7 @@ pub struct Coverage {
     /// Transitions of a scope's operation in progress, alone and combined with what the scope runs.
     pub scope_edges: BTreeMap<(String, String), u64>,
     pub commands: BTreeMap<String, u64>,
+    /// Rejected commands, by error code.
     pub refusals: BTreeMap<String, u64>,
     /// The results that hosts reported, by kind.
     pub host_results: BTreeMap<String, u64>,
@@ -109,12 +113,12 @@ impl Coverage {
             ("proposal lost", self.proposals_lost),
             ("proposal late", self.proposals_late),
             ("decision late", self.decisions_late),
-            ("letter lost", self.messages_lost),
-            ("letter doubled", self.messages_duplicated),
-            ("letter late", self.messages_late),
+            ("message lost", self.messages_lost),
+            ("message duplicated", self.messages_duplicated),
+            ("message late", self.messages_late),
             ("crash between actions", self.crashes_between_actions),
             ("bad download", self.bad_downloads),
-            ("plans beside each other", self.concurrent_plan_steps),
+            ("concurrent plans", self.concurrent_plan_steps),
             ("ignores SIGTERM", self.ignored_stops),
         ]);
         all
@@ -133,6 +137,7 @@ impl Coverage {
         };
         let faults = self.fault_counts().into_iter();
         let faults = faults.map(|(name, count)| (name.to_owned(), count));
+        // Formats covered edges over all edges. Exempt edges count only in the total.
         let covered = |edges: &[(&str, &str, &str)],
                        counts_by_edge: &BTreeMap<(String, String), u64>| {
             let all = edges
@@ -159,6 +164,7 @@ impl Coverage {
         )
     }
 
+    /// Returns each required situation with the number of seeds that reached it.
     fn situations(&self) -> impl Iterator<Item = (&'static str, u64)> {
         REQUIRED_SITUATIONS
             .iter()
@@ -183,7 +189,7 @@ impl Coverage {
         let minimum = self.faults_min();
         for (name, count) in self.fault_counts() {
             if count < minimum {
-                missed.push(format!("fault {name}: {count} times, {minimum} are wanted"));
+                missed.push(format!("fault {name}: {count} times, minimum {minimum}"));
             }
         }
         let missing = Fault::ALL
@@ -212,7 +218,7 @@ impl Coverage {
             let share = self.share(&names);
             if share < wanted {
                 missed.push(format!(
-                    "{names:?}: {share} % of executed plans, {wanted} % are wanted"
+                    "{names:?}: {share} % of executed plans, minimum {wanted} %"
                 ));
             }
         }
@@ -285,15 +291,15 @@ impl fmt::Display for Coverage {
         for ((from, to), count) in &self.scope_edges {
             writeln!(f, "  {count:>8}  {from} -> {to}")?;
         }
-        writeln!(f, "seeds with")?;
+        writeln!(f, "seeds per situation")?;
         for (what, seeds) in self.situations() {
             writeln!(f, "  {seeds:>8}  {what}")?;
         }
         for (title, counts) in [
             ("commands", &self.commands),
-            ("refusals", &self.refusals),
-            ("answers", &self.host_results),
-            ("ends", &self.final_statuses),
+            ("rejections", &self.refusals),
+            ("host results", &self.host_results),
+            ("final statuses", &self.final_statuses),
         ] {
             let line: Vec<String> = counts
                 .iter()

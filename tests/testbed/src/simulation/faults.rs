@@ -1,5 +1,6 @@
-//! Fault injection: the kinds of fault, when they occur and how they end. Each one is counted for
-//! coverage. Random faults occur only in the fault phase, which lasts until `faults_end_ms`.
+//! Fault injection for the deterministic cluster simulation (`World`): the kinds of fault, when
+//! they occur and how they end. Each one is counted for coverage. Random faults occur only in the
+//! fault phase, which lasts until `faults_end_ms`.
 
 use std::collections::BTreeSet;
 
@@ -20,6 +21,7 @@ pub enum Fault {
     /// A host loses power for a long time or permanently.
     HostGone,
     Partition,
+    /// Messages between one host and some of the others are dropped in one direction.
     OneWayCut,
     /// A follower stops applying committed entries.
     MemberLags,
@@ -32,7 +34,7 @@ pub enum Fault {
     QuorumFrozen,
     /// The daemons of enough voters to break the quorum crash.
     QuorumKilled,
-    /// The databases of that many voters become unhealthy.
+    /// The databases of a majority of the voters become unhealthy.
     DatabasesDown,
     ClockForward,
     ClockBack,
@@ -67,7 +69,7 @@ impl Fault {
             Self::DaemonFreeze => "daemon freeze",
             Self::LeaderFreeze => "leader freeze",
             Self::DatabaseCrash => "database crash",
-            Self::DatabaseUnhealthy => "database sick",
+            Self::DatabaseUnhealthy => "database unhealthy",
             Self::HostReboot => "host reboot",
             Self::HostGone => "host gone",
             Self::Partition => "partition",
@@ -108,6 +110,7 @@ impl World {
         if !self.in_fault_phase() {
             return;
         }
+        // Draw a fault with a probability proportional to its weight.
         let all: u64 = Fault::ALL.iter().map(|fault| fault.weight()).sum();
         let mut drawn = self.random.between(0, all - 1);
         let fault = Fault::ALL.into_iter().find(|fault| {
@@ -180,6 +183,7 @@ impl World {
             Fault::LeaderReplaced => {
                 self.elect(victim);
             }
+            // `true` freezes the daemons and `false` kills them.
             Fault::QuorumFrozen => self.lose_majority(now + long + short, true),
             Fault::QuorumKilled => self.lose_majority(now + long + short, false),
             Fault::DatabasesDown => {
@@ -193,6 +197,8 @@ impl World {
         }
     }
 
+    /// Moves a member's wall clock by an hour or by ten years, forward if `sign` is 1 and backward
+    /// if it is -1. The total offset stays within 20 years.
     fn jump_clock(&mut self, victim: MemberId, sign: i64) {
         let by = if self.random.percent(50) {
             HOUR_MS
@@ -224,6 +230,7 @@ impl World {
         self.schedule(until_ms, Event::StartDaemon(id));
     }
 
+    /// Suspends a daemon until `until_ms`, as SIGSTOP would.
     pub fn freeze_daemon(&mut self, id: MemberId, until_ms: u64) {
         if self.member(id).is_awake() {
             // Deferred events are rescheduled for the thaw, so it must not be later than the end of
@@ -238,15 +245,15 @@ impl World {
         }
     }
 
-    /// Sometimes schedules a power cut between the binary swap and the data copy. That window is
-    /// too short for random faults to hit it often.
+    /// Sometimes schedules a power cut after a host has installed a new binary, and before it has
+    /// copied its data directory. That window is too short for random faults to hit it often.
     pub fn maybe_cut_power_before_start(&mut self, id: MemberId, installed: Digest) {
         let mut release = self.config.releases.iter();
         let needs_data_copy =
             release.any(|release| release.sha256 == installed && release.back_up_data);
         if needs_data_copy && self.in_fault_phase() && self.actor_random.percent(10) {
             self.coverage
-                .record_situation("a reboot before the data are copied");
+                .record_situation("reboot before the data copy");
             let gap = self.actor_random.between(1, 150);
             self.schedule(self.now + gap, Event::PowerCut(id));
         }
@@ -297,6 +304,7 @@ impl World {
         }
     }
 
+    /// Splits the members into two random groups until `until_ms`.
     fn partition(&mut self, until_ms: u64) {
         let all = self.member_ids();
         let side: BTreeSet<MemberId> = all
@@ -370,6 +378,7 @@ impl World {
         }
     }
 
+    /// Resumes a frozen daemon if its freeze or the fault phase has ended.
     pub fn thaw(&mut self, id: MemberId) {
         let now = self.now;
         if let Daemon::Frozen { until_ms } = self.member(id).daemon
@@ -382,6 +391,7 @@ impl World {
         }
     }
 
+    /// Boots a host, unless it is already on or is lost permanently.
     pub fn power_on(&mut self, id: MemberId) {
         let now = self.now;
         let member = self.member_mut(id);

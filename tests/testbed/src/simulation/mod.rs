@@ -1,9 +1,13 @@
-//! The deterministic simulation: a whole cluster of pure state machines, driven from a seed.
+//! The deterministic simulation. It runs a whole cluster of the product's state machines in virtual
+//! time, without I/O, and derives every random choice from a seed.
 //!
-//! `world` holds the members, hosts and clients, `faults` disturbs them, and `oracle` checks every
-//! log entry against the `invariants`. `config` and `random` derive a run from its seed. `trace`,
-//! `coverage` and `situations` record what it did. The `simulation`, `fuzz` and `cluster` tests
-//! share this module.
+//! - `world` models the members, hosts and clients.
+//! - `faults` injects crashes, partitions and other faults.
+//! - `oracle` checks every log entry against the `invariants`.
+//! - `config` and `random` derive a run from its seed.
+//! - `trace`, `coverage` and `situations` record what the run did.
+//!
+//! The `simulation`, `fuzz` and `cluster` tests share this module.
 
 pub mod config;
 pub mod coverage;

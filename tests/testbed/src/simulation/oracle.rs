@@ -38,6 +38,7 @@ use super::world::ground_truth::GroundTruth;
 use super::world::log::{Entry, Payload};
 use crate::rules::{at_most_once, max_unavailable, state_digest};
 
+/// A failed invariant check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     pub invariant: &'static str,
@@ -46,6 +47,7 @@ pub struct Violation {
 
 /// One applied entry with its context, as input to the invariant checks.
 pub struct Step<'a> {
+    /// When the entry was committed, in true simulation time.
     pub now_ms: u64,
     pub appended_ms: u64,
     pub actor: &'a Principal,
@@ -54,6 +56,7 @@ pub struct Step<'a> {
     pub before: Option<&'a State>,
     pub after: &'a State,
     pub result: &'a Result<Reply, Refusal>,
+    /// The journal (audit log) events that the entry wrote.
     pub facts: &'a [Record],
     pub times: &'a Times,
 }
@@ -79,6 +82,7 @@ impl Step<'_> {
 }
 
 /// When events in the log happened in true simulation time, for checking the replicated clocks.
+/// Also holds each node's rollback target, the binary that a rollback must restore.
 #[derive(Debug, Default)]
 pub struct Times {
     /// When each plan's `progressed_run_ms` last changed, and its new value.
@@ -89,8 +93,8 @@ pub struct Times {
     pub rollback_targets: BTreeMap<(PlanId, NodeName), Digest>,
     /// When the newest proposed entry was appended.
     pub appended_ms: u64,
-    /// The longest recent tick, from its append until its leader saw it committed: (duration, end
-    /// time).
+    /// The slowest recent tick (the leader's periodic entry), from its append until its leader saw
+    /// it committed: (duration, end time).
     pub tick: (u64, u64),
     /// The longest recently ended period without a quorum.
     pub gap_ms: u64,
@@ -133,9 +137,12 @@ impl Times {
 pub struct Oracle {
     pub state: State,
     pub times: Times,
+    /// The first state digest that any member reported at each log index.
     digests: BTreeMap<usize, Digest>,
+    /// The newest generation seen for each node.
     generations: BTreeMap<NodeName, Generation>,
     violation: Option<Violation>,
+    /// The members that were removed since the world last asked.
     removed: Vec<MemberId>,
     /// A member whose slot an operator released since the world last asked.
     slot_released: Option<MemberId>,
@@ -192,6 +199,7 @@ impl Oracle {
         coverage: &mut Coverage,
         trace: &mut Trace,
     ) -> Option<(MemberId, Input)> {
+        // Only submitted commands are checked. Raft's own entries are just applied.
         let submission = match &entry.payload {
             Payload::Blank => {
                 apply_first_of_term(&mut self.state, position);
@@ -207,6 +215,7 @@ impl Oracle {
             }
             Payload::Submission(submission) => submission,
         };
+        // Apply the command, and record it for timing, coverage and the trace.
         let command = &submission.command;
         let needs_before =
             needs_previous_state(command) || submission_actor(&submission.actor).is_none();
@@ -218,6 +227,7 @@ impl Oracle {
         update_times(&mut self.times, &self.state, now_ms);
         coverage.record_entry(command, &result, &facts);
         trace_entry(trace, now_ms, position, command, &result, &facts);
+        // Check the invariants.
         let step = Step {
             now_ms,
             appended_ms: entry.appended_ms,
@@ -283,6 +293,7 @@ impl Oracle {
         }
     }
 
+    /// If a plan has just started, records the nodes that still hold a slot from an earlier plan.
     fn record_plan_start(&mut self, facts: &[Record]) {
         let is_plan_start = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
         if facts.iter().any(is_plan_start) {
@@ -416,6 +427,7 @@ fn update_times(times: &mut Times, state: &State, now_ms: u64) {
     }
 }
 
+/// Returns the actor's member ID, or `None` if the actor is not a cluster member.
 fn submission_actor(actor: &Principal) -> Option<MemberId> {
     match actor {
         Principal::Member { member } => Some(*member),
@@ -447,6 +459,8 @@ fn rejection_input(
     Some((actor?, input))
 }
 
+/// Writes the entry as `index@term/leader command` to the trace, followed by its journal facts.
+/// Skips ticks that wrote no facts.
 fn trace_entry(
     trace: &mut Trace,
     now_ms: u64,
@@ -487,7 +501,7 @@ fn trace_entry(
                 ..
             } => trace.record(
                 now_ms,
-                format_args!("    taken {node} {goal} {generation} of {plan} first={first}"),
+                format_args!("    granted {node} {goal} {generation} of {plan} first={first}"),
             ),
             other => trace.record(now_ms, format_args!("    {other:?}")),
         }

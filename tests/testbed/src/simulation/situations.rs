@@ -1,5 +1,6 @@
-//! Counts the situations that a seed reaches, and lists those that a long run must reach. An
-//! invariant check proves nothing unless the situation that it covers occurs.
+//! Counts the situations (named events of interest) that a simulation seed reaches, and lists those
+//! that a long run must reach. An invariant check proves nothing unless the situation that it
+//! covers occurs.
 
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
@@ -35,17 +36,17 @@ pub const REQUIRED_SITUATIONS: &[&str] = &[
     "url_not_allowed",
     "gate_hold",
     "gate_window",
-    "gate_slot beside another plan",
-    "canaries wait for a word",
-    "a drain's time is over",
-    "a reboot before the data are copied",
+    "gate_slot with concurrent plans",
+    "paused after the canary nodes",
+    "a timed drain expires",
+    "reboot before the data copy",
     "a hook fails",
     "a check says no",
     "a check gives no answer",
     "a cached value is served",
-    "the cache barrier refuses a permit",
-    "writes are given up",
-    "a release is fetched elsewhere",
+    "the cache barrier rejects a permit",
+    "a restore discards writes",
+    "a plan's URL is edited",
     "begun_with_other_file",
     "LabelNode",
     "RotateToken",
@@ -70,14 +71,15 @@ impl Coverage {
                 "gate_hold" => self.record_situation("gate_hold"),
                 "gate_window" => self.record_situation("gate_window"),
                 "gate_slot" if several_plans => {
-                    self.record_situation("gate_slot beside another plan")
+                    self.record_situation("gate_slot with concurrent plans")
                 }
                 _ => {}
             }
         }
     }
 
-    /// Counts an applied command, its result and the status transitions in its journal facts.
+    /// Counts an applied command, its result, and the status transitions in the journal facts
+    /// (audit events) that it wrote.
     pub fn record_entry(
         &mut self,
         command: &Command,
@@ -101,12 +103,14 @@ impl Coverage {
                 Fact::PlanStatus {
                     from, to, detail, ..
                 } => {
+                    // Either wording means that the plan paused after its canary nodes, the first
+                    // ones that it updates.
                     if to == "Paused"
                         && detail.as_ref().is_some_and(|why| {
                             why.contains("went first") || why.starts_with("canar")
                         })
                     {
-                        self.record_situation("canaries wait for a word");
+                        self.record_situation("paused after the canary nodes");
                     }
                     *self.plan_edges.entry(edge(from, to)).or_default() += 1
                 }
@@ -119,11 +123,11 @@ impl Coverage {
                 Fact::PlanEdited { changes, .. }
                     if changes.iter().any(|change| change.starts_with("url")) =>
                 {
-                    self.record_situation("a release is fetched elsewhere");
+                    self.record_situation("a plan's URL is edited");
                 }
                 Fact::Answered { answer, .. } => {
                     if answer == "undrained" {
-                        self.record_situation("a drain's time is over");
+                        self.record_situation("a timed drain expires");
                     }
                     *self.host_results.entry(answer.clone()).or_default() += 1
                 }

@@ -1,11 +1,12 @@
-//! The event trace of a run, with one line per event. Every line is hashed, to check determinism.
-//! The lines themselves are stored only on request.
+//! The event trace of a simulation run, with one line per event. Every line is hashed, so that
+//! tests can check that a seed always produces the same run. The lines themselves are stored only
+//! on request.
 
 use std::fmt::Write as _;
 
 use sha2::{Digest as _, Sha256};
 
-/// Number of final lines that a failing seed prints. `TRACE` overrides it.
+/// Number of final lines that a failing seed prints. The environment variable `TRACE` overrides it.
 const TAIL: u64 = 400;
 
 pub struct Trace {

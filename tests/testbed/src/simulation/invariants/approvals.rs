@@ -1,5 +1,6 @@
-//! Checks invariant I16: an update starts only with the required approvals. They must come from
-//! distinct keys and valid tokens, be for the plan's exact revision, and exclude the plan's author.
+//! Checks invariant I16 on each log entry of the simulation: an update starts only with the
+//! required approvals. They must come from distinct keys and valid tokens, be for the plan's exact
+//! revision, and exclude the plan's author.
 //!
 //! If the plan touches a scope (a group of nodes) that names approvers, each of them except the
 //! author must approve, and no one else can. Replacing an administrator needs signatures from more
@@ -46,14 +47,14 @@ pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Re
     let (given, needed) = (keys.len(), history.approvals_needed);
     if given < needed {
         return Err(format!(
-            "{} began with {given} of {needed} approvals",
+            "{} started with {given} of {needed} approvals",
             plan.id
         ));
     }
     let mut participants = participants(history, plan).into_iter();
     let missing = participants.find(|id| !by.contains(id) && author != Some(id));
     missing.map_or(Ok(()), |missing| {
-        Err(format!("{} began without {missing}'s approval", plan.id))
+        Err(format!("{} started without {missing}'s approval", plan.id))
     })
 }
 
@@ -105,6 +106,6 @@ fn check_admin_replacement(
     let signed = signed.filter(|one| replace.signatures.contains(one));
     match signed.count() {
         signed if 2 * signed > all.len() => Ok(()),
-        signed => Err(format!("{old} is replaced by {signed} of {all:?}")),
+        signed => Err(format!("{old} was replaced with only {signed} signatures from {all:?}")),
     }
 }

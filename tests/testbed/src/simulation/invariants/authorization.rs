@@ -1,6 +1,7 @@
-//! Checks the parts of invariant I23 (authorization and secrecy) that the state machine enforces. A
-//! command from the wrong proposer is rejected, and a rejected command changes nothing. No secret
-//! appears in the state, the journal or a rejection.
+//! Checks, on each log entry of the simulation, the parts of invariant I23 (authorization and
+//! secrecy) that the state machine enforces. A command from the wrong proposer is rejected, and a
+//! rejected command changes nothing. No secret appears in the state, the journal (the audit log) or
+//! a rejection.
 //!
 //! Route roles, logs and metrics are outside the layers that the simulation runs. The API and
 //! daemon tests cover them.
@@ -100,6 +101,7 @@ fn check_unchanged(step: &Step<'_>) -> Result<(), String> {
     }
 }
 
+/// Checks that a token hash or a password in the command does not appear where it must not.
 fn check_no_leak(step: &Step<'_>) -> Result<(), String> {
     let output = || format!("{:?} {:?}", step.result, step.facts);
     let is_leaked = match step.command {

@@ -1,8 +1,12 @@
-//! I20: no member serves a cached value from before its key's minimum cache epoch, and a database
-//! is not stopped before the other members have applied pending invalidations.
+//! Checks invariant I20 in the simulation: no member serves a cached value that has been
+//! invalidated, and a database is not stopped before the other members have applied pending
+//! invalidations.
 //!
-//! Each member is checked against the entries that it has applied. A real read also waits for the
-//! newest entry, but that code is outside the layers that the simulation runs.
+//! Each cached value carries a cache epoch, a counter that only increases. An invalidation sets the
+//! minimum epoch that may be served for some keys, or for all keys if it names none.
+//!
+//! Each member is checked against the log entries that it has applied. A real read also waits for
+//! the newest entry, but that code is outside the layers that the simulation runs.
 
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::limits::CACHE_BARRIER_MAX;

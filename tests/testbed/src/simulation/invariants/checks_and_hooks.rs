@@ -1,9 +1,10 @@
-//! Checks on how a host uses its operator-defined programs: the checks that approve an updated
-//! database, and the hooks of a plan.
+//! Simulation checks on how a host uses two kinds of operator-defined program. A host's checks
+//! decide whether its updated database is acceptable. A plan's hooks are programs, such as a
+//! migration, that run as part of each node's update.
 //!
 //! A node is reported as updated only after its checks passed. A check fails the node only by an
-//! explicit failure, never by giving no result. Hooks run during an update and never during a
-//! rollback. A serving database whose hook failed is not stopped.
+//! explicit failure, never by giving no result. Hooks never run during a rollback. A serving
+//! database whose hook failed is not stopped.
 
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::fleet::observation::IntentResult;
@@ -17,7 +18,7 @@ pub enum CheckOutcome {
 }
 
 /// The message of a failed check in the simulation.
-pub const CHECK_FAILURE: &str = "its check has an objection";
+pub const CHECK_FAILURE: &str = "the simulated check failed";
 
 /// Checks that a host's result agrees with `checked`, the newest outcome of its checks for the same
 /// update. `None` means that they have not run.

@@ -1,9 +1,9 @@
-//! Checks the parts of invariant I18 (client safety) that apply to model hosts. No client is routed
-//! to a database that a plan takes down, and acknowledged writes are lost only at an operator's
-//! request.
+//! Checks the parts of invariant I18 (client safety) that apply to simulated hosts. No client is
+//! routed to a database that a plan takes down, and acknowledged writes are lost only at an
+//! operator's request.
 //!
-//! In the model, traffic never depends on the daemons, so only the daemon tests can check that
-//! killing them is harmless.
+//! In the simulation, traffic never depends on the daemons, so only tests with real daemons can
+//! check that killing them is harmless.
 
 use aegis_updates_core::base::duration::Millis;
 

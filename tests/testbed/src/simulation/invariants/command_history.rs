@@ -1,7 +1,8 @@
-//! An independent record of the commands that the cluster accepted, mostly from operators.
+//! The simulation's own record of the commands that the cluster accepted, mostly from operators.
 //!
-//! Checks that use this record do not depend on what the state machine remembers, so they notice if
-//! it loses a hold, an override or an approval.
+//! Invariant checks that use this record do not depend on what the state machine remembers, so they
+//! notice if it loses a hold (an operator's temporary block on all updates), an override or an
+//! approval.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,11 +34,13 @@ pub struct CommandHistory {
     /// Plans that have allowed a host to restart its database, even if that node has since left the
     /// cluster.
     pub past_commit_point: BTreeSet<PlanId>,
-    /// Plans whose canary nodes have all been updated at some point.
+    /// Plans whose canary nodes (those updated first, before an operator confirms the rest) have
+    /// all been updated at some point.
     pub canaries_updated: BTreeSet<PlanId>,
     /// Plans that an operator resumed after their canary nodes were updated.
     pub canaries_confirmed: BTreeSet<PlanId>,
-    /// The end of each drain, with the index of the entry that set it.
+    /// For each plan that drains a node for a limited time: when the drain expires, and the index
+    /// of the entry that set that time.
     pub drains: BTreeMap<PlanId, (DrainExpiry, u64)>,
     /// What each preview showed, by the digest that it returned.
     pub previews: BTreeMap<Digest, PreviewBasis>,
@@ -110,6 +113,7 @@ impl CommandHistory {
         }
     }
 
+    /// Records an operator's command that concerns one plan. `actor_id` is the operator's token ID.
     fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, by: &str) {
         let head = &step.after.head;
         let expiry_after = |ms: u64| {
@@ -163,6 +167,8 @@ impl CommandHistory {
         }
     }
 
+    /// Records an operator's command that concerns the whole cluster. `actor_id` is the operator's
+    /// token ID.
     fn record_cluster_command(&mut self, step: &Step<'_>, by: String) {
         let head = &step.after.head;
         match step.command {
@@ -205,6 +211,8 @@ impl CommandHistory {
                 self.tokens.entry(token.id.clone()).or_default().revoked_by = Some(by);
             }
             Command::ReplaceAdmin(replace) => {
+                // Invalidate the old administrator's tokens, and undo that administrator's
+                // revocations.
                 for (id, holder) in &mut self.tokens {
                     holder.is_ousted |= *id == replace.old || holder.issued_by == replace.old;
                     holder.revoked_by.take_if(|by| *by == replace.old);

@@ -1,6 +1,6 @@
-//! Checks invariant I11: once faults stop, every plan ends or waits for an operator within its
-//! deadlines, and no healthy node stays drained. A rollback must not reach its deadline while all
-//! hosts are available.
+//! Checks invariant I11 in the simulation: once faults stop, every plan ends or waits for an
+//! operator within its deadlines, and no healthy node stays drained (out of client rotation). A
+//! rollback must not reach its deadline while all hosts are available.
 //!
 //! The rollback of an unhealthy node must also never wait for a slot (a node's right to be down).
 //! `Gate::Slot` is the safety check that makes other nodes wait for one.
@@ -51,8 +51,9 @@ pub fn describe_running_plan(plan: &Plan) -> Option<String> {
 /// Describes the host if its database is healthy but out of rotation without a valid reason.
 pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> {
     let host = &member.host;
-    // A node that failed in a hard fork may be the only one on its release, so it stays out of
-    // rotation until an operator decides.
+    // In a hard fork, the old and the new release must not serve together. A node that failed after
+    // it was allowed to restart (its commit point) may be the only one on its release, so it stays
+    // out of rotation until an operator decides.
     let work = member.agent.disk.work.as_ref();
     let failed_in_hard_fork =
         work.is_some_and(|work| work.intent.hard_fork && work.past_commit_point);

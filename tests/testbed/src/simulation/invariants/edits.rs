@@ -1,4 +1,5 @@
-//! Checks on commands that modify existing objects: plan edits, token rotations and node labels.
+//! Simulation checks on commands that modify existing objects: plan edits, token rotations and node
+//! labels.
 //!
 //! - A plan that has started keeps its release file.
 //! - Only the newest secret of a token is valid.
@@ -11,6 +12,7 @@ use aegis_updates_core::state_machine::commands::Command;
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
+/// Checks an accepted plan edit or token rotation. `history` must not include this entry yet.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let (state, by) = (step.after, || step.actor_id());
     match (step.command, step.result) {
@@ -49,6 +51,7 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
 /// Checks that the tokens and labels in the state match the accepted commands. `history` must
 /// include this entry.
 pub fn check_matches_history(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
+    // An entry that wrote no journal event changed no token or label.
     if step.facts.is_empty() {
         return Ok(());
     }

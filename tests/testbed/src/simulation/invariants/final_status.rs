@@ -1,6 +1,7 @@
-//! Checks invariant I10: a plan's final status is accurate. `Completed` requires that every node
-//! last reported the plan's version, and `RolledBack` that no node remains on the new binary. A
-//! node must also roll back to the binary that it ran before the plan.
+//! Checks invariant I10 in the simulation: a plan's final status is accurate. `Completed` requires
+//! that every node last reported the plan's version, and `RolledBack` that no node remains on the
+//! new binary. A node must also roll back to its rollback target, the binary that it ran before the
+//! plan.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::PlanId;
@@ -30,6 +31,7 @@ pub fn check_state(step: &Step<'_>) -> Result<(), String> {
 /// Checks that a node rolls back to the target that it had reported when this plan first allowed it
 /// to drain, however often it was retried since.
 fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
+    // Check both when the leader orders the rollback (`Granted`) and when the rollback ends.
     let (plan, name, action, actual_target) = match fact {
         Fact::Granted {
             plan, node, goal, ..
@@ -70,8 +72,8 @@ fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     ))
 }
 
-/// Checks a plan that has just ended against what the model hosts really run, and reports a
-/// violation to the oracle.
+/// Checks a plan that has just ended against what the simulated hosts really run. Reports a
+/// violation to the oracle, which collects the simulation's failures.
 pub fn check_hosts(world: &mut World, ended: PlanId) {
     let violation = world.oracle.state.plans.get(&ended).and_then(|plan| {
         plan.nodes.keys().find_map(|name| {

@@ -1,7 +1,7 @@
-//! Checks on conclusions that are drawn from second-hand reports of a database's health.
+//! Simulation checks on decisions that rely on another host's report of a database's health.
 //!
-//! A missing report must not count as an unhealthy database, and a report from before a restart
-//! must not count as evidence for the restarted database.
+//! The leader must not treat a missing report as an unhealthy database. A host must not treat a
+//! peer's report from before a restart as proof that the restarted database has rejoined.
 
 use super::quorum_loss::HealthReport;
 

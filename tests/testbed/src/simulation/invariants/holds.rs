@@ -1,4 +1,4 @@
-//! Checks on holds, with which an operator blocks all updates for a time.
+//! Simulation checks on holds. A hold is an operator's temporary block on all updates.
 //!
 //! While a hold is active, only rollbacks get grants (the leader's decisions to disrupt a node). A
 //! hold ends when it expires or is released.
@@ -8,6 +8,7 @@ use aegis_updates_core::state_machine::hold_gates;
 use super::command_history::CommandHistory;
 use crate::simulation::oracle::Step;
 
+/// Checks that the entry does not grant an update while a hold is active.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Some((grant, _)) = step.forward_grant() else {
         return Ok(());

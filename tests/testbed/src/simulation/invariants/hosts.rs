@@ -1,10 +1,10 @@
-//! Checks on the steps that a host takes on its own between log entries.
+//! Simulation checks on the steps that a host takes on its own between log entries.
 //!
 //! A host must:
 //!
 //! - swap the binary before its permit (a short lease from the leader) expires;
 //! - confirm that a node is still unhealthy before it drains it for that reason;
-//! - end a timed drain promptly;
+//! - return a node to rotation promptly when a time-limited drain expires;
 //! - verify a download before using it (invariant I6);
 //! - install the new binary before it stops the database;
 //! - soak an updated node, that is, observe it in rotation for a while;
@@ -38,8 +38,8 @@ pub fn check_still_unhealthy(probe_age_ms: Option<u64>) -> Result<(), String> {
     }
 }
 
-/// Checks that a host ends a timed drain promptly. `overdue_since_ms` is how long the host has been able
-/// to know that the drain expired.
+/// Checks that a host ends a time-limited drain promptly. `overdue_ms` is how long the host has
+/// been able to know that the drain expired.
 pub fn check_drain_expiry(overdue_ms: u64) -> Result<(), String> {
     // Allows for a few iterations of the daemon's loop.
     if overdue_ms <= 2_000 {

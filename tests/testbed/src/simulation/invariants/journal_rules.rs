@@ -1,12 +1,12 @@
-//! Applies the journal rules in `crate::rules`, which all test suites share, to each entry of the
-//! simulation. Also checks that grants, permits and freed slots are journaled.
+//! Applies the journal rules in `crate::rules`, which all test suites share, to each log entry of
+//! the simulation. Also checks that grants, permits and freed slots are journaled.
 //!
-//! A rule evaluates one fact (an audit event in the journal) against the preceding cluster status.
-//! Other suites reconstruct that status from the journal. Here it is built from the state machine's
-//! own state, so a missing fact cannot hide a violation.
+//! A rule evaluates one fact (an audit event in the journal) against the `JournalState` before it.
+//! Other suites reconstruct that from the journal. Here it is built from the state machine's own
+//! state, so a missing fact cannot hide a violation.
 //!
-//! A grant is the leader's decision to disrupt a node, and a permit is a short lease for one
-//! disruptive step.
+//! A grant is the leader's decision to disrupt a node, a slot is the node's right to be down, and a
+//! permit is a short lease for one disruptive step.
 
 use std::collections::BTreeMap;
 
@@ -35,8 +35,8 @@ pub fn check(step: &Step<'_>) -> Option<(&'static str, String)> {
         .or_else(|| Some(("facts", check_freed_slots(step).err()?)))
 }
 
-/// Checks that a slot (a node's right to be down) is only freed with a `SlotFreed` fact. A slot
-/// that is dropped silently lets a second node go down while the first is unaccounted for.
+/// Checks that a slot is only freed with a `SlotFreed` fact. A slot that is dropped silently lets a
+/// second node go down while the first is unaccounted for.
 fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
     let held = step
         .before
@@ -56,9 +56,9 @@ fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks invariant I1 for an ordinary rollback grant, one that is not granted because the node is
-/// unhealthy. Unless the node already holds a slot, such a grant needs enough other healthy
-/// databases, whatever the health of its own node.
+/// Checks invariant I1 (enough databases stay available) for an ordinary rollback grant, one that
+/// is not granted because the node is unhealthy. Unless the node already holds a slot, such a grant
+/// needs enough other healthy databases, whatever the health of its own node.
 ///
 /// The shared rule cannot check this, because the journal does not record why a rollback was
 /// granted.
@@ -106,7 +106,7 @@ fn check_fact_written(step: &Step<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// Converts the state into the cluster status that the shared rules take.
+/// Converts the state into the `JournalState` that the shared rules take.
 ///
 /// Active plans share the strictest plan's `max_unavailable`. A node that already holds a slot may
 /// have received it before that plan started, so its grant is checked against the most permissive
@@ -155,6 +155,8 @@ fn to_journal_state(state: &State, command: &Command) -> JournalState {
 
 /// Converts one node for the shared rules. The caller fills in its plan.
 fn node_status(node: &Node) -> journal_state::Node {
+    // Find the newest attempt of each kind of permit for the node's current instruction
+    // (generation).
     let mut attempts = BTreeMap::new();
     for open in node
         .open_permits

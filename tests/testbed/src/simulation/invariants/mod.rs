@@ -61,14 +61,14 @@ pub fn check(step: &Step<'_>, history: &mut CommandHistory) -> Option<(&'static 
         ("windows", windows::check(step, history)),
         ("canaries", canary_nodes::check(step, history)),
         ("zones", overrides::check_zone_order(step, history)),
-        ("corrections", edits::check(step, history)),
+        ("edits", edits::check(step, history)),
         ("previews", previews::check(step, history)),
     ];
     history.record(step);
     let consistency = [
         ("I19", write_fence::check_stays_aborted(step, history)),
         ("holds", holds::check_matches_history(step, history)),
-        ("corrections", edits::check_matches_history(step, history)),
+        ("edits", edits::check_matches_history(step, history)),
         ("overrides", overrides::check_matches_history(step, history)),
     ];
     let mut results = results.into_iter().chain(consistency);

@@ -1,5 +1,9 @@
-//! Checks invariant I17: the versions of the release repository's metadata, revocations and minimum
-//! cache epochs (`floors` in the state) never regress.
+//! Checks invariant I17 in the simulation: three things never regress.
+//!
+//! - The versions of the release repository's metadata never decrease.
+//! - A key's minimum cache epoch (`floors` in the state), below which cached values are invalid,
+//!   never decreases.
+//! - The revocation of a release is never removed or changed.
 //!
 //! The only exception is `TrustRepository`, with which an administrator starts over with a
 //! repository. The `permits` module checks that no host is allowed to install a revoked release.
@@ -18,6 +22,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
 
 pub fn check_no_regression(before: &State, after: &State) -> Result<(), String> {
     let versions = |state: &State| {
+        // The table holds at most one repository, under the key `()`.
         let repository = state.repositories.get(&());
         repository.map(|repository| repository.metadata.versions)
     };

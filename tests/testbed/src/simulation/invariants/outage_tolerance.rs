@@ -31,7 +31,9 @@ pub fn check_quorum_ack_age(age_ms: u64) -> Result<(), String> {
 pub fn check(step: &Step<'_>) -> Result<(), String> {
     for record in step.facts {
         match &record.fact {
+            // A cause that mentions the voters is a loss of the Raft quorum, not of the databases.
             Fact::QuorumLost { cause, .. } if cause.contains("voters") => check_quorum_loss(step)?,
+            // A plan may hit its progress deadline only after that much true time without progress.
             Fact::PlanStatus {
                 plan,
                 detail: Some(detail),
@@ -76,8 +78,9 @@ fn check_quorum_loss(step: &Step<'_>) -> Result<(), String> {
         .map_or(0, |cluster| cluster.settings.quorum_loss_grace_ms);
     let idle = step.now_ms - step.times.appended_ms;
     let times = step.times;
-    // The leader counts a tick that was appended late and then committed slowly as one outage, even
-    // if another entry was committed in between.
+    // The leader appends ticks, periodic entries that advance the clocks. It counts a tick that was
+    // appended late and then committed slowly as one outage, even if another entry was committed in
+    // between.
     let late_and_slow = times.commit_gap.0 + times.tick_ms() + TICK_INTERVAL.0;
     let real = [idle, late_and_slow, times.gap_ms, times.commit_gap.0];
     if real.into_iter().any(|real_ms| real_ms + SLACK_MS > grace) {
@@ -105,6 +108,7 @@ fn check_host_timeout(step: &Step<'_>) -> Result<(), String> {
         return Ok(());
     };
     let waited_ms = step.appended_ms.saturating_sub(*since_ms);
+    // Skip failures that are not timeouts, and nodes whose status changed after the append.
     if !detail.contains(" took longer than ")
         || *since_ms >= step.appended_ms
         || waited_ms + SLACK_MS >= RECONNECT_GRACE.0

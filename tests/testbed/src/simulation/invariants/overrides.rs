@@ -1,9 +1,10 @@
-//! Checks on `plan override` and on zone order.
+//! Simulation checks on the `plan override` command, and on plans that update their nodes zone by
+//! zone.
 //!
-//! A gate is a safety check that must pass before the leader grants a node's update. An override
-//! disables one gate for one plan, until it is withdrawn. The invariant for each gate honors only
-//! that gate's own override. An override that disables too much therefore fails another check, such
-//! as the availability rules, `holds`, `windows` or the zone check in this file.
+//! A gate is a safety check that must pass before the leader grants (orders) a node's update. An
+//! override disables one gate for one plan, until it is withdrawn. The invariant for each gate
+//! honors only that gate's own override. An override that disables too much therefore fails another
+//! check, such as the availability rules, `holds`, `windows` or the zone check in this file.
 
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::progress::Status;

@@ -1,10 +1,10 @@
-//! Checks on permits, the short leases that a host needs before it drains, restarts or starts its
-//! database.
+//! Simulation checks on permits, the short leases that a host needs before it drains, restarts or
+//! starts its database.
 //!
 //! The leader gives each node an intent (an instruction with a goal), numbered by a generation. A
 //! permit is valid only for the newest attempt of the node's newest generation, and only while the
 //! plan still requires the disruption. This is checked when a permit is accepted and again when a
-//! host uses it.
+//! host uses it. A revert, which abandons a node's update, is valid only before the restart permit.
 
 use aegis_updates_core::base::ids::{Generation, NodeName};
 use aegis_updates_core::fleet::intent::{Goal, Permit, PermitKind};
@@ -32,6 +32,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         return Err(format!("a permit was accepted for the unknown node {name}"));
     };
     check_newest(node, permit)?;
+    // The node's plan must still require the step.
     let goal = node
         .intent
         .as_ref()
@@ -58,6 +59,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
             "a permit was accepted for {name} to install a quarantined release"
         ));
     }
+    // The new permit must have replaced all earlier attempts of its kind.
     let counted: Vec<&Permit> = step
         .after
         .nodes

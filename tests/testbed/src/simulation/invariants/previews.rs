@@ -1,6 +1,7 @@
-//! Checks plans that are executed with the digest of a preview. Such a plan must start only if the
-//! plan, the cluster's members and the binaries on the plan's nodes are unchanged since the
-//! preview.
+//! Simulation checks on plans that an operator previews before executing them. A preview returns a
+//! digest of the cluster state that it was based on. A plan that is executed with that digest must
+//! start only if the plan, the cluster's members and the binaries on the plan's nodes are unchanged
+//! since the preview.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
@@ -25,6 +26,7 @@ pub fn capture_basis(state: &State, plan: PlanId) -> PreviewBasis {
     nodes.collect()
 }
 
+/// Checks that an outdated preview is rejected, and that a current one is not rejected as outdated.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let Command::ExecutePlan(execute) = step.command else {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Checks the handling of a database quorum loss, in which too few databases are serving.
+//! Checks how the simulated leader handles a database quorum loss, in which too few databases are
+//! serving.
 //!
 //! The leader must report a loss if, and only if, it lasts longer than `quorum_loss_grace`, and
 //! must start no node's update during one. A reported loss either pauses the plan or starts the
@@ -46,7 +47,8 @@ pub fn check_decision(
     };
     let is_lost_now = too_few(&|report| report.lost_for_ms.is_some());
     // A database stopped serving somewhere between its last healthy report and its first unhealthy
-    // one. A loss may be reported by the first measure, and must be reported by the second.
+    // one. The leader may report a loss once the grace period has passed since the former, and must
+    // once it has passed since the latter.
     let maybe_past_grace =
         too_few(&|report| report.lost_for_ms.is_some() && report.healthy_ago_ms > grace_ms);
     let surely_past_grace =
@@ -103,6 +105,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
             return Err(format!("quorum was lost, but {plan} did not react"));
         }
     }
+    // A tick (the leader's periodic entry) after the notice period must start the rollback.
     let run_ms = step.after.head.clock.run_ms;
     let notice_expired = step.after.active_plans().find(|plan| {
         let notice_expired = plan

@@ -1,6 +1,6 @@
-//! Checks invariant I21: a rollback is possible until a plan's point of no return, and is rejected
-//! before it starts after that point. Only an irreversible plan has such a point, when it first
-//! allows a database to restart.
+//! Checks invariant I21 in the simulation: a plan can be rolled back until its point of no return,
+//! and a later rollback request is rejected before it starts. Only a plan that is marked
+//! irreversible has such a point. It passes it when it first allows a database to restart.
 //!
 //! This file also checks that backups exist before they are needed, and that a plan that would
 //! downgrade a node is neither created nor executed without `allow_downgrade`.
@@ -131,7 +131,8 @@ fn check_nothing_to_roll_back(
     })
 }
 
-/// Checks that a host has saved its rollback target when it swaps the binary.
+/// Checks that a host has saved its rollback target (the binary that a rollback restores) when it
+/// swaps the binary.
 pub fn check_rollback_target_saved(
     backups: &BTreeSet<Digest>,
     target: Digest,

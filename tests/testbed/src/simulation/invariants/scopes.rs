@@ -1,10 +1,13 @@
-//! Checks the status of a scope (a group of nodes) against the diagrams in
+//! Checks in the simulation that the status of a scope (a group of nodes) follows the diagrams in
 //! `docs/internals/state-machines.md`.
 //!
-//! The status combines a residency (which releases the nodes run) with a transition (the operation
-//! in progress). It may change only along the edges of the diagrams. Two combinations are illegal:
-//! both releases running while a hard fork installs one, and anything but the new release running
-//! when an update completes.
+//! The status is the product of a residency (which releases the nodes run) and a transition (the
+//! operation in progress). It may change only along the edges of the diagrams. Two combinations are
+//! illegal:
+//!
+//! - both releases running during a hard fork, an update whose release cannot run beside the old
+//!   one;
+//! - anything but the new release running when an update completes.
 
 use std::collections::BTreeSet;
 
@@ -68,10 +71,11 @@ pub fn transition(before: &ScopeSample, now: &ScopeSample) -> Result<Option<Edge
 /// One entry can take two edges: one for a host's report and one for its consequence.
 pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge>, String> {
     let (old_status, new_status) = (before.status, now.status);
+    // Reject the two illegal combinations.
     let starts_coexisting = new_status.residency == Residency::Coexisting
         && old_status.residency != new_status.residency;
     if now.is_hard_fork && starts_coexisting {
-        return Err("old and new run at once in a hard fork".to_owned());
+        return Err("both releases run at once during a hard fork".to_owned());
     }
     let ends = now.plan == before.plan && now.is_completed && !before.is_completed;
     if ends
@@ -79,13 +83,15 @@ pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge
         && new_status.residency != Residency::TargetOnly
     {
         return Err(format!(
-            "an update is completed at {:?}",
+            "an update completed with residency {:?}",
             new_status.residency
         ));
     }
+    // Residencies that refer to different updates cannot be compared.
     if now.update.is_none() || now.update != before.update {
         return Ok(Vec::new());
     }
+    // Split the change into two edges: first the residency, then the transition.
     let between = ScopeStatus {
         residency: new_status.residency,
         ..old_status

@@ -30,6 +30,8 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
             grant.node
         ));
     }
+    // Estimate the time needed. The first grant needs time for all staged nodes (those that have
+    // downloaded the release), unless they cannot fit into one window anyway.
     let deadlines = &plan.strategy.deadlines;
     let per_node_ms =
         RESTART_MS + deadlines.drain_grace.0 + deadlines.ready_settle.0 + deadlines.soak.0;

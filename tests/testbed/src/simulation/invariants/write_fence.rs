@@ -1,9 +1,10 @@
-//! Checks invariant I19: no fenced write takes effect during a state snapshot, and the write fence
-//! is lifted in time even if members are unreachable.
+//! Checks invariant I19 in the simulation: no fenced write takes effect during a state snapshot,
+//! and the write fence is lifted in time even if members are unreachable.
 //!
-//! The write fence blocks changes to the operator-managed state (commands of `Class::Record`) while
-//! the members compute and sign its digest. Its deadline is in run time (`run_ms`), the replicated
-//! clock that barely advances without a quorum.
+//! A state snapshot is a digest of the operator-managed state that the members compute and sign.
+//! Meanwhile, the write fence blocks changes to that state (commands of `Class::ManagedState`). The
+//! fence's deadline is in run time (`run_ms`), the replicated clock that barely advances without a
+//! quorum.
 
 use aegis_updates_core::base::limits::RUN_STEP_MAX;
 use aegis_updates_core::snapshots::Status;

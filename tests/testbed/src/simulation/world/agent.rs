@@ -1,10 +1,12 @@
-//! Drives one host's agent state machine: passes inputs to `advance` and performs the actions that
-//! it returns. Also models the messages between hosts and the leader.
+//! Runs the agent, the part of a daemon that manages the local database, on each host of the
+//! simulated cluster (`World`). It passes inputs to the product's state machine (`advance`) and
+//! performs the actions that it returns. Also models the messages between hosts and the leader.
 //!
 //! The ledger is the agent's durable record of its progress. An intent is the leader's instruction
 //! to a node, numbered by a generation. A permit is a short lease from the leader to drain, restart
 //! or start. Effects (operations on the host) are modelled in `effects`. They run under the
-//! executor's lock, so only one runs at a time.
+//! executor's lock, so only one runs at a time. `World::truth` records what really happened, for
+//! the invariant checks.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
@@ -25,6 +27,7 @@ use super::caches::{Arrival, Barrier};
 use super::member::Daemon;
 use super::{Event, World};
 
+/// The state of one host's agent.
 pub struct Agent {
     /// The ledger as last persisted. It survives a crash.
     pub disk: Ledger,
@@ -57,8 +60,8 @@ pub struct RunningEffect {
 #[derive(Debug, Clone)]
 pub enum Message {
     Report(Observation),
-    /// A permit request. The `Arrival` is set while the request waits at the leader's cache barrier
-    /// (see `caches`).
+    /// A permit request. The `Arrival` is set while the leader delays the request until other
+    /// members have applied a cache invalidation (the cache barrier, see `caches`).
     Permit(NodeName, Permit, Option<Arrival>),
     /// A health sample, with the sender's wall clock and applied index.
     Sample(Sample, u64, u64),
@@ -78,7 +81,7 @@ impl Agent {
 }
 
 /// Returns whether the agent already has this node's current state. This runs after every entry, so
-/// it avoids building an `AppliedState`. `live` says whether the node's plan is active.
+/// it avoids building an `AppliedState`.
 fn is_unchanged(known: &AppliedState, node: &Node, live: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
@@ -158,7 +161,8 @@ impl World {
             .and_then(|intent| member.state.plans.get(&intent.plan));
         let live = plan.is_some_and(|plan| plan.status.is_active());
         let known = machine.memory.applied.as_ref();
-        // A hard fork also depends on other nodes and a drain on the time, so always resend those.
+        // Always resend for a hard fork (all nodes switch together), which depends on other nodes,
+        // and for a timed drain, which depends on the time.
         let is_self_contained =
             plan.is_none_or(|plan| !plan.strategy.hard_fork && plan.drain_expiry.is_none());
         let contact = member.agent.contact_ms.max(member.booted_ms);
@@ -207,6 +211,7 @@ impl World {
         self.send_input(id, Input::HealthProbe(health_probe));
     }
 
+    /// Returns the true state of the host's database.
     fn database(&self, id: MemberId) -> Database {
         let host = &self.member(id).host;
         Database {
@@ -245,6 +250,7 @@ impl World {
         }
     }
 
+    /// Returns the host's monotonic clock: an ID of the current boot and the time since that boot.
     fn boot_clock(&self, id: MemberId) -> Now {
         let member = self.member(id);
         let mut boot = [0; 32];
@@ -255,6 +261,7 @@ impl World {
         }
     }
 
+    /// Performs one action that the agent's state machine returned.
     fn perform(&mut self, id: MemberId, action: Action) {
         let (now, name) = (self.now, self.member(id).name.clone());
         match action {
@@ -403,6 +410,8 @@ impl World {
         }
     }
 
+    /// Has the leader `to` append the permit, reject it, or retry after 100 ms if the cache barrier
+    /// still delays it.
     fn handle_permit_request(
         &mut self,
         from: MemberId,
@@ -462,6 +471,7 @@ impl World {
             ready: member.host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
+            // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,
             generation: machine.ledger.newest_generation,
             step: machine.ledger.step(),

@@ -1,5 +1,7 @@
-//! Models users with signing keys. They approve plans inside and outside their scopes (named groups
-//! of nodes), rotate tokens, and replace an administrator who resists.
+//! Models the users with signing keys in the simulated cluster (`World`). They approve plans inside
+//! and outside their scopes (named groups of nodes), rotate tokens, and replace an administrator
+//! who resists. Some of their commands are deliberately invalid, so that the invariant checks see
+//! them rejected.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -17,17 +19,21 @@ use aegis_updates_core::state_machine::commands::{
 
 use super::{World, keys};
 
+/// The token ID of the only approver that `enable_approvals` creates.
 pub const APPROVER: &str = "approver";
 /// The administrator to be replaced, an approver that she creates, and her successor.
 const OLD_ADMIN: &str = "olga";
 const FRIEND: &str = "fred";
 const NEW_ADMIN: &str = "nina";
+/// The token ID of a script, which has no signing key.
 const SCRIPT: &str = "script";
 /// Every user who may sign an approval. This includes the operator, who creates the plans.
 const SIGNERS: [&str; 6] = ["ann", "bob", "eve", "operator", OLD_ADMIN, FRIEND];
 const TTL_MS: u64 = 86_400_000;
 
 impl World {
+    /// Creates the users on the first call. Afterwards, approves the newest pending plan and takes
+    /// at most one other random action.
     pub fn step_approvers(&mut self) {
         let state = &self.oracle.state;
         if !state.tokens.contains_key(&NEW_ADMIN.to_owned()) {
@@ -56,8 +62,9 @@ impl World {
                 self.set_required_approvals(count);
             }
             22..=25 => {
+                // The old administrator resists her replacement by revoking an approver.
                 let id = "ann".to_owned();
-                self.submit_as(OLD_ADMIN, Role::Admin, "object", RevokeToken { id }.into());
+                self.submit_as(OLD_ADMIN, Role::Admin, "resist", RevokeToken { id }.into());
             }
             26..=33 => self.replace_admin(),
             34..=49 => self.rotate_token(),
@@ -80,7 +87,7 @@ impl World {
             }),
             revision: Some(plan.revision),
         };
-        self.submit_as("bob", Role::Admin, "choose another file", edit.into());
+        self.submit_as("bob", Role::Admin, "change the digest", edit.into());
         let edited = Plan {
             revision: plan.revision + 1,
             release: Some(release),
@@ -108,10 +115,10 @@ impl World {
 
     fn create_users(&mut self) {
         for who in ["ann", "bob", "eve"] {
-            self.submit("make an approver", token(who, Role::Approver));
+            self.submit("create an approver", token(who, Role::Approver));
         }
         for who in ["operator", OLD_ADMIN, NEW_ADMIN] {
-            self.submit("make an administrator", token(who, Role::Admin));
+            self.submit("create an administrator", token(who, Role::Admin));
         }
         let script = CreateToken {
             id: SCRIPT.to_owned(),
@@ -120,9 +127,9 @@ impl World {
             ttl_ms: TTL_MS,
             key: None,
         };
-        self.submit("make a script's token", script.into());
+        self.submit("create a script's token", script.into());
         let friend = token(FRIEND, Role::Approver);
-        self.submit_as(OLD_ADMIN, Role::Admin, "bring a friend in", friend);
+        self.submit_as(OLD_ADMIN, Role::Admin, "create an ally", friend);
         self.put_scopes();
     }
 
@@ -131,6 +138,7 @@ impl World {
         let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
         let halves: [&[NodeName]; 2] = nodes.split_at(nodes.len() / 2).into();
         for (number, nodes) in halves.into_iter().enumerate() {
+            // `eve` is never an approver of a scope.
             let takes_part = |who: &&str| *who != "eve" && self.actor_random.percent(20);
             let approvers = SIGNERS.into_iter().filter(takes_part).map(str::to_owned);
             let scope = Scope {
@@ -140,7 +148,7 @@ impl World {
                 rollback: [None, Some(Automatic), Some(Manual)]
                     [self.actor_random.between(0, 2) as usize],
             };
-            self.submit("keep a scope", PutScope { scope }.into());
+            self.submit("put a scope", PutScope { scope }.into());
         }
     }
 
@@ -159,11 +167,11 @@ impl World {
         };
         self.submit("replace an administrator", replace.into());
         let hold = HoldRolls { ttl_ms: 1_000 };
-        self.submit_as(OLD_ADMIN, Role::Admin, "object", hold.into());
+        self.submit_as(OLD_ADMIN, Role::Admin, "resist", hold.into());
     }
 
     pub fn enable_approvals(&mut self) {
-        self.submit("make an approver", token(APPROVER, Role::Approver));
+        self.submit("create an approver", token(APPROVER, Role::Approver));
         self.set_required_approvals(1);
     }
 
@@ -172,9 +180,10 @@ impl World {
             approvals: Some(count),
             ..ChangeSettings::default()
         };
-        self.submit("ask for approvals", Command::ChangeSettings(settings));
+        self.submit("require approvals", Command::ChangeSettings(settings));
     }
 
+    /// Signs and submits an approval of `plan` as `user`.
     pub fn approve(&mut self, who: &str, plan: &Plan) {
         let cluster = self.oracle.state.head.cluster.as_ref();
         let (Some(cluster), Some(release)) = (cluster, &plan.release) else {
@@ -196,6 +205,7 @@ impl World {
     }
 }
 
+/// Returns the command that creates a token with a signing key for `user`.
 fn token(who: &str, role: Role) -> Command {
     Command::CreateToken(CreateToken {
         id: who.to_owned(),

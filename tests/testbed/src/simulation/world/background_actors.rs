@@ -1,6 +1,6 @@
-//! Models background activity: a release publisher, an approver, a second team, cache
-//! invalidations, journal pruning, identity epoch changes, and state snapshots with their database
-//! backups.
+//! Models background activity in the simulated cluster (`World`): a release publisher, an approver,
+//! a second team, cache invalidations, pruning of the journal (the audit log), and state snapshots
+//! (signed digests of the cluster state) with their database backups.
 //!
 //! These actors seed their own generators from the current time. They therefore do not affect a
 //! seed's other random draws until one of them acts.
@@ -44,6 +44,7 @@ impl World {
         if let Some(command) = self.second_team_command() {
             return self.submit("a second team", command);
         }
+        // Choose by the active plan, the pending plan and the version of the repository's metadata.
         match (state.active_plan().cloned(), pending.cloned(), targets) {
             (None, Some(plan), _) if approvals_needed > 0 && random.percent(60) => {
                 self.approve(APPROVER, &plan)
@@ -71,6 +72,8 @@ impl World {
                 };
                 self.submit("propose a snapshot", Command::ProposeSnapshot(propose));
             }
+            // An operator may advance the identity epoch, a cluster-wide counter, during a hard
+            // fork (an update to a release that cannot run beside the old one).
             (_, _, _) if self.config.strategy.hard_fork && random.percent(10) => {
                 let from = self.oracle.state.head.identity_epoch;
                 self.submit("advance the epoch", AdvanceEpoch { from }.into());
@@ -88,6 +91,7 @@ impl World {
         if strategy.hard_fork || state.nodes.len() < 3 || !random.percent(12) {
             return None;
         }
+        // Execute the team's pending plan, if there is one.
         let is_pending =
             |plan: &&Plan| plan.status == Status::Pending && plan.requested_nodes.is_some();
         if let Some(pending) = state.plans.open().find(is_pending) {
@@ -98,6 +102,7 @@ impl World {
                 preview_digest: None,
             }));
         }
+        // Otherwise create a plan for nodes that no active plan includes.
         let others = state.active_plans().flat_map(|plan| plan.nodes.keys());
         let others: Vec<&NodeName> = others.collect();
         let free = state.nodes.keys().filter(|name| !others.contains(name));
@@ -205,9 +210,10 @@ impl World {
             ..Metadata::default()
         };
         let command = Command::UpdateMetadata(UpdateMetadata { metadata });
-        self.submit("show older metadata", command);
+        self.submit("submit old metadata", command);
     }
 
+    /// Publishes repository metadata at `version` that revokes `release`.
     fn revoke(&mut self, release: &Release, version: u64) {
         let revocation = Revocation {
             version: release.version.to_string(),

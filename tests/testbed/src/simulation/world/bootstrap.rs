@@ -1,5 +1,5 @@
-//! Sets up the cluster before the first event. The real commands form it and join the members, and
-//! every database starts on the initial binary.
+//! Sets up the simulated cluster (`World`) before its first event. The product's real commands form
+//! the cluster and join the members, and every database starts on the initial binary.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::token::Permission;
@@ -23,6 +23,7 @@ const JOIN_TOKEN_TTL_MS: u64 = 3_600_000;
 impl World {
     /// Forms the cluster, starts the daemons and databases, and schedules the first events.
     pub fn form(&mut self) {
+        // The first member starts as the only voter and the leader of term 1.
         self.now = 1;
         self.oracle.times.wall_bound_ms = WALL_START_MS;
         let first = MemberId(1);
@@ -49,6 +50,7 @@ impl World {
             },
             founder,
         ));
+        // Join the other hosts one at a time.
         for number in 1..self.config.hosts {
             payloads.extend(self.join_entries(number));
             payloads.push(membership((number + 1).min(self.config.voters), number + 1));
@@ -66,6 +68,7 @@ impl World {
         self.start_everything(first);
     }
 
+    /// Starts every database and daemon, and schedules the first event of each actor.
     fn start_everything(&mut self, first: MemberId) {
         self.members[0].leader_state = Some(LeaderState::new(1, self.now));
         for id in self.member_ids() {
@@ -92,6 +95,7 @@ impl World {
         }
     }
 
+    /// Wraps a command as the payload of a log entry.
     fn submission(&self, actor: Principal, command: Command) -> Payload {
         Payload::Submission(Box::new(Submission {
             elapsed_ms: 0,
@@ -186,7 +190,7 @@ fn membership(voters: usize, members: usize) -> Payload {
     }
 }
 
-/// Creates the member for a zero-based host index, with the binary `first` installed.
+/// Creates the member for a zero-based host index, with `initial_binary` installed.
 fn member(number: usize, first: Digest) -> Member {
     Member {
         id: MemberId(number as u64 + 1),

@@ -1,7 +1,10 @@
-//! Models clients that cache and invalidate values on members, and the leader's cache barrier.
-//! Invariant I20 requires that no member serves an invalidated value. The barrier delays a restart
-//! permit (a host's lease to restart its database) until the other members have applied the latest
-//! invalidation.
+//! Models the clients that cache and invalidate values on the members of the simulated cluster
+//! (`World`), and the leader's cache barrier.
+//!
+//! Invariant I20 requires that no member serves an invalidated value. Each value carries a cache
+//! epoch, and an invalidation sets the minimum epoch that may be served. The barrier delays a
+//! restart permit (a host's lease to restart its database) until the other members have applied the
+//! latest invalidation.
 
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::limits::HEALTH_AGE_MAX;
@@ -63,6 +66,7 @@ impl World {
             .into_iter()
             .collect();
         self.submit("invalidate", InvalidateCache { keys, epoch }.into());
+        // Sometimes make a member lag, so that the barrier has to wait for it.
         let slow = self.actor_random.pick(&self.member_ids()).copied();
         if let Some(slow) = slow.filter(|_| self.in_fault_phase() && self.actor_random.percent(30))
         {
@@ -81,6 +85,8 @@ impl World {
         }
     }
 
+    /// Applies the product's cache barrier to a permit request. A blocked request waits for
+    /// `NEXT_SAMPLES_MS` and is then rejected.
     pub fn evaluate_barrier(
         &mut self,
         leader: MemberId,
@@ -96,7 +102,7 @@ impl World {
             Err(_) if self.now < arrival.at_ms + NEXT_SAMPLES_MS => Barrier::Waits,
             Err(refusal) => {
                 self.coverage
-                    .record_situation("the cache barrier refuses a permit");
+                    .record_situation("the cache barrier rejects a permit");
                 Barrier::Rejected(format!("{refusal:?}"))
             }
         }
@@ -125,6 +131,7 @@ impl World {
         let (Some(intent), Some(lead)) = (forward, lead) else {
             return;
         };
+        // Collect the true applied index of every other host with a recent health sample.
         let is_reachable = |name: &NodeName| {
             let newest = lead
                 .host_evidence

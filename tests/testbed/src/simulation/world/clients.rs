@@ -1,6 +1,10 @@
-//! Models database clients behind a load balancer that follows readiness and never retries. Checks
-//! that their requests and writes survive (I18), that drains end on time, and that a hard fork
-//! never serves two versions.
+//! Models the database clients of the simulated cluster (`World`). They use a load balancer that
+//! follows readiness and never retries. This file also checks that their requests and writes
+//! survive (invariant I18), that time-limited drains end on time, and that incompatible releases
+//! never serve together.
+//!
+//! `World::truth` records what really happened on each host, and collects the results of the
+//! checks.
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
@@ -42,7 +46,7 @@ impl World {
         let requested_rollbacks = &self.oracle.history.requested_rollbacks;
         let is_requested = work.is_some_and(|work| requested_rollbacks.contains(&work.intent.plan));
         if lost > 0 {
-            self.coverage.record_situation("writes are given up");
+            self.coverage.record_situation("a restore discards writes");
         }
         self.truth.record_check(
             "I18",
@@ -106,6 +110,8 @@ impl World {
             .filter(|member| member.host.serves(self.now));
         // Ignore nodes that an earlier plan left on this plan's release.
         let serving = serving.filter(|member| !self.oracle.left_out.contains(&member.name));
+        // For each serving node of the plan: its ID, whether it runs the new release, and whether
+        // this plan was allowed to disrupt it.
         let serving = serving.filter_map(|member| {
             let progress = plan.nodes.get(&member.name)?;
             let runs = member.host.process.as_ref()?.digest;
@@ -119,7 +125,7 @@ impl World {
         let old = serving.iter().find(|(_, is_new, _)| !is_new);
         if let Some(((new, ..), (old, ..))) = new.zip(old) {
             let violation = Err(format!(
-                "it serves the new release beside the old one of {old}"
+                "serves the new release while member {old} serves the old one"
             ));
             self.truth.record_check("hard fork", *new, violation);
         }

@@ -1,5 +1,6 @@
-//! Models the members' wall clocks, the cluster wall time that a leader derives from them, and the
-//! true upper bound on that time.
+//! Models the wall clocks of the simulated cluster's members, and the cluster wall time that a
+//! leader derives from them. Also computes the true upper bound on that time, which the oracle (the
+//! simulation's invariant checker) enforces.
 
 use std::cmp::Reverse;
 
@@ -61,6 +62,8 @@ impl World {
         };
         let mut readings: Vec<u64> = voters.iter().map(max_reading_of).collect();
         readings.sort_unstable_by_key(|wall_ms| Reverse(*wall_ms));
+        // The readings are in descending order, so the first that completes a majority is the
+        // latest time that a majority has reached.
         let reached = (1..)
             .zip(readings)
             .find(|(count, _)| 2 * count > voters.len());

@@ -1,7 +1,8 @@
-//! Models the colleagues: optional actors that work alongside the operator. Those in this file
-//! place holds (which block all updates for a time), label nodes, override safety checks (gates),
-//! preview plans and abort state snapshots. The others are in `approvers`, `caches` and `intruder`.
-//! Each seed has only some of them, so that most plans still finish.
+//! Models the colleagues: optional actors that issue commands to the simulated cluster (`World`)
+//! alongside the simulated operator. Those in this file place holds (which block all updates for a
+//! time), label nodes, override safety checks (gates), preview plans and abort state snapshots. The
+//! others are in `approvers`, `caches` and `intruder`. Each seed has only some of them, so that
+//! most plans still finish.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
@@ -18,6 +19,7 @@ use crate::simulation::config::Colleague;
 use crate::simulation::invariants::{holds, overrides, previews};
 
 impl World {
+    /// Lets each enabled colleague act once, and schedules the next step.
     pub fn step_colleagues(&mut self) {
         let gap = self.actor_random.between(500, 4_000);
         self.schedule(self.now + gap, Event::Colleagues);
@@ -37,8 +39,8 @@ impl World {
         }
     }
 
-    /// Releases holds, overrides windows and drops scopes after the fault phase, so that plans can
-    /// finish.
+    /// Releases holds, overrides maintenance windows and drops scopes (node groups with their own
+    /// approvers) once random faults have ended, so that plans can finish.
     ///
     /// The run cannot wait for tomorrow's window, and no approver acts any more. A hold may also
     /// never expire: after clocks were years ahead, the replicated wall time stands still.
@@ -62,7 +64,7 @@ impl World {
         let scopes = state.scopes.keys().cloned();
         commands.extend(scopes.map(|name| DropScope { name }.into()));
         for command in commands {
-            self.submit("clear the way", command);
+            self.submit("unblock plans", command);
         }
     }
 
@@ -76,11 +78,12 @@ impl World {
         match self.actor_random.between(0, 99) {
             0..=9 => self.submit_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
             drawn @ 10..=24 => {
+                // Sometimes name the holder, which lets one user release the other's hold.
                 let of = (drawn > 20 && !all).then(|| "hugo".to_owned());
                 self.submit_as(
                     who,
                     Role::Operator,
-                    "let go",
+                    "release a hold",
                     ReleaseHold { all, holder: of }.into(),
                 );
             }
@@ -103,6 +106,8 @@ impl World {
         self.submit_as(who, Role::Operator, "label", label.into());
     }
 
+    /// Sometimes overrides a gate of an open plan, or withdraws the override. The gate may be one
+    /// that cannot be overridden.
     fn override_gate(&mut self) {
         let open = self.oracle.state.plans.open();
         let open: Vec<PlanId> = open.map(|plan| plan.id).collect();
@@ -132,6 +137,7 @@ impl World {
                 self.oracle.history.previews.insert(digest, captured);
             }
         }
+        // While the first plan is still open, sometimes create the next one early.
         if state.plans.open().count() == 1
             && state.plans.len() == 1
             && self.actor_random.percent(20)
@@ -141,7 +147,8 @@ impl World {
         }
     }
 
-    /// Sometimes aborts a state snapshot, including one whose write fence was only just raised.
+    /// Sometimes proposes a state snapshot, and sometimes aborts the open one, even immediately
+    /// after proposing it.
     fn abort_snapshot(&mut self) {
         let state = &self.oracle.state;
         let mut open = state.snapshots.open().next().map(|snapshot| snapshot.id);
@@ -151,7 +158,7 @@ impl World {
             self.submit("propose a snapshot", ProposeSnapshot::default().into());
         }
         if let Some(snapshot) = open.filter(|_| self.actor_random.percent(40)) {
-            self.submit("give a snapshot up", AbortSnapshot { snapshot }.into());
+            self.submit("abort a snapshot", AbortSnapshot { snapshot }.into());
         }
     }
 }
