@@ -1,6 +1,10 @@
-//! Tests signed releases through the CLI: rolling (updating the cluster) by version alone,
-//! revocation, update windows, and forgery by an attacker who controls a cluster host. The origin
-//! is the test's web server.
+//! Tests signed releases through the CLI, on three real daemons (n1 to n3) that start with database
+//! version 1.0.0: rolling (updating the cluster) by version alone, revocation, update windows, and
+//! forgery by an attacker who controls a cluster host.
+//!
+//! The origin is the test's web server, which hosts the signed repository. A repository's root is
+//! the metadata file that lists its trusted keys. "it loses writes" is the reason that
+//! `SignedRepository::revoke` gives.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_testbed::cluster::Cluster;
@@ -38,11 +42,14 @@ async fn roll(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> (bool, 
     (done.status.success(), output.into_owned())
 }
 
+/// Returns the cluster's status summary, or null if the request fails. Its `progress` field is null
+/// while no plan is running.
 pub async fn summary(cluster: &Cluster) -> Value {
     let read = cluster.api.get("/summary", WAIT_TIMEOUT).await;
     read.unwrap_or_default()
 }
 
+/// Returns the database version of each node in the summary.
 pub fn versions(summary: &Value) -> Vec<&str> {
     let nodes = summary["nodes"].as_array().into_iter().flatten();
     nodes.filter_map(|node| node["version"].as_str()).collect()
@@ -54,6 +61,7 @@ pub fn versions(summary: &Value) -> Vec<&str> {
 async fn signed_release_rolls_by_version_and_can_be_revoked() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
+    // Sign a release, trust its repository, and roll it by version alone.
     let signer = SignedRepository::new(&cluster, "releases").await;
     let signed = signer.sign("1.1.0").await;
     let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
@@ -99,7 +107,7 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
             let nodes = summary(&cluster).await;
             versions(&nodes).contains(&"1.2.0")
         };
-        wait_until(WAIT_TIMEOUT, "a node has it", has_updated_node).await;
+        wait_until(WAIT_TIMEOUT, "a node runs 1.2.0", has_updated_node).await;
         signer.revoke("1.2.0").await;
     };
     let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), revoke_mid_roll);
@@ -113,7 +121,7 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     let before = starts();
     let staging = async {
         let stages = async || !summary(&cluster).await["progress"].is_null();
-        wait_until(WAIT_TIMEOUT, "it is being staged", stages).await;
+        wait_until(WAIT_TIMEOUT, "the plan is staging the release", stages).await;
         signer.revoke("1.3.0").await;
     };
     let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n3", &["1.3.0"]), staging);
@@ -142,6 +150,7 @@ async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedReposit
     let (rolled, output) = roll(cluster, "n2", &["1.4.0"]).await;
     assert!(rolled && output.contains("stays in place"), "{output}");
     signer.revoke("1.4.0").await;
+    // Waits until the scopes, in name order (bank, shop), have these states.
     let scope_states = async |wanted: Value| {
         wait_until(WAIT_TIMEOUT, &format!("scopes are {wanted}"), async || {
             let read = cluster
@@ -176,20 +185,26 @@ async fn release_is_prefetched_before_its_activation_time() {
     let before = origin.sent();
     let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
+    // This update window is always open, so only `--not-before` delays the roll.
     let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     run_cli_ok(&cluster, "n2", &hours).await;
     let bytes = std::fs::read(&signed).unwrap();
     let name = Digest::of(&bytes).to_string();
-    wait_until(WAIT_TIMEOUT, "every host has it", async || {
-        let mut hosts = cluster.hosts.iter();
-        hosts.all(|host| {
-            host.directory
-                .join("updater/artifacts")
-                .join(&name)
-                .exists()
-        })
-    })
+    wait_until(
+        WAIT_TIMEOUT,
+        "every host has downloaded the release",
+        async || {
+            let mut hosts = cluster.hosts.iter();
+            hosts.all(|host| {
+                host.directory
+                    .join("updater/artifacts")
+                    .join(&name)
+                    .exists()
+            })
+        },
+    )
     .await;
+    // The origin sent less than 1.2 copies, and no update has started.
     let sent = origin.sent() - before;
     assert!(
         sent * 10 < bytes.len() as u64 * 12,
@@ -200,6 +215,7 @@ async fn release_is_prefetched_before_its_activation_time() {
     assert!(summary["progress"].is_null(), "{summary}");
     assert_eq!(versions(&summary), ["1.0.0"; 3]);
 
+    // The CLI reports that the release is deferred.
     let shown = run_cli(&cluster, "n3", &["release", "show", "v1.1.0", "-o", "json"]).await;
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["activation"]["decision"], "defer", "{shown}");
@@ -218,6 +234,7 @@ async fn release_is_prefetched_before_its_activation_time() {
     let shown = run_cli(&cluster, "n1", &["policy", "get", "-o", "json"]).await;
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
     assert_eq!(shown["activation"]["window"], hours[4], "{shown}");
+    // `release verify --rebuilt` accepts the signed binary and rejects a different one.
     for (built, code) in [(signed, 0), (reference_node(), 3)] {
         let verify = [
             "release",
@@ -242,6 +259,7 @@ async fn cluster_follows_repository_within_window_hours() {
     signer.sign("1.1.0").await;
     let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
+    // This update window is always open.
     let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
     run_cli_ok(&cluster, "n2", &hours).await;
     let runs = async |version: &str| {
@@ -263,6 +281,7 @@ async fn cluster_follows_repository_within_window_hours() {
 async fn compromised_host_cannot_distribute_a_binary() {
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
+    // The attacker reconfigures n3's daemon to allow unsigned binaries.
     let hostile = cluster.host("n3").unwrap().config_path();
     let text = std::fs::read_to_string(&hostile).unwrap();
     let lax = text.replace("allow_unsigned = false", "allow_unsigned = true");
@@ -277,13 +296,14 @@ async fn compromised_host_cannot_distribute_a_binary() {
     let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
     assert!(trusted.status.success(), "{trusted:?}");
     // Wait until every host has stored the root.
-    wait_until(WAIT_TIMEOUT, "all have the root", async || {
+    wait_until(WAIT_TIMEOUT, "every host has stored the root", async || {
         let mut hosts = cluster.hosts.iter();
         hosts.all(|host| host.directory.join("updater/trust/root.json").exists())
     })
     .await;
 
-    // An unsigned binary, given by URL and digest, through a daemon that allows it.
+    // Attack 1: an unsigned binary, given by URL and digest. n1 rejects the request. n3 accepts it,
+    // but the roll fails on the other hosts.
     let forged = cluster.origin.as_ref().unwrap().path("forged");
     let recipe = Recipe::healthy("6.6.6");
     let release = recipe.build(&reference_node(), &forged).await.unwrap();
@@ -300,7 +320,7 @@ async fn compromised_host_cannot_distribute_a_binary() {
         "{output}"
     );
 
-    // A complete, correctly signed repository under the attacker's own root.
+    // Attack 2: a complete, correctly signed repository under the attacker's own root.
     let attacker_repository = SignedRepository::new(&cluster, "own").await;
     attacker_repository.sign("6.6.6").await;
     let replaced = trust_repository(&cluster, "n1", &attacker_repository.root(), "own").await;
@@ -324,6 +344,7 @@ async fn compromised_host_cannot_distribute_a_binary() {
         "{output}"
     );
 
+    // No honest host has downloaded the forged binary, and no database was updated.
     for host in &cluster.hosts {
         let staged = host
             .directory
@@ -331,7 +352,7 @@ async fn compromised_host_cannot_distribute_a_binary() {
             .join(&release.sha256);
         assert!(
             host.name == "n3" || !staged.exists(),
-            "{} staged it",
+            "{} staged the forged binary",
             host.name
         );
     }

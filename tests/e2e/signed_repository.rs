@@ -1,5 +1,5 @@
-//! Creates a signed release repository at the test origin, and adds and revokes releases through
-//! the CLI.
+//! A test helper that creates a signed release repository on the origin (the test's web server),
+//! and adds and revokes releases through the CLI.
 
 use std::path::PathBuf;
 
@@ -15,6 +15,8 @@ pub struct SignedRepository<'a> {
 }
 
 impl<'a> SignedRepository<'a> {
+    /// Creates an empty repository with two keys: `root` signs the list of trusted keys, and `key`
+    /// signs releases.
     pub async fn new(cluster: &'a Cluster, name: &str) -> Self {
         let directory = cluster.origin.as_ref().unwrap().path(name);
         let repository = Self { cluster, directory };
@@ -54,6 +56,7 @@ impl<'a> SignedRepository<'a> {
         self.sign_with(version, &[]).await
     }
 
+    /// Like `sign`, with extra flags for `release add`.
     pub async fn sign_with(&self, version: &str, flags: &[&str]) -> PathBuf {
         let binary = self.cluster.hosts[0].directory.join(version);
         let recipe = Recipe::healthy(version);
@@ -73,6 +76,7 @@ impl<'a> SignedRepository<'a> {
         binary
     }
 
+    /// Revokes a release. Tests look for the fixed reason in the CLI's output.
     pub async fn revoke(&self, version: &str) {
         let (repository_path, key) = (self.path(), self.key("key"));
         let why = ["--reason", "it loses writes"];

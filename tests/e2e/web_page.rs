@@ -1,5 +1,6 @@
-//! Tests the web page in a real browser. An operator signs in, sees a plan wait for approval,
-//! pauses the roll, rolls it back and signs out.
+//! Tests the web page in a real browser, against three real daemons. An operator signs in, sees a
+//! plan for a roll (a rolling update) wait for approval, pauses the roll, rolls it back and signs
+//! out.
 
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::releases::Recipe;
@@ -41,8 +42,10 @@ pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<
     output.status.code()
 }
 
-/// Creates p-1 as Alice, approves it as Bob and starts it, checking the page at each step.
+/// Creates the plan `p-1` as Alice, approves it as Bob and starts it, checking the page at each
+/// step.
 async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
+    // Give Bob a signing key and the approver role, and require one approval per plan.
     let file = |name: &str| cluster.directory().join(name).display().to_string();
     let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
     run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
@@ -55,8 +58,9 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) 
         &["--yes", "cluster", "set", "--approvals", "1"],
     )
     .await;
+    // The soak time, for which each updated node is observed, is long enough to pause the roll.
     let long_soak = ["--soak", "60s", "--detach", "--token-file", &alices];
-    // Exit code 13: the plan has not started.
+    // Exit code 13: the plan needs an operator, here for its approval.
     assert_eq!(
         roll(cluster, &Recipe::healthy("1.1.0"), &long_soak).await,
         Some(13)
@@ -88,6 +92,7 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     stage::observe(&cluster).await;
     let alice = create_token(&cluster, "alice", &["--role", "operator"]).await;
     let port = cluster.hosts[1].ports.api.number;
+    // A request for an unknown host name is rejected.
     browser.open(&format!("stranger.example:{port}")).await;
     browser.wait_for_text("unknown_host").await;
     browser.sign_in(&format!("localhost:{port}"), &alice).await;
@@ -95,12 +100,14 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
 
     start_approved_roll(&cluster, &browser, &alice).await;
     browser.wait_for_text("UPDATING").await;
+    // The page must have requested the journal's event stream.
     let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
     assert_eq!(browser.evaluate(streams).await, true);
     // There is nothing to roll back until a node has been updated.
     browser.wait_for_text("soaking for another").await;
     browser.confirm_action("Pause", "clients complain").await;
     browser.wait_for_text("ATTENTION").await;
+    // The page and the CLI each show the reason for the pause exactly once.
     let shown = browser
         .evaluate("document.body.innerText")
         .await
@@ -116,6 +123,7 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     browser.click("Sign out").await;
     browser.wait_for_text("Sign in").await;
 
+    // The journal attributes both actions to Alice, with her reasons.
     let journal = run_cli(&cluster, "n3", &["journal", "list", "--by", "alice"]).await;
     let journal = String::from_utf8_lossy(&journal.stdout).into_owned();
     assert!(journal.contains("clients complain"), "{journal}");

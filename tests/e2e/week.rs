@@ -1,7 +1,7 @@
-//! A scripted week of operations through the CLI, behind HAProxy and under writes: a hold (a
-//! temporary ban on updates), host maintenance, rolls (rolling updates) of good and bad releases,
-//! database and daemon restarts, and an update window. No request may fail, and the journal and the
-//! notifications must report what happened.
+//! Tests a typical week of operations through the CLI, on three real daemons behind HAProxy and
+//! under client traffic: a hold (a temporary ban on updates), host maintenance, rolls (rolling
+//! updates) of good and bad releases, database and daemon restarts, and an update window. No
+//! request may fail, and the journal and the notifications must report what happened.
 
 use std::fs;
 use std::path::Path;
@@ -27,7 +27,8 @@ use crate::roll_tracker::NAMES;
 use crate::signed_releases::{summary, trust_repository, versions};
 use crate::signed_repository::SignedRepository;
 
-/// The interval of HAProxy's agent checks. Well within the drain grace period.
+/// How often HAProxy asks each daemon whether its database is ready. Much shorter than the time
+/// that a drain waits for the balancer.
 const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 /// Time for an update with the default waits, plus up to a minute until its window opens.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(600);
@@ -39,7 +40,7 @@ const REFUSED: i32 = 3;
 const ROLLED_BACK: i32 = 11;
 const NEEDS_OPERATOR: i32 = 13;
 
-/// The expected notifications, in order.
+/// The expected notifications, in order. `p-1` and so on are plan IDs.
 const MESSAGES: [&str; 15] = [
     "the drain of n2 (p-1) started",
     "the drain of n2 (p-1) completed",
@@ -64,6 +65,7 @@ async fn week_of_operations_fails_no_request() {
     let mut cluster = stage::cluster().await;
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
     set_failed_orders(&cluster, 0);
+    // Configure a health check on a Prometheus metric, and append notifications to a file.
     let messages = cluster.directory().join("messages");
     let host = format!(
         "[checks.orders]\nprometheus = \"http://{}\"\nquery = \"orders_failed\"\nmost = 0\n\n[notify]\n\
@@ -73,6 +75,7 @@ async fn week_of_operations_fails_no_request() {
     );
     stage::configure(&mut cluster, "[notify]\ncommand = []", |_| host.clone()).await;
     let observer = stage::observe(&cluster).await;
+    // Send traffic through HAProxy for the whole test.
     let haproxy = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
     let all = async || haproxy.in_rotation().len() == NAMES.len();
     wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
@@ -93,6 +96,7 @@ async fn week_of_operations_fails_no_request() {
     daemons_restart_host_by_host(&mut cluster).await;
     roll_in_update_window(&cluster).await;
 
+    // Check the requests, the notifications and the journal.
     let log = load.finish().await;
     let failed = |sent: &&load::RequestRecord| matches!(sent.outcome, Outcome::Failed { .. });
     let failed: Vec<String> = log
@@ -145,6 +149,7 @@ fn set_failed_orders(cluster: &Cluster, count: u32) {
     fs::write(numbers, format!("orders_failed {count}\n")).unwrap();
 }
 
+/// Builds and publishes a release, runs `roll`, and asserts the exit code. Returns the output.
 async fn roll(cluster: &Cluster, code: i32, recipe: Recipe, flags: &[&str]) -> String {
     let (origin, version) = (cluster.origin.as_ref().unwrap(), &recipe.version);
     let release = recipe.build(&reference_node(), &origin.path(version)).await;
@@ -159,7 +164,7 @@ async fn roll(cluster: &Cluster, code: i32, recipe: Recipe, flags: &[&str]) -> S
 }
 
 async fn wait_for_version(cluster: &Cluster, version: &str) {
-    let what = format!("every node runs {version}, and nothing is on its way");
+    let what = format!("every node runs {version} and no plan is running");
     wait_until(UPDATE_TIMEOUT, &what, async || {
         let summary = summary(cluster).await;
         summary["progress"].is_null() && versions(&summary) == [version; 3]
@@ -185,11 +190,12 @@ async fn hold_during_incident(cluster: &Cluster) {
 async fn drain_and_reboot(cluster: &mut Cluster, observer: &Observer) {
     let drain = ["--yes", "--reason", "a new kernel", "node", "drain", "n2"];
     run_expecting(cluster, DONE, &[&drain[..], &FAST_ROLL_FLAGS].concat()).await;
+    // Simulate a reboot: kill the daemon and the database, then start the daemon.
     let (before, _) = database_process(cluster, "n2").unwrap();
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     kill(before);
     cluster.start_daemon("n2").unwrap();
-    wait_for(WAIT_TIMEOUT, "its database runs again", async || {
+    wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
         let (now, _) = database_process(cluster, "n2")?;
         (now != before).then_some(())
     })
@@ -198,6 +204,8 @@ async fn drain_and_reboot(cluster: &mut Cluster, observer: &Observer) {
     run_expecting(cluster, DONE, &["node", "undrain", "n2"]).await;
 }
 
+/// Updates one node first (the canary). A failing `orders` check rolls it back. With a passing
+/// check, the plan pauses until an operator resumes it.
 async fn roll_bad_then_good_canary(cluster: &Cluster) {
     set_failed_orders(cluster, 7);
     let canary = ["--canary", "1", "--health-grace", "3s"];
@@ -249,6 +257,8 @@ async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
     assert_eq!(databases(cluster), before);
 }
 
+/// Sets an update window that opens at the next full minute. The signed release must roll
+/// automatically, and not before then.
 async fn roll_in_update_window(cluster: &Cluster) {
     let signer = SignedRepository::new(cluster, "releases").await;
     signer.sign("1.4.0").await;

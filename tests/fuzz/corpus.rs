@@ -1,5 +1,5 @@
-//! Valid inputs for the fuzz targets, collected from simulation runs: log entries, cluster states
-//! and ledgers (the hosts' durable progress records).
+//! Valid inputs for the fuzz targets, collected from runs of the deterministic cluster simulator
+//! (`World`): Raft log entries, cluster states and ledgers (the hosts' durable progress records).
 
 use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_core::state_machine::apply::{apply, apply_first_of_term, apply_membership};
@@ -36,6 +36,7 @@ pub fn entry_samples() -> Vec<EntrySample> {
         for index in 0..world.log.len() {
             let (position, entry) = world.log.entry(index);
             match &entry.payload {
+                // The empty entry that a new leader appends.
                 Payload::Blank => apply_first_of_term(&mut state, position),
                 Payload::Membership {
                     voters,
@@ -63,8 +64,8 @@ pub fn entry_samples() -> Vec<EntrySample> {
     entry_samples
 }
 
-/// Collects the distinct ledgers that simulated hosts had on disk while they had work recorded.
-/// Samples the first two simulated minutes of each seed.
+/// Collects the distinct ledgers that simulated hosts had on disk while they had an operation
+/// recorded. Samples the first two simulated minutes of each seed.
 pub fn ledgers() -> Vec<Ledger> {
     let mut ledgers: Vec<Ledger> = Vec::new();
     for seed in SEEDS {

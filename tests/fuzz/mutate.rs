@@ -1,5 +1,5 @@
-//! Byte-level mutation: bit flips, truncations, splices, deep nesting, and length prefixes that
-//! exceed the input.
+//! Byte-level mutations of fuzz inputs: bit flips, truncations, splices, deep nesting, and length
+//! prefixes that exceed the input.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,14 @@ pub type MutationCounts = BTreeMap<&'static str, u64>;
 /// Byte sequences that often break decoders: maximal MessagePack lengths, boundary numbers and
 /// awkward JSON tokens.
 const EDGE_CASES: [&[u8]; 14] = [
+    // MessagePack array32, map32, str32, bin32, array16 and map16 headers with the maximum length.
     &[0xdd, 0xff, 0xff, 0xff, 0xff],
     &[0xdf, 0xff, 0xff, 0xff, 0xff],
     &[0xdb, 0xff, 0xff, 0xff, 0xff],
     &[0xc6, 0xff, 0xff, 0xff, 0xff],
     &[0xdc, 0xff, 0xff],
     &[0xde, 0xff, 0xff],
+    // MessagePack `u64::MAX` and `i64::MIN`.
     &[0xcf, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
     &[0xd3, 0x80, 0, 0, 0, 0, 0, 0, 0],
     &[0xff, 0xff, 0xff, 0xff],
@@ -52,6 +54,7 @@ pub fn bytes(
 /// Applies one random mutation and returns its name for the statistics.
 fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> &'static str {
     let length = bytes.len() as u64;
+    // Choose a range of up to 16 bytes to mutate.
     let start = random.between(0, length) as usize;
     let end = start + random.between(0, (length - start as u64).min(16)) as usize;
     match random.between(0, 9) {
@@ -89,6 +92,7 @@ fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> 
             bytes.splice(start..start, nest.repeat(NESTING_DEPTH));
             "nest"
         }
+        // Overwrite the range with an edge case. Also the fallback if a guard above fails.
         _ => {
             let edge_case = random.pick(&EDGE_CASES).copied().unwrap_or_default();
             bytes.splice(start..end, edge_case.iter().copied());

@@ -71,6 +71,7 @@ impl Target<'_> {
     pub fn run(&self) {
         let started = now();
         let mut stats = RunStats::default();
+        // Every unmodified seed must decode.
         for (base, seed) in self.seeds.iter().enumerate() {
             let label = format!("seed value {base}");
             let verdict = self.check_input(&mut stats, &label, base, seed);
@@ -80,6 +81,7 @@ impl Target<'_> {
                     .push(format!("{label} is valid, but cannot be decoded"));
             }
         }
+        // Check mutated inputs until both the input count and the minimum duration are reached.
         let pool = self.pool();
         let (from, inputs) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
         let hours = env_number("HOURS", 0);
@@ -90,12 +92,13 @@ impl Target<'_> {
         {
             let (base, bytes) = self.input(input, &pool, &mut stats.mutations);
             let label = format!(
-                "again: FROM={input} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
+                "to reproduce: FROM={input} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
                 self.name
             );
             self.check_input(&mut stats, &label, base, &bytes);
             input += 1;
         }
+        // Report the results.
         let memory = peak_memory_kb();
         self.print(&stats, started.elapsed(), memory);
         assert!(
@@ -125,10 +128,11 @@ impl Target<'_> {
         let base = random.between(0, self.seeds.len() as u64 - 1) as usize;
         let mut of = &self.seeds[base];
         if random.percent(20) {
-            // Mutate a random seed but still report `base`, so that the check gets an input that
-            // does not fit its context, such as a log entry for another state.
+            // Mutate a random seed but still report `seed_index`, so that the check gets an input
+            // that does not fit its context, such as a log entry for another state.
             of = random.pick(&self.seeds).unwrap_or(of);
         }
+        // Usually mutate one part of the decoded value, and otherwise the raw bytes.
         if let Some(codec) = &self.codec
             && random.percent(70)
             && let Some(mut value) = (codec.decode)(of)
@@ -142,6 +146,7 @@ impl Target<'_> {
         (base, mutate::bytes(&mut random, of, &self.seeds, kinds))
     }
 
+    /// Collects the field values of all seeds, as replacements for structure-aware mutation.
     fn pool(&self) -> ValuePool {
         let Some(codec) = &self.codec else {
             return ValuePool::default();
@@ -185,6 +190,7 @@ impl Target<'_> {
         }
     }
 
+    /// Prints the summary line, in the format that `cargo xtask suites` parses.
     fn print(&self, stats: &RunStats, elapsed: Duration, memory_kb: u64) {
         let faults: Vec<String> = stats
             .mutations
@@ -211,7 +217,7 @@ impl Target<'_> {
 
 #[expect(
     clippy::disallowed_methods,
-    reason = "how long an input takes is what is measured; no input depends on it"
+    reason = "only measures how long an input takes; no input depends on the clock"
 )]
 fn now() -> Instant {
     Instant::now()

@@ -1,8 +1,8 @@
-//! Structure-aware mutation. It changes single parts of a JSON value, so that most results still
-//! decode and reach the code behind the decoder.
+//! Structure-aware mutation of fuzz inputs. It changes single parts (nodes at any depth) of a JSON
+//! value, so that most results still decode and reach the code behind the decoder.
 //!
 //! Mutations include boundary numbers, malformed strings, missing or unknown fields, and values
-//! that occur under the same key elsewhere in the corpus.
+//! that occur under the same key elsewhere in the corpus of valid inputs.
 
 use std::collections::BTreeMap;
 
@@ -52,8 +52,8 @@ impl ValuePool {
         }
     }
 
-    /// Visits the parts of `value` depth-first, and mutates the one at which `left` reaches zero.
-    /// Returns whether that part was found.
+    /// Visits the parts of `value` depth-first, and mutates the one at which `remaining` reaches
+    /// zero. Returns whether that part was found.
     fn mutate_nth(
         &self,
         random: &mut Random,
@@ -77,6 +77,7 @@ impl ValuePool {
         }
     }
 
+    /// Replaces `value` with a pooled value for the same key, or mutates it according to its type.
     fn mutate_part(&self, random: &mut Random, value: &mut Value, key: &str) {
         if random.percent(50)
             && let Some(other) = self.pick(random, key)
@@ -127,7 +128,9 @@ fn mutate_string(random: &mut Random, text: &str) -> String {
     match random.between(0, 5) {
         0 => String::new(),
         1 => "x".repeat(random.between(1, 5_000) as usize),
+        // A NUL and a right-to-left override.
         2 => format!("{text}\u{0}\u{202e}"),
+        // A duration of `u64::MAX` milliseconds.
         3 => "18446744073709551615ms".to_owned(),
         4 => text.chars().rev().collect(),
         _ => format!("{text}{text}"),

@@ -1,5 +1,5 @@
-//! Tests the database adapters and health checks against reference nodes, test servers that respond
-//! like `aegis-server`.
+//! Tests the adapters through which the daemon talks to a database, and the health checks. The
+//! databases are reference nodes: real processes of a test server that imitates `aegis-server`.
 //!
 //! The Aegis adapter drains a node by asking each peer to mark it offline. The node's next
 //! heartbeat clears this drain mark.
@@ -47,6 +47,7 @@ fn build_release(directory: &std::path::Path) -> Release {
     Recipe::healthy("1.0.0").build(&directory.join("release"))
 }
 
+/// Waits until `target_peer`'s view of the adapter's node satisfies `predicate`.
 async fn wait_for_peer_view(
     adapter: &Adapter,
     target_peer: &Peer,
@@ -84,6 +85,7 @@ async fn health_requires_a_valid_healthy_response() {
     }
     fixture.set_fault("wrong-version=9.9.9").await;
     assert_eq!(adapter.health().await.version.as_deref(), Some("9.9.9"));
+    // Aegis flushes when it stops, and is always safe to stop.
     assert_eq!(adapter.flush().await.unwrap(), Flush::OnStop);
     assert_eq!(adapter.probe_arguments(), ["--help"]);
     adapter.safe_to_stop().await.unwrap();
@@ -106,11 +108,15 @@ async fn drain_marks_node_offline_until_next_heartbeat() {
     let other = peer(&fixtures[1]);
     wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     // Repeat the drain, as the executor does, because a heartbeat can clear the mark immediately.
-    let drained_view = wait_for(NODE_TIMEOUT, "the mark is seen", async || {
-        adapter.drain(std::slice::from_ref(&other)).await.unwrap();
-        let seen = adapter.peer_view(&other).await.unwrap();
-        seen.filter(|seen| !seen.online)
-    })
+    let drained_view = wait_for(
+        NODE_TIMEOUT,
+        "the peer lists the node as offline",
+        async || {
+            adapter.drain(std::slice::from_ref(&other)).await.unwrap();
+            let seen = adapter.peer_view(&other).await.unwrap();
+            seen.filter(|seen| !seen.online)
+        },
+    )
     .await;
     let online_view = wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
     assert!(online_view.last_seen_ms > drained_view.last_seen_ms);
@@ -183,17 +189,18 @@ async fn adapter_logs_in_again_after_restart() {
         matches!(wrong, Error::LoginRefused { status: 401, .. }),
         "{wrong}"
     );
+    // The error must not reveal the password.
     assert!(!wrong.to_string().contains("wrong "));
 
     let adapter = adapter(&fixture, Some((USER, PASSWORD)));
-    // A peer list without this node: rejoin must fall back to the node's own health.
+    // The login succeeds, and `None` means that the peer list does not contain this node.
     assert_eq!(adapter.peer_view(&target_peer).await.unwrap(), None);
     node.stop().await;
     let _node = fixture.start_healthy(&release.path).await;
     assert_eq!(
         adapter.peer_view(&target_peer).await.unwrap(),
         None,
-        "with a new token"
+        "the adapter must log in again after the restart"
     );
 }
 
@@ -261,11 +268,15 @@ async fn http_adapter_calls_configured_endpoints() {
     );
     assert_eq!(adapter.rejoin_evidence(), RejoinEvidence::LocalHealth);
     fixture.set_fault("garbage-health").await;
-    wait_until(NODE_TIMEOUT, "garbage is not healthy", async || {
-        !adapter.health().await.healthy
-    })
+    wait_until(
+        NODE_TIMEOUT,
+        "a malformed health response counts as unhealthy",
+        async || !adapter.health().await.healthy,
+    )
     .await;
 
+    // A JSON pointer that matches nothing makes the node unhealthy, and a malformed one is a
+    // configuration error.
     let elsewhere = http::Settings {
         version_pointer: "/nothing/here".to_owned(),
         ..settings.clone()

@@ -1,8 +1,11 @@
 //! Tests build certificates: signed statements in which a builder attests that it built a binary
 //! from a given source. Covers which certificates count, and forged or conflicting ones.
 //!
-//! Also tests enclave attestations, and the error for a release that requires an intermediate
-//! version.
+//! Also tests enclave attestations (statements from the verifier of a trusted execution
+//! environment), and the error for a release that requires an intermediate version.
+//!
+//! `RepositoryFixture` provides a signed repository with release 1.0.0, and a host that verifies
+//! it. The content of each test binary is its version string.
 
 use std::fs;
 use std::num::NonZeroUsize;
@@ -89,6 +92,8 @@ async fn duplicate_builder_counts_once() {
     let fixture = fixture().await;
     let content = "1.1.0";
     let ci = certificate(&fixture, "ci", "https://ci.example", content).await;
+    // None of these counts as a second builder: the same certificate, key or builder name, or an
+    // untrusted key.
     let other_name = certificate(&fixture, "ci", "https://lab.example", content).await;
     let other_key = certificate(&fixture, "lab", "https://ci.example", content).await;
     keygen(&fixture.path("stranger")).unwrap();
@@ -163,6 +168,7 @@ async fn swapped_payload_or_type_is_rejected() {
         builders.verify(&[ci.clone(), lab.clone()], &file).err(),
         None
     );
+    // Forge one certificate with another payload's signature, and one with a changed payload type.
     let [fresh, stale] = [&lab, &old].map(|it| serde_json::to_value(it).unwrap());
     let mut payload = fresh.clone();
     payload["signatures"] = stale["signatures"].clone();
@@ -181,6 +187,7 @@ async fn statement_with_duplicate_json_keys_is_rejected() {
     let (file, builders) = (binary("1.1.0").digest, fixture.builders());
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
+    // Insert a second `sha256` key into the statement. Both variants are then signed correctly.
     let payload = serde_json::to_value(&lab).unwrap()["payload"].clone();
     let payload = STANDARD.decode(payload.as_str().unwrap()).unwrap();
     let plain = String::from_utf8(payload).unwrap();
@@ -201,6 +208,8 @@ async fn invalid_builder_configuration_fails_closed() {
     let fixture = RepositoryFixture::new().await;
     let (key, absent) = (fixture.path("ci"), fixture.path("absent"));
     let public = keygen(&key).unwrap();
+    // The cases: a missing key file, a private key instead of a public one, and too few distinct
+    // keys.
     for (builders, needed, why) in [
         (vec![absent], None, "absent"),
         (vec![key], None, "ci"),
@@ -221,7 +230,8 @@ async fn invalid_builder_configuration_fails_closed() {
     }
 }
 
-/// securesystemslib signs with Ed25519 and with ECDSA on P-256, as build services do.
+/// Certificates are exchanged in both directions with securesystemslib, a Python signing library.
+/// It signs with Ed25519 and with ECDSA on P-256, as build services do.
 #[tokio::test]
 async fn certificates_interoperate_with_securesystemslib() {
     let fixture = RepositoryFixture::new().await;
@@ -259,6 +269,7 @@ async fn enclave_attestation_requires_configured_verifier() {
     });
     let evidence = fixture.path("quote");
     fs::write(&evidence, "signed by the machine").unwrap();
+    // Key 0 belongs to the configured verifier, and key 1 is untrusted.
     let message = async |key: usize, content: &str| {
         let built = fixture.path("built");
         fs::write(&built, content).unwrap();
@@ -268,6 +279,8 @@ async fn enclave_attestation_requires_configured_verifier() {
     let build_certificate =
         certificate(&fixture, "verifier", "https://verifier.example", "1.1.0").await;
     let other_attestation = message(0, "1.2.0").await;
+    // Rejected: no attestation, an untrusted key, and a build certificate in place of an
+    // attestation.
     for certificates in [
         vec![],
         vec![message(1, "1.1.0").await],
@@ -279,6 +292,7 @@ async fn enclave_attestation_requires_configured_verifier() {
             "{refused}"
         );
     }
+    // An attestation is valid only for the file that it names.
     let file = binary("1.1.0").digest;
     let verifier = SubjectPublicKeyInfoDer::from_pem_file(fixture.path("verifier.pub"));
     let verifiers = [verifier.unwrap().to_vec()].into();

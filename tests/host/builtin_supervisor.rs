@@ -39,12 +39,13 @@ async fn database_outlives_daemon_and_accepts_writes() {
     assert_eq!(
         proc::session(supervisor),
         Some(supervisor),
-        "a session of its own"
+        "the supervisor must lead its own session"
     );
     assert_eq!(
         proc::session(before.identity.pid),
         Some(before.identity.pid)
     );
+    // Kill and restart the daemon three times, and write while it is down.
     let mut writes = 0;
     for _ in 0..3 {
         daemon.kill().await.unwrap();
@@ -57,7 +58,7 @@ async fn database_outlives_daemon_and_accepts_writes() {
         assert_eq!(
             host.status().await.supervisor_pid,
             supervisor,
-            "found again, not started again"
+            "the new daemon must reuse the running supervisor"
         );
     }
     for number in 0..writes {
@@ -97,7 +98,7 @@ async fn crash_triggers_restart_and_records_exit_status() {
     let killed = Instant::now();
     kill(first.identity.pid);
     let status = host
-        .wait_status("it runs again", |status| {
+        .wait_status("the database has restarted", |status| {
             status
                 .database
                 .is_some_and(|process| process != first.identity)
@@ -105,7 +106,7 @@ async fn crash_triggers_restart_and_records_exit_status() {
         .await;
     assert!(
         Instant::now() - killed >= Duration::from_millis(500),
-        "the first backoff"
+        "the restart must wait for the initial backoff"
     );
     let exit = status.last_exit.unwrap();
     assert_eq!(
@@ -125,6 +126,7 @@ async fn crash_triggers_restart_and_records_exit_status() {
 async fn supervisor_re_execs_upgraded_binary() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let program = host.root.path().join("aegis-updates");
+    // Installs a new copy of the supervisor's binary, and returns its inode.
     let install = || {
         let newer = program.with_extension("new");
         let copied = Command::new("cp")
@@ -149,9 +151,12 @@ async fn supervisor_re_execs_upgraded_binary() {
         async || running_inode().ok() == Some(newest),
     )
     .await;
-    let status = host.wait_status("it answers again", |_| true).await;
+    let status = host
+        .wait_status("the supervisor responds again", |_| true)
+        .await;
     assert_eq!((status.supervisor_pid, host.running().await), (pid, before));
 
+    // The supervisor is still the database's parent, so it learns the exit signal.
     kill(before.identity.pid);
     let started = |status: &Status| {
         status
@@ -163,7 +168,7 @@ async fn supervisor_re_execs_upgraded_binary() {
     assert_eq!(
         (exit.identity, exit.signal),
         (before.identity, Some(9)),
-        "still its child"
+        "the database must still be the supervisor's child"
     );
 }
 
@@ -192,6 +197,7 @@ async fn stop_is_idempotent_and_keeps_database_down() {
         (DesiredState::Down, None)
     );
 
+    // Starting is idempotent too.
     let second = host
         .manager
         .start(
@@ -210,7 +216,10 @@ async fn stop_is_idempotent_and_keeps_database_down() {
         )
         .await
         .unwrap();
-    assert_eq!(repeated, second, "started once");
+    assert_eq!(
+        repeated, second,
+        "a repeated start must return the same process"
+    );
     host.node.wait_healthy().await;
     assert_eq!(host.node.read("key").await.as_deref(), Some("value"));
 }
@@ -233,6 +242,8 @@ async fn stop_timeout_kills_only_if_configured() {
     );
     assert!(host.node.is_healthy().await);
 
+    // Restart the supervisor with killing enabled. The stop still times out, but the database is
+    // killed.
     kill(status.supervisor_pid);
     host.settings.kill_after_stop_timeout = true;
     host.save_settings();
@@ -241,13 +252,19 @@ async fn stop_timeout_kills_only_if_configured() {
     })
     .await;
     let status = host.manager.ensure_supervisor().await.unwrap();
-    assert_eq!(status.database, Some(running.identity), "found again");
+    assert_eq!(
+        status.database,
+        Some(running.identity),
+        "the new supervisor must adopt the database"
+    );
     host.manager
         .stop(Duration::from_millis(300), false)
         .await
         .unwrap_err();
-    host.wait_status("it was killed", |status| status.database.is_none())
-        .await;
+    host.wait_status("the database has been killed", |status| {
+        status.database.is_none()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -267,7 +284,7 @@ async fn database_survives_killed_supervisor() {
     assert_eq!(
         host.running().await,
         running,
-        "the daemon knows it without the supervisor"
+        "the daemon must find the database without the supervisor"
     );
     host.manager.ensure_supervisor().await.unwrap();
     assert_eq!(host.running().await, running);
@@ -299,7 +316,8 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
             .database
             .is_some_and(|process| process != first.identity)
     };
-    host.wait_status("it runs again", runs_again).await;
+    host.wait_status("the database has restarted", runs_again)
+        .await;
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager
         .start(
@@ -311,6 +329,7 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
     let running = host.running().await;
     assert_eq!(host.status().await.supervisor_pid, supervisor);
 
+    // Once writes succeed again, the supervisor catches up.
     fs::remove_dir(&blocker).unwrap();
     let state_file = host.settings.data_dir.join("database.json");
     let pid = format!("\"pid\":{}", running.identity.pid);
@@ -342,15 +361,22 @@ async fn supervisor_starts_database_on_full_disk() {
     );
     // Add inodes. `host.mounted` unmounts the file system, so discard the second guard.
     std::mem::forget(TmpfsMount::mount(&data_dir, "remount,nr_inodes=100"));
-    host.wait_status("it is reached", |status| status.database.is_some())
-        .await;
+    host.wait_status("the supervisor responds on its socket", |status| {
+        status.database.is_some()
+    })
+    .await;
     starting.await.unwrap().unwrap();
 
+    // The supervisor also recreates a deleted socket.
     fs::remove_file(data_dir.join("supervisor.sock")).unwrap();
-    host.wait_status("it is reached again", |status| status.restarts == 0)
-        .await;
+    host.wait_status("the supervisor responds on a new socket", |status| {
+        status.restarts == 0
+    })
+    .await;
 }
 
+/// A new supervisor adopts the running database. It is not the parent, so it cannot learn the exit
+/// code or signal.
 #[tokio::test]
 async fn adopted_database_is_restarted_after_crash() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
@@ -364,7 +390,7 @@ async fn adopted_database_is_restarted_after_crash() {
     host.manager.ensure_supervisor().await.unwrap();
     kill(running.identity.pid);
     let status = host
-        .wait_status("it runs again", |status| {
+        .wait_status("the database has restarted", |status| {
             status
                 .database
                 .is_some_and(|process| process != running.identity)
@@ -381,6 +407,7 @@ async fn adopted_database_is_restarted_after_crash() {
 async fn swap_takes_effect_only_after_restart() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let old = host.start().await;
+    // Back up the old binary and install the new one while the database runs.
     let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
     let install_path = &host.settings.install_path;
@@ -398,6 +425,7 @@ async fn swap_takes_effect_only_after_restart() {
     );
     assert!(host.node.is_healthy().await);
 
+    // After a stop, only the installed binary can be started.
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     let wrong = host
         .manager
@@ -413,6 +441,7 @@ async fn swap_takes_effect_only_after_restart() {
     host.node.wait_healthy().await;
     assert_eq!(host.node.health().await.unwrap().json()["version"], "1.1.0");
 
+    // Roll back to the backup.
     let prepared_backup = prepare(&backup.path, install_path, &backup.digest)
         .await
         .unwrap();
@@ -455,7 +484,9 @@ async fn crash_loop_is_reported_and_restarts_continue() {
     let host = TestHost::new(&Recipe::faulty("1.0.0", "crash-at-start"));
     host.manager.ensure_supervisor().await.unwrap();
     let status = host
-        .wait_status("the alarm", |status| status.crash_loop)
+        .wait_status("the supervisor reports a crash loop", |status| {
+            status.crash_loop
+        })
         .await;
     assert_eq!(status.desired, DesiredState::Up);
     assert!(status.restarts >= 4, "{status:?}");
@@ -505,6 +536,7 @@ async fn connection_count_excludes_the_daemon() {
     // Start a request, because idle connections are not counted.
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let port = host.node.port.number;
+    // This process stands in for the daemon, so its own connection is not counted.
     assert_eq!(count_active_connections(port).await.unwrap(), 0);
     // Hand the connection to another process.
     let mut other = std::process::Command::new("sleep")

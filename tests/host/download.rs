@@ -23,6 +23,7 @@ fn bytes() -> Vec<u8> {
     (0..SIZE).map(|number| (number % 251) as u8).collect()
 }
 
+/// Allows 1 MiB per file, and requires 64 KiB/s over each 500 ms window.
 fn limits() -> Limits {
     Limits {
         size_max: 1 << 20,
@@ -38,6 +39,7 @@ fn client(allowed: &[&str]) -> Client {
     Client::new(origins, &FetchConfig::default(), Duration::from_secs(5)).unwrap()
 }
 
+/// Downloads the test binary, allowing only `http://` URLs.
 async fn fetch(url: &str, directory: &Path, limits: &Limits) -> Result<Downloaded, Error> {
     let client = client(&["http://127.0.0.1/", "http://"]);
     download_binary(&client, url, directory, &Digest::of(&bytes()), limits).await
@@ -67,6 +69,7 @@ async fn download_is_cached_by_digest() {
     assert_eq!((cached.path, cached.fetched), (first.path.clone(), false));
     assert_eq!(origin.request_count("server"), 1);
 
+    // A corrupt cached file is downloaded again.
     let mut damaged = bytes();
     damaged[SIZE / 2] ^= 1;
     fs::write(&first.path, damaged).unwrap();
@@ -84,6 +87,8 @@ async fn download_is_cached_by_digest() {
 async fn bad_responses_leave_no_completed_file() {
     let origin = Origin::start().await;
     type Check = fn(&Error) -> bool;
+    // Each case has a file name, the origin's behavior, the expected error code and a check of the
+    // error.
     let cases: Vec<(&str, Mode, &str, Check)> = vec![
         ("404", Mode::Status(404), "origin_refused", |error| {
             matches!(error, Error::OriginRefused { status: 404, .. }) && !error.is_worth_a_retry()
@@ -232,6 +237,7 @@ async fn file_url_requires_its_own_allowlist_entry() {
     let expected = Digest::of(&bytes());
     let done = download_binary(&allowing, &url, directory.path(), &expected, &limits()).await;
     assert_eq!(fs::read(done.unwrap().path).unwrap(), bytes());
+    // A device is rejected even if the allowlist covers every path.
     let everything = client(&["file://"]);
     let nothing = Digest::of(b"");
     let device = "file:///dev/zero";
@@ -250,6 +256,8 @@ async fn member_sending_wrong_bytes_is_skipped() {
     let mut wrong = bytes();
     wrong[SIZE - 1] ^= 1;
     let share = |name: &str, bytes: Vec<u8>| (name.parse().unwrap(), bytes);
+    // n1 always sends wrong bytes. n2 sends the right bytes in the first case, and wrong ones in
+    // the second.
     for (honest, origin_reads) in [(bytes(), 0), (wrong.clone(), 1)] {
         let mut cluster = FakeCluster::new();
         cluster.senders = vec![share("n1", wrong.clone()), share("n2", honest)];
@@ -262,8 +270,9 @@ async fn member_sending_wrong_bytes_is_skipped() {
     }
 }
 
-/// The member that received the upload has pruned it. It must ask the other members instead of
-/// waiting for itself forever.
+/// `upload://n1` names a binary that an operator uploaded to n1, which has since deleted it. The
+/// fetch must try the other members instead of waiting forever, and suggest uploading again with
+/// `--file` if none has it.
 #[tokio::test]
 async fn pruned_upload_is_fetched_from_another_member() {
     let client = client(&["upload://"]);

@@ -1,4 +1,5 @@
-//! Tests the driver, which runs the host state machine's actions (`Effect`), against a model host.
+//! Tests the driver, the loop that runs the host state machine's actions (`Effect`), such as
+//! draining or stopping the database. The host and the cluster are in-memory fakes.
 //!
 //! The ledger is the host's durable record of its progress. The driver must persist it before
 //! performing an action or reporting a result. The driver also sets the readiness switch, which
@@ -30,8 +31,8 @@ use tokio_util::sync::CancellationToken;
 
 use crate::fake_cluster::FakeCluster;
 
-/// The delay of a ledger write. The delays expose a driver that does not wait for a write or an
-/// action.
+/// The duration of a simulated ledger write. Writes and actions take time, so that the tests catch
+/// a driver that does not wait for them.
 const WRITE_DELAY: Duration = Duration::from_millis(3);
 
 /// A host whose files and processes are plain values. It records a violation if an action runs
@@ -47,6 +48,7 @@ struct Inner {
     persisted_ledger: Ledger,
     /// Writing the ledger fails with a full disk when it would record this action.
     disk_full_at: Option<&'static str>,
+    /// The digest of the running binary, or `None` if no process is found.
     running: Option<Digest>,
     /// The database passes its own health check.
     responds: bool,
@@ -55,6 +57,7 @@ struct Inner {
     probe_count: u32,
     installed: Digest,
     pid: u32,
+    /// The names of the actions that were started, in order.
     effects: Vec<&'static str>,
     violations: Vec<String>,
 }
@@ -91,6 +94,7 @@ impl ModelHost {
         self.inner.lock().unwrap()
     }
 
+    /// Runs a driver on this host until it is stopped or fails.
     async fn drive(self: &Arc<Self>, stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let driver = Driver {
             host: Host::new(self.inner().persisted_ledger.clone()),
@@ -115,6 +119,8 @@ impl ModelHost {
 }
 
 impl Inner {
+    /// Records a violation unless the persisted ledger lists `effect` as in flight. `when` starts
+    /// the message.
     fn check_in_ledger(&mut self, effect: &Effect, when: &str) {
         let recorded = self
             .persisted_ledger
@@ -258,10 +264,14 @@ async fn ledger_records_each_action_for_its_whole_duration() {
         .await
         .unwrap();
     assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
-    wait_until(NODE_TIMEOUT, "the new binary is kept", async || {
-        let disk = model.inner().persisted_ledger.clone();
-        disk.in_flight.is_none() && disk.backed_up == disk.last_good.map(|good| good.digest)
-    })
+    wait_until(
+        NODE_TIMEOUT,
+        "the new binary is backed up as the last good one",
+        async || {
+            let disk = model.inner().persisted_ledger.clone();
+            disk.in_flight.is_none() && disk.backed_up == disk.last_good.map(|good| good.digest)
+        },
+    )
     .await;
     stop.send(true).unwrap();
     driving.await.unwrap().unwrap();
@@ -287,6 +297,7 @@ async fn wrong_probe_port_does_not_drain_database() {
         model.inner().probe_count > 2
     })
     .await;
+    // The switch still has its initial reason, so the driver has not changed it.
     assert_eq!(model.switch.current().reason, "as before");
     model.inner().wrong_port = false;
     wait_until(
@@ -340,7 +351,7 @@ async fn ledger_write_failure_skips_action_and_stops_driver() {
         let done = model.inner().effects.clone();
         assert!(
             !done.contains(&name),
-            "{name} was done all the same: {done:?}"
+            "{name} ran although the ledger write failed: {done:?}"
         );
     }
 }

@@ -1,8 +1,9 @@
-//! Tests the executor, which performs the agent's actions on a host: what it reads, what it backs
-//! up, its timeouts, and its health samples.
+//! Tests the executor, which performs an update's actions on a host, with real files: what it
+//! reads, what it backs up, its timeouts, and its health samples.
 //!
 //! An update first prepares the new binary next to the installed one, and then swaps it in with a
-//! rename. The swap must happen before the lease from the leader (the restart permit) expires.
+//! rename. The swap must happen within a short lease that the cluster leader grants for the
+//! restart.
 //!
 //! A named pipe simulates a slow disk. Opening or reading it blocks until the test opens its other
 //! end, and no signal or timeout interrupts that.
@@ -131,8 +132,8 @@ impl ExecutorFixture {
         self.run(Effect::BackUp { digest, timeout }).await
     }
 
-    /// Swaps in the prepared binary, under a lease that expires at `not_after_ms` on the boot
-    /// clock.
+    /// Swaps in the prepared binary, under a lease that expires at `not_after_ms` (milliseconds
+    /// since boot).
     async fn swap(&self, digest: Digest, not_after_ms: u64) -> Result<EffectOutput, Failure> {
         let not_after_ms = Some(not_after_ms);
         self.run(Effect::Swap {
@@ -161,9 +162,9 @@ fn bytes_read() -> u64 {
     line.unwrap().parse().unwrap()
 }
 
-/// The swap must not read the binary, because at 50 MB/s a 4 GB file takes longer than any permit's
-/// lease. Set `BYTES` to test another size. The file is sparse, but is still read in full when it
-/// is prepared.
+/// The swap must not read the binary, because at 50 MB/s a 4 GB file takes longer than any lease.
+/// Set `BYTES` to test another size. The file is sparse, but is still read in full when it is
+/// prepared.
 #[tokio::test]
 async fn swap_does_not_read_the_binary() {
     let bytes = std::env::var("BYTES").map_or(16 << 20, |text| text.parse().unwrap());
@@ -181,13 +182,14 @@ async fn swap_does_not_read_the_binary() {
         .run(&prepare, &Default::default())
         .await
         .unwrap();
+    // Measure the swap and the next health probe. `false` means that the node is not drained.
     let (before, started) = (bytes_read(), Instant::now());
     host.swap(digest, boot_clock::now_ms() + 4_000)
         .await
         .unwrap();
     let health = host.executor.probe(false, SHORT).await;
     let bytes_read = bytes_read() - before;
-    println!("renamed and recognised after {:?}", started.elapsed());
+    println!("the swap and the probe took {:?}", started.elapsed());
     assert!(
         bytes_read < 1 << 20,
         "{bytes_read} bytes were read within the lease"
@@ -270,9 +272,11 @@ async fn backup_must_match_rollback_target() {
     host.run(check).await.unwrap();
 }
 
-/// This happens if the host hides processes or the process manager cannot be queried.
+/// The daemon cannot find the process if the host hides processes or the process manager cannot be
+/// queried.
 #[tokio::test]
 async fn database_without_visible_process_is_sampled_as_healthy() {
+    // A stub database that always reports healthy.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     tokio::spawn(async move {
@@ -285,6 +289,8 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
         }
     });
     let host = ExecutorFixture::with_database_at(&address);
+    // The probe is unhealthy without a process, but the sample for the leader uses the database's
+    // own report.
     let probe = host.executor.probe(false, LONG).await;
     assert!(probe.reports_healthy && !probe.database.healthy && probe.process.is_none());
     let why = probe.process_error.clone().unwrap();
@@ -294,7 +300,7 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
     let sample = host.executor.sample(&ledger, &probe, &switch).await;
     assert!(
         sample.healthy,
-        "clients are served, and the leader counts it"
+        "a database that serves clients must count as healthy"
     );
     assert_eq!(sample.remarks.problem, Some(why));
 }

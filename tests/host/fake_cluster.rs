@@ -1,6 +1,6 @@
 //! A fake cluster for single-host tests. It implements `ClusterLink`, the host agent's interface to
-//! the cluster. It accepts every report and every request for a permit (a lease to drain or restart
-//! the database).
+//! the cluster. It accepts every progress report and every request for a permit (a lease to drain
+//! or restart the database), and serves binaries as other members would.
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -25,12 +25,15 @@ pub struct FakeCluster {
     applied: watch::Sender<AppliedState>,
     /// A counter that increases whenever `applied` changes.
     changes: watch::Sender<u64>,
+    /// Every report that the host has sent.
     pub reports: Mutex<Vec<Observation>>,
+    /// Every permit that the host has requested.
     pub permits: Mutex<Vec<Permit>>,
-    /// The bytes that each sending member returns for any digest, in the order that the members are
-    /// tried.
+    /// The members that `choose_source_peer` offers as download sources, in order, with the bytes
+    /// that each returns for any digest.
     pub senders: Vec<(NodeName, Vec<u8>)>,
-    /// The binaries that other members still store from earlier rolls.
+    /// The members that `peers` lists, with the binary that each still stores from an earlier
+    /// update.
     pub stored_binaries: Vec<(NodeName, Vec<u8>)>,
 }
 
@@ -58,7 +61,8 @@ impl FakeCluster {
         }
     }
 
-    /// Gives the host a new intent (its desired state), with no drain grace, settle or soak time.
+    /// Gives the host a new intent (its desired state), with the waiting periods of an update set
+    /// to zero. The generation is a counter that identifies the intent.
     pub fn set_intent(&self, goal: Goal) {
         self.apply(|applied| {
             applied.generation = applied.generation.next();
@@ -90,6 +94,7 @@ impl FakeCluster {
         answered.unwrap().result.clone().unwrap().outcome
     }
 
+    /// Changes the state and notifies the host.
     fn apply(&self, change: impl FnOnce(&mut AppliedState)) {
         self.applied.send_modify(change);
         self.changes.send_modify(|index| *index += 1);
@@ -142,7 +147,7 @@ impl ClusterLink for FakeCluster {
                 size: Some(bytes.len() as u64),
             }
         });
-        Box::pin(async { piece.ok_or_else(|| "it broke off".to_owned()) })
+        Box::pin(async { piece.ok_or_else(|| "the transfer failed".to_owned()) })
     }
 
     fn contact_age(&self) -> Duration {

@@ -40,6 +40,7 @@ async fn signals_to_supervisor_leave_database_running() {
         let supervisor = host.status().await.supervisor_pid;
         let pid = rustix::process::Pid::from_raw(supervisor as i32).unwrap();
         rustix::process::kill_process(pid, signal).unwrap();
+        // The supervisor survives SIGHUP and exits on the other signals.
         if signal != Signal::HUP {
             wait_until(NODE_TIMEOUT, "the supervisor is gone", async || {
                 proc::start_ticks(supervisor).is_none()
@@ -70,7 +71,7 @@ async fn foreground_supervisor_stops_database_gracefully() {
     assert_eq!(
         proc::start_ticks(running.identity.pid),
         None,
-        "stopped before"
+        "the database must stop before the supervisor exits"
     );
     host.start().await;
     assert_eq!(host.node.read("key").await.as_deref(), Some("value"));
@@ -91,7 +92,9 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
             .database
             .is_some_and(|process| process != old.identity)
     };
-    let status = host.wait_status("it runs again", runs_again).await;
+    let status = host
+        .wait_status("the database has restarted", runs_again)
+        .await;
     assert_eq!(
         value(status.database.unwrap().pid),
         None,
@@ -105,8 +108,8 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
     let running = host.running().await;
     let backup = backup_current_binary(Source::Process(running.identity.pid), &backups);
     let backup = backup.await.unwrap();
-    // `Configured` starts a binary with the current settings. `Before` uses the settings that this
-    // binary last ran with, as a rollback does.
+    // `Configured` starts a binary with the current settings. `Previous` uses the settings that
+    // this binary last ran with, as a rollback does.
     for (path, digest, launch_config, expected) in [
         (
             &release.path,
@@ -145,11 +148,14 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
 async fn last_good_binary_runs_after_external_install() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let before = host.start().await;
+    // Back up the running binary, and allow only that one.
     let backups = host.settings.backups.clone();
     fs::create_dir(&backups).unwrap();
     let running = Source::Process(before.identity.pid);
     backup_current_binary(running, &backups).await.unwrap();
     write_allowlist(&host.settings.data_dir, &[before.digest]).unwrap();
+    // Install another version as a package manager would. After a restart, the supervisor runs the
+    // backup instead.
     fs::remove_file(&host.settings.install_path).unwrap();
     let packaged = host.build_release(&Recipe::healthy("1.2.0"), "database");
     kill(host.status().await.supervisor_pid);
@@ -161,6 +167,7 @@ async fn last_good_binary_runs_after_external_install() {
     assert!(problem.contains("aegis-updates node accept"), "{problem}");
     assert_eq!(host.installed_digest().to_string(), packaged.sha256);
 
+    // Once the new binary is allowed, the next restart runs it.
     let accepted = [before.digest, host.installed_digest()];
     write_allowlist(&host.settings.data_dir, &accepted).unwrap();
     kill(host.running().await.identity.pid);
@@ -183,8 +190,10 @@ async fn stopped_database_restarts_if_daemon_does_not_return() {
         (status.desired, status.database),
         (DesiredState::Down, None)
     );
-    host.wait_status("it is back", |status| status.database.is_some())
-        .await;
+    host.wait_status("the database has restarted", |status| {
+        status.database.is_some()
+    })
+    .await;
 }
 
 /// The database gets the hard limit on open files and all of its configured supplementary groups.
@@ -242,7 +251,11 @@ async fn start_waits_for_ownerless_port() {
 
     let mut supervised = pin!(host.manager.ensure_supervisor());
     let early = timeout(Duration::from_millis(200), &mut supervised).await;
-    assert!(early.is_err(), "the port is taken: {early:?}");
+    assert!(
+        early.is_err(),
+        "the start must wait while the port is bound: {early:?}"
+    );
+    // Closing the Unix sockets releases the listener.
     drop((sender, other_end));
     supervised.await.unwrap();
     host.node.wait_healthy().await;

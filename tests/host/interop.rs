@@ -41,6 +41,8 @@ pub fn run_python_tuf(arguments: &[PathBuf], subcommand: &str) -> Option<String>
 async fn reads_repository_created_by_python_tuf() {
     let fixture = RepositoryFixture::new().await;
     let file = fixture.path("program");
+    // A test binary's content is its version string. Replace the fixture's repository with one that
+    // python-tuf creates for this file.
     fs::write(&file, "1.0.0").unwrap();
     fs::remove_dir_all(fixture.path("repository")).unwrap();
     if run_python_tuf(&[fixture.path("repository"), file], "make").is_none() {

@@ -39,8 +39,14 @@ fn run_checked(command: &mut Command) -> Output {
 /// it.
 async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManager) {
     let running = async || manager.find_process().await.unwrap();
-    let first = wait_for(NODE_TIMEOUT, "it is found", running).await;
+    let first = wait_for(
+        NODE_TIMEOUT,
+        "the manager reports the database process",
+        running,
+    )
+    .await;
     host.node.wait_healthy().await;
+    // The manager reports no configuration drift, no problem and no manual stop.
     let managed = manager.manager_status().await;
     let trouble = (
         &managed.drift,
@@ -49,6 +55,7 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
     );
     assert_eq!(trouble, (&None, &None, false));
 
+    // Install a new binary and restart the database.
     let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
     let ready = prepare(&release.path, &host.settings.install_path, &digest);
@@ -70,12 +77,17 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
         .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap();
-    assert_eq!(repeated, second, "it was restarted once");
+    assert_eq!(
+        repeated, second,
+        "a repeated start must return the same process"
+    );
 
     kill(second.pid);
-    wait_until(NODE_TIMEOUT, "its manager starts it again", async || {
-        running().await.is_some_and(|process| process != second)
-    })
+    wait_until(
+        NODE_TIMEOUT,
+        "the manager restarts the database",
+        async || running().await.is_some_and(|process| process != second),
+    )
     .await;
 }
 
@@ -96,6 +108,7 @@ async fn pm2_database_is_swapped_and_restarted() {
             .env("PATH", format!("{directory}:{path}"));
         command
     };
+    // Start the database under PM2, and check that the manager is detected.
     let mut start = pm2();
     start
         .arg("start")
@@ -127,15 +140,15 @@ async fn pm2_database_is_swapped_and_restarted() {
     .await;
     assert!(process.is_running());
     kill(process.pid);
-    let is_not_started = "a PM2 that was ended is not started by a question";
+    let is_not_started = "the lookup fails instead of restarting the dead PM2 daemon";
     wait_until(NODE_TIMEOUT, is_not_started, async || {
         manager.find_process().await.is_err()
     })
     .await;
 }
 
-/// Boots systemd in the namespace. The root file system is read-only, except for the test's
-/// directory.
+/// A shell script that boots systemd in the namespace. The root file system is read-only, except
+/// for the test's directory.
 const INIT: &str = r#"
 set -e
 mount --make-rprivate /
@@ -155,6 +168,7 @@ fn child_of(pid: u32) -> Option<u32> {
 
 #[tokio::test]
 async fn systemd_database_is_swapped_and_restarted() {
+    // Boot systemd in new namespaces, with a minimal target unit.
     let directory = tempfile::tempdir().unwrap();
     let units = directory.path().join("units");
     fs::create_dir(&units).unwrap();
@@ -185,6 +199,7 @@ async fn systemd_database_is_swapped_and_restarted() {
         command.env("TMPDIR", directory.path());
         command.output().ok()
     };
+    // Wait for systemd, and skip the test if it cannot start on this machine.
     let is_up = || {
         let output = run_in_namespace(&["systemctl", "is-active", "tested.target"]);
         output.is_some_and(|output| output.status.success())
@@ -193,12 +208,13 @@ async fn systemd_database_is_swapped_and_restarted() {
     while !is_up() {
         let ended = unshared.try_wait().unwrap().is_some();
         if ended || tokio::time::Instant::now() > end {
-            println!("skipped: needs root, systemd, and leave to mount");
+            println!("skipped: needs root, systemd, and permission to mount");
             let _ = unshared.kill();
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+    // Run the test's body inside the namespaces.
     let program = std::env::current_exe().unwrap();
     let test = "managers::below_systemd";
     let arguments = [
@@ -221,7 +237,7 @@ async fn systemd_database_is_swapped_and_restarted() {
 /// The body of `systemd_database_is_swapped_and_restarted`, which runs it inside the namespace.
 /// Covers the `Restart=` policies `always`, `on-failure` and `no`.
 #[tokio::test]
-#[ignore = "a copy of this test runs it below a systemd of its own"]
+#[ignore = "runs only inside the namespace that systemd_database_is_swapped_and_restarted creates"]
 async fn below_systemd() {
     let Some(directory) = std::env::var_os(SYSTEMD_DIR_ENV) else {
         return;
@@ -248,6 +264,7 @@ async fn below_systemd() {
             DetectedManager::Systemd { unit: unit.clone() }
         );
         let manager = ExternalManager::new(Systemd::new(&unit), path.clone(), host.root.path());
+        // With `Restart=no`, systemd does not recover from a crash, so test only stop and start.
         if restart == "no" {
             let process = ProcessIdentity::from_pid(pid).unwrap();
             let digest = host.installed_digest();
@@ -273,6 +290,7 @@ async fn below_systemd() {
 fn shipped_systemd_unit_is_valid_and_hardened() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/aegis-updates.service");
     let mut analyze = Command::new("systemd-analyze");
+    // Allows an exposure score of at most 2.6 out of 10.
     analyze.args(["security", "--offline=true", "--threshold=26"]);
     let Ok(output) = analyze.arg(&unit).output() else {
         println!("skipped: needs systemd-analyze");

@@ -25,6 +25,7 @@ use crate::tls;
 const FILE: &[u8] = b"a release";
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Downloads `FILE` from `url` with this URL allowlist, and returns the bytes.
 async fn fetch(allowed: &[&str], config: &FetchConfig, url: &str) -> Result<Vec<u8>, Error> {
     let directory = tempfile::tempdir().unwrap();
     let client = Client::new(Origins::parse(allowed).unwrap(), config, CONNECT_TIMEOUT)?;
@@ -70,6 +71,7 @@ fn trusting(path: &Path) -> FetchConfig {
 
 #[tokio::test]
 async fn redirect_requires_allowlist_and_drops_credentials() {
+    // The release page needs a token, and redirects to a signed URL on an object store.
     let (page, store) = (Origin::start().await, Origin::start().await);
     let signed = store.serve("asset?sig=horse", FILE.to_vec(), Mode::Normal);
     let url = page.serve("v1/server", Vec::new(), Mode::Redirect(signed));
@@ -89,6 +91,7 @@ async fn redirect_requires_allowlist_and_drops_credentials() {
     assert_eq!(fetched.unwrap(), FILE);
     assert!(page.request_heads().contains("battery") && !store.request_heads().contains("battery"));
 
+    // If the store is not in the allowlist, the error suggests adding it and hides the signature.
     let (text, retryable) = fetch_error(&[&both[0]], &config, &url).await;
     let command = format!("`aegis-updates cluster set --url-allow {}`", both.join(","));
     assert!(text.ends_with(&command), "{text}");
@@ -177,6 +180,7 @@ async fn digest_is_read_from_sha256sums() {
         let allowed = Origins::parse([allowed]).unwrap();
         Client::new(allowed, &FetchConfig::default(), CONNECT_TIMEOUT).unwrap()
     };
+    // Without a `SHA256SUMS` file beside the release, the lookup fails.
     let absent = published_digest(&client("http://"), &url)
         .await
         .unwrap_err();
@@ -195,6 +199,7 @@ async fn digest_is_read_from_sha256sums() {
     origin.serve("v1/SHA256SUMS", list.into_bytes(), Mode::Normal);
     let published = published_digest(&client("http://"), &url).await.unwrap();
     assert_eq!(published, Digest::of(FILE));
+    // The lookup also fails for a file that is not listed, and for a URL outside the allowlist.
     let unnamed = published_digest(&client("http://"), &url.replace("server", "client")).await;
     assert!(
         unnamed
@@ -256,6 +261,7 @@ async fn download_uses_proxy_and_private_ca() {
     );
     assert!(!text.contains("horse"), "{text}");
 
+    // A certificate from a private CA, or a self-signed one, is trusted only through `ca_file`.
     let directory = tempfile::tempdir().unwrap();
     let length = FILE.len();
     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\na release");

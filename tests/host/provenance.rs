@@ -1,6 +1,9 @@
-//! Tests a release's provenance (its declared source) against its release ID and its build
-//! certificates, the signed statements of its builders. Also tests the `rebuilt` list, which holds
-//! the digests of the binaries that the operators have rebuilt themselves.
+//! Tests how a host verifies a release's provenance: the source commit and build inputs that the
+//! release declares. They must match its release ID, a hash of the source and the binary, and its
+//! build certificates, the signed statements of its builders.
+//!
+//! Also tests the `rebuilt` list, which holds the digests of the binaries that the operators have
+//! rebuilt themselves, and a certificate in the GitHub Actions format.
 
 use std::fs;
 
@@ -29,6 +32,7 @@ async fn release_id_and_certificates_must_match_signed_source() {
             &binary(version).digest,
         )
     };
+    // Changing the inputs afterwards invalidates the release ID.
     let mut other_lock = provenance_for(SOURCE.1, "1.1.0");
     other_lock.inputs.clear();
     // Each case has the expected error code, or `None` if the host accepts the release.
@@ -61,6 +65,7 @@ async fn rebuilt_list_restricts_accepted_binaries() {
         ..FetchConfig::default()
     });
     let (signed, other) = (binary("1.0.0"), binary("0.9.0").digest);
+    // The signed binary's digest appears only in a comment, which does not count.
     fs::write(&list, format!("{other}  1.0.0\n# {}\n", signed.digest)).unwrap();
     let refused = fixture.verify_binary(&signed).await.unwrap_err();
     assert!(refused.starts_with("not_rebuilt: "), "{refused}");

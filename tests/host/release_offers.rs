@@ -1,6 +1,9 @@
-//! Tests which signed releases a repository offers to a cluster: superseded releases, required
-//! intermediate versions, cohorts (named groups of clusters that get a release early) and
-//! re-signing. Also tests offline verification of copied metadata.
+//! Tests which signed releases a repository offers to a cluster as its next update: superseded
+//! releases, required intermediate versions, cohorts (named groups of clusters that get a release
+//! early) and re-signing. Also tests offline verification of copied metadata.
+//!
+//! `RepositoryFixture` starts with release 1.0.0 signed. Offers are ordered newest first, and
+//! `YEAR` is the validity period of new metadata.
 
 use aegis_updates_core::releases::manifest::Manifest;
 use aegis_updates_core::releases::repository::Repository;
@@ -28,6 +31,7 @@ async fn superseded_release_is_not_offered() {
         let (version, by) = (version.parse().unwrap(), by.parse().unwrap());
         editor.supersede(&version, &by, &keys, YEAR).await
     };
+    // The replacement must be another release in the repository.
     assert!(supersede("1.2.0", "1.2.0").await.is_err());
     assert!(supersede("1.2.0", "9.9.9").await.is_err());
     supersede("1.2.0", "1.1.0").await.unwrap();
@@ -68,6 +72,8 @@ async fn required_intermediate_release_is_offered() {
         .await
         .unwrap();
     assert_eq!(read.metadata.offers.len(), 2);
+    // A cluster on 1.0.0 may start the superseded release, because it needs it. One on 1.1.0 may
+    // not.
     let intermediate = read.find(&old).unwrap();
     assert!(
         read.check_can_start(intermediate, ["1.0.0"].into_iter())
@@ -90,6 +96,8 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
         ..manifest("1.2.0")
     };
     fixture.sign("repository", &early).await;
+    // Returns the newest version offered to a cluster in these cohorts, and its earliest start
+    // time.
     let offered = |cohorts: &[&str], repository: &Repository| {
         let cohorts = cohorts.iter().map(|name| (*name).to_owned()).collect();
         let with_cohorts = Repository {
@@ -176,6 +184,7 @@ async fn re_signing_preserves_safety_flags() {
 #[tokio::test]
 async fn same_binary_cannot_have_two_versions() {
     let fixture = RepositoryFixture::new().await;
+    // For a release that is an archive, `program` is the digest of the binary inside it.
     let program = Some(binary("1.0.0").digest);
     let packed = Manifest {
         program,
@@ -191,6 +200,7 @@ async fn same_binary_cannot_have_two_versions() {
     fixture.sign("repository", &packed).await;
 }
 
+/// An irreversible release is one that cannot be rolled back.
 #[tokio::test]
 async fn only_an_irreversible_release_may_skip_another() {
     let fixture = RepositoryFixture::new().await;

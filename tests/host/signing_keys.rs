@@ -1,6 +1,9 @@
 //! Tests signing keys for release repositories, which follow The Update Framework (TUF): signature
 //! thresholds, stolen keys, and recovery by rotating the root. The root is the metadata file that
 //! lists the trusted keys.
+//!
+//! `RepositoryFixture` provides a repository named `repository` with release 1.0.0, and the keyring
+//! in which one host stores the metadata that it has verified.
 
 use std::fs;
 use std::slice::from_ref;
@@ -39,6 +42,8 @@ async fn root_rotation_requires_signature_threshold() {
     editor.init(root_keys, 2, key, YEAR).await.unwrap();
     let first = fs::read_to_string(fixture.path("two/metadata/1.root.json")).unwrap();
     editor.rotate(root_keys, next, YEAR).await.unwrap();
+    // Rewrite the second root with each set of signatures, and read it starting from the first
+    // root.
     let path = fixture.path("two/metadata/2.root.json");
     let signed: serde_json::Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
     let signatures = signed["signatures"].as_array().unwrap().clone();
@@ -72,6 +77,7 @@ async fn rotated_key_is_rejected_after_new_root() {
     let fixture = RepositoryFixture::new().await;
     fixture.copy("repository", "stolen");
     fs::copy(fixture.key("repository"), fixture.key("stolen")).unwrap();
+    // The release key cannot rotate the root. The owner does so with the root key.
     let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
     keygen(&fresh).unwrap();
     let editor = LocalRepository::new(fixture.path("repository"));
@@ -89,6 +95,7 @@ async fn rotated_key_is_rejected_after_new_root() {
     fs::rename(&fresh, fixture.key("repository")).unwrap();
     fixture.sign("repository", &manifest("1.1.0")).await;
 
+    // The attacker signs 6.6.6, and raises the metadata versions above the owner's.
     for _ in 0..20 {
         fixture.sign("stolen", &manifest("6.6.6")).await;
         let renewed = LocalRepository::new(fixture.path("stolen"));
@@ -147,6 +154,7 @@ async fn root_rotation_recovers_from_fast_forward_attack() {
     let versions = fixture.metadata("repository").await.versions;
     assert!(!versions.may_replace(&inflated.metadata.versions));
 
+    // After the root is rotated, the lower versions are accepted again.
     let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
     keygen(&fresh).unwrap();
     let rotated = LocalRepository::new(fixture.path("repository"));

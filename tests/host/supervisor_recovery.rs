@@ -1,6 +1,6 @@
 //! Tests that the host agent replaces a dead supervisor (the process that runs the database)
-//! without an instruction from the cluster. Runs the agent's driver with the real executor and a
-//! real database.
+//! without an instruction from the cluster. Runs the agent's main loop (`Driver`) with real
+//! processes and a fake cluster.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -71,17 +71,18 @@ async fn supervisor_dies() {
     let (_stop, stopped) = watch::channel(false);
     let driving = tokio::spawn(driver(&host, &cluster).run(stopped));
 
+    // Kill the supervisor. The agent must start a new one and report that to the cluster.
     kill(before);
     let killed = Instant::now();
     host.wait_status("a new supervisor runs", |status| {
         status.supervisor_pid != before
     })
     .await;
-    println!("made after {:?}", killed.elapsed());
+    println!("the supervisor was replaced after {:?}", killed.elapsed());
     assert_eq!(
         host.running().await,
         running,
-        "the database was not touched"
+        "the database must keep running"
     );
     let notice = wait_for(NODE_TIMEOUT, "the agent reports the recovery", async || {
         let reports = cluster.reports.lock().unwrap();
@@ -95,8 +96,9 @@ async fn supervisor_dies() {
     let notice = notice.await;
     assert!(notice.contains("supervisor"), "{notice}");
 
+    // The new supervisor restarts the database after a crash.
     kill(running.identity.pid);
-    wait_until(NODE_TIMEOUT, "the database is back", async || {
+    wait_until(NODE_TIMEOUT, "the database has restarted", async || {
         host.status()
             .await
             .database

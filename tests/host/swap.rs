@@ -93,6 +93,8 @@ async fn swap_preserves_owner_mode_and_xattrs() {
 async fn swap_is_atomic() {
     let fixture = SwapFixture::new();
     let done = AtomicBool::new(false);
+    // One thread keeps reading the binary while another swaps it 100 times. Every read must return
+    // one complete version.
     let read_counts = std::thread::scope(|scope| {
         let prober = scope.spawn(|| {
             let (mut old, mut new) = (0, 0);
@@ -100,7 +102,10 @@ async fn swap_is_atomic() {
                 match fs::read(&fixture.install_path).unwrap().as_slice() {
                     OLD => old += 1,
                     NEW => new += 1,
-                    other => panic!("a third file was seen: {} bytes", other.len()),
+                    other => panic!(
+                        "read neither the old nor the new file: {} bytes",
+                        other.len()
+                    ),
                 }
             }
             (old, new)
@@ -132,6 +137,7 @@ async fn swap_is_atomic() {
 async fn swap_resumes_from_prepared_file() {
     let fixture = SwapFixture::new();
     let digest = Digest::of(NEW);
+    // `prepared` finds an existing prepared file, but only if it has the requested digest.
     let found = prepared(&fixture.install_path, &digest).await.unwrap();
     assert!(found.is_none());
     let ready = prepare(&fixture.source, &fixture.install_path, &digest)
@@ -141,6 +147,7 @@ async fn swap_resumes_from_prepared_file() {
     assert_eq!(found.map(|found| found.digest()), Some(digest));
     let other = prepared(&fixture.install_path, &Digest::of(OLD)).await;
     assert!(other.unwrap().is_none());
+    // Repeating the swap is harmless.
     apply_binary(&ready).await.unwrap();
     assert_eq!(
         apply_binary(&ready).await.unwrap(),
@@ -179,16 +186,19 @@ async fn prepare_rejects_digest_mismatch() {
 async fn swap_rejects_tampered_prepared_file() {
     type Tamper = fn(&Path);
     let attacks: [(&str, Tamper); 7] = [
-        ("other bytes in the same file", |path| {
+        ("overwritten in place", |path| {
             fs::write(path, b"evil").unwrap()
         }),
-        ("as many other bytes, and the time set back", |path| {
-            let before = fs::metadata(path).unwrap().modified().unwrap();
-            let file = fs::File::options().write(true).open(path).unwrap();
-            file.write_all_at(b"evil", 0).unwrap();
-            file.set_modified(before).unwrap();
-        }),
-        ("fewer bytes", |path| {
+        (
+            "overwritten with the same size and modification time",
+            |path| {
+                let before = fs::metadata(path).unwrap().modified().unwrap();
+                let file = fs::File::options().write(true).open(path).unwrap();
+                file.write_all_at(b"evil", 0).unwrap();
+                file.set_modified(before).unwrap();
+            },
+        ),
+        ("truncated", |path| {
             let file = fs::File::options().write(true).open(path).unwrap();
             file.set_len(3).unwrap();
         }),
@@ -202,7 +212,7 @@ async fn swap_rejects_tampered_prepared_file() {
             fs::rename(path, &aside).unwrap();
             symlink(&aside, path).unwrap();
         }),
-        ("a second name", |path| {
+        ("hard-linked", |path| {
             fs::hard_link(path, path.with_extension("evil")).unwrap()
         }),
         ("gone", |path| fs::remove_file(path).unwrap()),

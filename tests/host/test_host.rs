@@ -1,5 +1,5 @@
 //! A test host in a temporary directory, with the reference node (the test database) installed and
-//! a supervisor to run it.
+//! a supervisor, the process that starts and restarts it.
 //!
 //! The supervisor and daemon processes are copies of this test binary, each running one ignored
 //! test. Dropping the host kills the supervisor and the database.
@@ -28,13 +28,14 @@ const SUPERVISOR_ENV: &str = "HOST_TEST_SUPERVISOR";
 const DAEMON_ENV: &str = "HOST_TEST_DAEMON";
 
 pub struct TestHost {
-    /// Declared first, so that it is unmounted after the processes are killed and before the
-    /// directory is removed.
+    /// A file system that the test has mounted, if any. Declared first, so that it is unmounted
+    /// after the processes are killed and before the directory is removed.
     pub mounted: Option<TmpfsMount>,
     pub root: tempfile::TempDir,
     /// The database's port, data directory and environment, with helpers to query it.
     pub node: NodeSetup,
     pub settings: Settings,
+    /// The daemon's client for the supervisor.
     pub manager: Arc<BuiltinManager>,
     digests: Arc<DigestCache>,
 }
@@ -86,13 +87,14 @@ impl TestHost {
 
     pub async fn running(&self) -> RunningProcess {
         let running = RunningProcess::find(&*self.manager, &self.digests).await;
-        running.unwrap().expect("the database runs")
+        running.unwrap().expect("the database is not running")
     }
 
     pub async fn status(&self) -> Status {
         self.manager.status().await.unwrap()
     }
 
+    /// Waits until the supervisor's status satisfies `predicate`, and returns its latest status.
     pub async fn wait_status(&self, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
         wait_until(NODE_TIMEOUT, what, async || {
             self.manager
@@ -124,7 +126,7 @@ impl TestHost {
             .stdout(std::process::Stdio::null())
             .kill_on_drop(true);
         let child = command.spawn().unwrap();
-        self.wait_status("the daemon's supervisor answers", |_| true)
+        self.wait_status("the supervisor that the daemon started responds", |_| true)
             .await;
         child
     }
@@ -155,7 +157,7 @@ impl TmpfsMount {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self(path.to_owned()));
         }
-        println!("skipped: needs root, and leave to mount");
+        println!("skipped: needs root and permission to mount");
         None
     }
 }
@@ -174,6 +176,7 @@ pub fn kill(pid: u32) {
     let _ = kill_process(pid, Signal::KILL);
 }
 
+/// Requests the supervisor's status over its socket, with blocking I/O.
 fn query_status(data_dir: &Path) -> Option<Status> {
     let mut stream = UnixStream::connect(data_dir.join("supervisor.sock")).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(5))).ok()?;
@@ -199,7 +202,8 @@ fn manager(settings: &Settings, port: u16) -> BuiltinManager {
 }
 
 /// Builds a process manager that runs `program`, a copy of this test binary, as the supervisor.
-/// `env` sets the variable and then execs it, so there is no intermediate process.
+/// `/usr/bin/env` sets `SUPERVISOR_ENV` and then execs `program`, so there is no intermediate
+/// process.
 pub fn manager_with_binary(program: &Path, settings: &Settings, port: u16) -> BuiltinManager {
     let path = settings_path(&settings.data_dir);
     let mut command: Vec<OsString> = vec![

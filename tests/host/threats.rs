@@ -1,5 +1,7 @@
 //! Tests that a host rejects attacks on releases that are signed with The Update Framework (TUF).
-//! The attacker controls the web server, a mirror or the Raft log.
+//! The attacker controls the web server, a mirror or the Raft log. A repository's root is the
+//! metadata file that lists its trusted keys, and the host's keyring stores the metadata that it
+//! has verified.
 //!
 //! Each attack has a control: the same setup without the tampering, which the host accepts. The
 //! last test checks that a failed attempt to add a release changes nothing.
@@ -27,6 +29,7 @@ use aegis_updates_host::trust::{Error, Keyring, VerifiedRepository};
 use semver::Version;
 use tempfile::TempDir;
 
+/// The validity period of the test metadata.
 pub const YEAR: Duration = Duration::from_secs(365 * 86_400);
 /// A wall time in milliseconds, long before the test metadata expires.
 pub const NOW: u64 = 1_000_000;
@@ -95,6 +98,7 @@ impl RepositoryFixture {
         self.sign(name, &manifest("1.0.0")).await;
     }
 
+    /// Returns the path of the named repository's release signing key.
     pub fn key(&self, name: &str) -> PathBuf {
         self.path(&format!("{name}.key"))
     }
@@ -119,6 +123,7 @@ impl RepositoryFixture {
         editor.add(&file, manifest, &[self.key(name)], YEAR).await
     }
 
+    /// Returns the builders whose certificates the host requires.
     pub fn builders(&self) -> Builders {
         self.keyring.builders().unwrap().unwrap()
     }
@@ -296,7 +301,7 @@ async fn freeze_attack_with_expired_metadata_is_rejected() {
     assert!(matches!(refused, Error::Expired { .. }), "{refused}");
     assert_eq!(refused.code(), "metadata_expired");
     assert!(refused.to_string().contains("release renew"), "{refused}");
-    // A host also checks expiry when it stages, using the replicated wall time.
+    // A host also checks expiry just before it downloads a release, using the cluster's wall time.
     let stored = fixture.stored_repository().await;
     let old = binary("1.0.0");
     let staged = fixture
@@ -310,6 +315,7 @@ async fn mix_and_match_attack_is_rejected() {
     let fixture = RepositoryFixture::new().await;
     fixture.sign("repository", &manifest("1.1.0")).await;
     assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
+    // Replace the newest targets metadata with an older file that is also validly signed.
     let metadata = fixture.path("repository/metadata");
     let names = fs::read_dir(&metadata).unwrap();
     let names = names.map(|entry| entry.unwrap().file_name().into_string().unwrap());
@@ -359,6 +365,7 @@ async fn wrong_product_platform_or_critical_field_is_rejected() {
     let platform = other("2.1.0", |manifest| {
         manifest.platform = "sparc-linux".to_owned()
     });
+    // `critical` lists the fields that a host must understand, and `needs` is unknown.
     let critical = other("2.2.0", |manifest| {
         manifest.critical = vec!["needs".to_owned()]
     });
@@ -411,6 +418,8 @@ async fn failed_add_leaves_repository_unchanged() {
         let added = editor.add(&file, &manifest, &keys, YEAR);
         added.await.unwrap_err()
     };
+    // Adding fails if the version is already signed with other content, or if the root key signs
+    // it.
     let replaced = add("1.0.0", "repository.key").await;
     assert!(replaced.contains("already signed"), "{replaced}");
     let unsigned = add("1.1.0", "repository.root").await;

@@ -1,4 +1,8 @@
-//! Lists the commands and arguments of the command line, including hidden ones and aliases.
+//! Describes the command-line interface for the backward-compatibility test, which compares it with
+//! the released one.
+//!
+//! The resulting `Manifest` maps each command and argument, including hidden ones and aliases, to
+//! its properties, such as `switch` or `default=5s`.
 
 use clap::{Arg, ArgAction, Command};
 
@@ -10,6 +14,8 @@ pub fn manifest(root: &Command) -> Manifest {
     manifest
 }
 
+/// Adds a command with its arguments and subcommands. `path` is the command as typed, such as
+/// `aegis-updates plan create`.
 fn add_command(manifest: &mut Manifest, path: &str, command: &Command) {
     manifest.item(path);
     for (index, argument) in command.get_positionals().enumerate() {
@@ -39,6 +45,7 @@ fn add_command(manifest: &mut Manifest, path: &str, command: &Command) {
     }
 }
 
+/// Adds an argument's properties under `key`.
 fn add_argument(manifest: &mut Manifest, key: &str, argument: &Arg) {
     if argument.is_global_set() {
         manifest.add(key, "global");

@@ -1,7 +1,10 @@
-//! Checks which of the recorded configuration settings the binary accepts.
+//! Describes the configuration format for the backward-compatibility test, by checking which of the
+//! recorded settings the binary accepts. The resulting `Manifest` maps each setting to its
+//! properties.
 //!
-//! Each key in `config.txt` is one or more TOML assignments, separated by `; `, that are added to a minimal file. The
-//! property `parses` means that the keys and values are known, and `valid` that the file also passes validation.
+//! Each key in `config.txt` is one or more TOML assignments, separated by `; `, that are added to a
+//! minimal file. The property `parses` means that the keys and values are known, and `valid` that
+//! the file also passes validation.
 
 use toml::{Table, Value};
 
@@ -36,6 +39,7 @@ pub fn probe(settings: &str) -> &'static [&'static str] {
     let mut show = command();
     let output = show.args(["config", "show", "--config"]).arg(file.path());
     let output = output.output().unwrap();
+    // `config show` prints the configuration if it parses, and succeeds only if it is also valid.
     match (output.stdout.is_empty(), output.status.success()) {
         (true, _) => &[],
         (false, false) => &["parses"],
@@ -43,6 +47,7 @@ pub fn probe(settings: &str) -> &'static [&'static str] {
     }
 }
 
+/// Merges `source` into `target` recursively. Values in `source` take precedence.
 fn merge(target: &mut Table, source: Table) {
     for (key, value) in source {
         match (target.get_mut(&key), value) {

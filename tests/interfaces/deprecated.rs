@@ -1,4 +1,5 @@
-//! Checks that deprecated flags, fields and settings still have their original meaning.
+//! Checks that deprecated flags, fields and settings still have their original meaning. The tests
+//! run the real binary as a single-node cluster (`Host`).
 
 use serde_json::{Value, json};
 
@@ -36,6 +37,8 @@ fn journal_list_after_pages_oldest_first() {
     assert!(hint.contains(&format!("--after {}", places[2])), "{hint}");
 }
 
+/// `drain_then` is the deprecated form of `in_flight`, which selects what a drain does about open
+/// requests.
 #[test]
 fn drain_then_sets_in_flight() {
     let host = started();
@@ -52,6 +55,7 @@ fn drain_then_sets_in_flight() {
         let deadlines = &created["plan"]["strategy"]["deadlines"];
         assert_eq!(deadlines["in_flight"], in_flight, "{created}");
     }
+    // An unknown value is rejected, as is a conflict between the two fields.
     assert_eq!(create(json!({ "drain_then": "wait" })).0, 400);
     assert_eq!(
         create(json!({ "drain_then": "fail", "in_flight": "abort" })).0,
@@ -62,6 +66,7 @@ fn drain_then_sets_in_flight() {
 #[test]
 fn deprecated_output_matches_its_replacement() {
     let host = started();
+    // The long observation period (`--soak`) keeps the plan active for the whole test.
     let release = host.release("1.1.0") + " --soak 1h";
     let id = host.json(&format!("plan create {release}"))["plan"]["id"].clone();
     assert_eq!(stdout(&host, "status -o name"), "db1\n");
@@ -76,12 +81,14 @@ fn deprecated_output_matches_its_replacement() {
     assert_eq!(host.json("explain")["plan"], id);
     host.wait_until("a wait has a start time", || {
         let explanation = host.json(&format!("plan explain {}", id.as_str().unwrap()));
+        // `since_ms` is measured on the cluster's run-time clock, `run_ms`.
         let now = host.json("cluster show")["run_ms"].as_u64().unwrap();
         elements(&explanation["waits"])
             .any(|wait| wait["since_ms"].as_u64().is_some_and(|since| since <= now))
     });
 }
 
+/// `red` is the deprecated name of `blocked`, the list of safety checks (gates) that block a plan.
 #[test]
 fn red_lists_the_blocking_checks() {
     let host = started();
@@ -103,6 +110,7 @@ fn red_lists_the_blocking_checks() {
     assert_eq!(error["details"]["red"], error["details"]["blocked"]);
 }
 
+/// Settings that were added later get defaults that are derived from the older settings.
 #[test]
 fn earlier_configuration_gets_working_defaults() {
     let host = Host::new("db1");

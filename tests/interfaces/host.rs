@@ -1,4 +1,6 @@
-//! Runs a single-node cluster with the real binary and a reference database, using only released interfaces.
+//! The harness for the backward-compatibility tests. It runs a single-node cluster with the real
+//! binary and a small test database. It uses only released interfaces, so it also works with older
+//! binaries.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -15,15 +17,19 @@ use tempfile::TempDir;
 
 use crate::config;
 
-/// Names a binary to observe instead of the one built with this test.
+/// The environment variable that names a binary to test instead of the one built with this test.
 pub const BINARY_VARIABLE: &str = "INTERFACES_BINARY";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
+/// A host in a temporary directory, with a reserved port for each listener.
 pub struct Host {
     directory: TempDir,
     pub api: Port,
+    /// Serves the HTTP health and readiness probes.
     pub probes: Port,
+    /// Serves HAProxy's agent checks.
     pub agent_check: Port,
+    /// Carries traffic between cluster members.
     members: Port,
     database: Port,
     daemon: Option<Child>,
@@ -68,6 +74,7 @@ impl Host {
         ]
         .map(Port::address);
         let (ip, port) = (self.database.ip, self.database.number);
+        // Configure notifications only if the binary under test supports them.
         let notify = if config::probe("notify.command = []").is_empty() {
             String::new()
         } else {
@@ -132,7 +139,7 @@ impl Host {
         std::fs::read_to_string(self.path(name)).unwrap_or_default()
     }
 
-    /// Splits `arguments` at spaces.
+    /// Builds a CLI command for this host. Splits `arguments` at spaces.
     pub fn command(&self, arguments: &str) -> Command {
         let mut command = command();
         command
@@ -217,7 +224,8 @@ pub fn documents(bytes: &[u8]) -> Vec<Value> {
     stream.map_while(Result::ok).collect()
 }
 
-/// Uses HTTP/1.0, so that the response is not chunked.
+/// Sends one HTTP request, and returns the status and the body. Uses HTTP/1.0, so that the response
+/// is not chunked.
 fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> (u16, String) {
     let length = body.len();
     let request = format!(

@@ -1,9 +1,10 @@
-//! Randomized fault-injection rounds.
+//! Randomized fault-injection tests of rolling updates, on real daemon and database processes.
 //!
 //! Each round updates three databases under traffic while one fault is injected. The round's number
-//! is the seed of its `Script`: the release, the fault and its timing. External observers record a
-//! trace of events. The trace is checked against the invariants both in memory and after it is read
-//! back from its file.
+//! is the seed of its `Script`, which selects the release, the fault, and the update step (drain,
+//! swap and so on) at which to inject it. External observers record a trace of events. The trace is
+//! checked against the safety invariants, and must give the same result after it is read back from
+//! its file.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, two dissimilar rounds run.
 
@@ -36,7 +37,7 @@ use self::runner::run_round;
 /// The default rounds: a partition while a good release rolls, and a killed daemon while a bad
 /// release fails.
 const DEFAULT_ROUNDS: [u64; 2] = [3, 286];
-/// A single cause can produce hundreds of violations.
+/// How many violations to print per round. A single cause can produce hundreds.
 const VIOLATIONS_SHOWN: usize = 5;
 /// The number of rounds that covers every pair of fault and step. A run this long must inject each
 /// fault at least `MIN_INJECTIONS` times. The minimum is low because a bad release may end the plan
@@ -56,17 +57,18 @@ async fn rounds() {
     let haproxy = Haproxy::is_installed();
     let mut tally = Tally::default();
     let started_at = Instant::now();
+    // The previous round's cluster, if it can be reused, and whether it ran behind HAProxy.
     let mut reusable: Option<(FaultCluster, bool)> = None;
     for seed in seeds {
         let mut script = Script::from_seed(seed);
         println!("{script}");
         if let Some(tool) = host_faults::missing_requirement(script.fault) {
-            println!("  left out: needs {tool}");
+            println!("  round not run: needs {tool}");
             *tally.faults.entry("left_out").or_default() += 1;
             continue;
         }
         if script.haproxy && !haproxy {
-            println!("  behind the tests' own balancer, HAProxy skipped: needs haproxy");
+            println!("  using the built-in test balancer, HAProxy skipped: needs haproxy");
             script.haproxy = false;
         }
         // Daemons that HAProxy has polled warn when it is gone, so a round without it needs a new
@@ -77,16 +79,18 @@ async fn rounds() {
                 None => FaultCluster::new(TIMINGS).await,
             };
         let found_violations = run_and_check_round(&mut test_cluster, &script, &mut tally).await;
-        // A database that ignores SIGTERM would block every later round.
+        // Reuse the cluster only if the round left it clean. A database that ignores SIGTERM would
+        // block every later round.
         let ignores_sigterm = script.release == ReleaseKind::IgnoreTerm;
-        // The plan skipped the node that rejoined as a new member, so it runs a different release.
+        // In an `OldId` round, a removed host rejoins as a new member. The plan skips it, so it
+        // runs a different release.
         let has_mixed_releases = script.fault == FaultKind::OldId;
         if found_violations.is_empty() && !ignores_sigterm && !has_mixed_releases {
             reusable = Some((test_cluster, script.haproxy));
         } else if !found_violations.is_empty() {
             let directory = test_cluster.cluster.keep_directory().display();
             println!(
-                "  kept: {directory}\n  again: ROUNDS=1 FROM={seed} cargo nextest run --test e2e rounds::rounds --no-capture"
+                "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={seed} cargo nextest run --test e2e rounds::rounds --no-capture"
             );
         }
         tally.violations.extend(found_violations);
@@ -101,7 +105,7 @@ async fn rounds() {
     );
 }
 
-/// Runs one round and returns its violations.
+/// Runs one round, adds it to `tally`, and returns its violations.
 async fn run_and_check_round(
     test_cluster: &mut FaultCluster,
     script: &Script,
@@ -114,7 +118,7 @@ async fn run_and_check_round(
     found_violations.extend(rules::violations(&result.trace));
     if check_trace_file(&path) != rules::violations(&result.trace) {
         found_violations.push(format!(
-            "{} is judged otherwise from its file",
+            "the trace read back from {} has different violations",
             path.display()
         ));
     }
@@ -129,6 +133,7 @@ async fn run_and_check_round(
     );
     let shown = found_violations.iter().take(VIOLATIONS_SHOWN);
     shown.for_each(|violation| println!("  {violation}"));
+    // Record what this round covered.
     tally.runs += 1;
     if result.injected {
         tally
@@ -178,11 +183,15 @@ pub fn env_number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap())
 }
 
+/// Statistics over all rounds of a run.
 #[derive(Default)]
 struct Tally {
     runs: usize,
     violations: Vec<String>,
+    /// The number of rounds per injected fault. `left_out` counts rounds that this machine cannot
+    /// run, and `not_reached` those in which no fault was injected.
     faults: BTreeMap<&'static str, usize>,
+    /// The number of occurrences of each release kind, optional feature and final plan status.
     covered: BTreeMap<String, usize>,
     /// The pairs of fault and step that were injected.
     pairs: BTreeSet<(&'static str, &'static str)>,
@@ -195,7 +204,7 @@ impl Tally {
         if self.runs < FULL_COVERAGE_ROUNDS {
             return Vec::new();
         }
-        println!("at least: every trouble {MIN_INJECTIONS} times");
+        println!("at least: every fault {MIN_INJECTIONS} times");
         let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
         let lacking = FAULT_KINDS.iter().filter(|fault| {
             host_faults::missing_requirement(**fault).is_none()
@@ -204,6 +213,7 @@ impl Tally {
         lacking.map(|fault| fault.name()).collect()
     }
 
+    /// Prints the summary line, in the format that `cargo xtask suites` parses.
     fn print(&self, seconds: u64) {
         let list = |counts: Vec<(String, usize)>| {
             let words = counts.iter().map(|(name, count)| format!("{name}={count}"));

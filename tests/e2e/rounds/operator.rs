@@ -1,5 +1,6 @@
-//! The operator's actions in a fault-injection round: publishing a release, starting its plan, and
-//! requesting the rollback.
+//! The operator's actions in a randomized fault-injection test (a round): publishing a release,
+//! starting the plan that updates the cluster to it, and requesting the rollback. `Script` holds
+//! the round's parameters.
 
 use std::fs;
 
@@ -31,7 +32,8 @@ pub fn trace_plan(plan: PlanId, release: &Release, script: &Script) -> Plan {
 /// Publishes the round's release at the origin (the test's web server), and damages the file there
 /// if the script says so. Returns the release and the plan's request body.
 pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, Value) {
-    // The plan number only grows, so no round is a downgrade of an earlier one.
+    // Derive the version from the newest plan's number, which only grows, so that no round is a
+    // downgrade of an earlier one.
     let newest_plans = test_cluster
         .cluster
         .api
@@ -49,6 +51,7 @@ pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, 
     let name = format!("database-{version}");
     let (release, url) = test_cluster.cluster.publish(&recipe, &name).await.unwrap();
     let path = test_cluster.cluster.origin.as_ref().unwrap().path(&name);
+    // Delete, truncate or corrupt the published file.
     match script.release {
         ReleaseKind::OriginMissing => fs::remove_file(&path).unwrap(),
         ReleaseKind::OriginShort => {
@@ -62,6 +65,7 @@ pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, 
         }
         _ => {}
     }
+    // Build the request, with deadlines that make expected failures happen quickly.
     let mut body = scenarios::plan_body(
         &test_cluster.cluster,
         &release,
@@ -84,7 +88,8 @@ pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, 
     (release, body)
 }
 
-/// Starts the plan, with approvals if the round has background activity.
+/// Starts the plan. Rounds with background activity also test approvals, so their plan is approved
+/// first.
 pub async fn execute(
     test_cluster: &FaultCluster,
     script: &Script,
@@ -107,17 +112,21 @@ pub async fn request_rollback(
     plan: PlanId,
 ) -> Result<PlanId, String> {
     let (mut tries, end) = (0, Instant::now() + WAIT_TIMEOUT);
-    wait_for(2 * WAIT_TIMEOUT, "the rollback is answered", async || {
-        tries += 1;
-        let key = format!("round-{}-{plan}-back-{tries}", script.seed);
-        match test_cluster.api().start_rollback(plan, &key).await {
-            Ok(rollback_plan) => Some(Ok(rollback_plan)),
-            // An irreversible release is past its point of no return, so this rejection is final.
-            Err(why) if why.0.ends_with("(past_no_return)") => {
-                Some(Err("past_no_return".to_owned()))
+    wait_for(
+        2 * WAIT_TIMEOUT,
+        "the rollback request is accepted or finally rejected",
+        async || {
+            tries += 1;
+            let key = format!("round-{}-{plan}-back-{tries}", script.seed);
+            match test_cluster.api().start_rollback(plan, &key).await {
+                Ok(rollback_plan) => Some(Ok(rollback_plan)),
+                // An irreversible release is past its point of no return, so this rejection is final.
+                Err(why) if why.0.ends_with("(past_no_return)") => {
+                    Some(Err("past_no_return".to_owned()))
+                }
+                Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
             }
-            Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
-        }
-    })
+        },
+    )
     .await
 }

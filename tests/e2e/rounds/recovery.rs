@@ -1,5 +1,5 @@
-//! Recovers the cluster after a fault-injection round by running the commands that `status`
-//! suggests, until the cluster is healthy.
+//! Restores a healthy cluster after a fault-injection test (a round), as an operator would: by
+//! running the commands that `aegis-updates status` suggests.
 
 use aegis_updates_api::summary::{Summary, Verdict};
 use aegis_updates_core::decision::wait_reasons::WaitKind;
@@ -22,22 +22,25 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
             let version = node.and_then(|node| node.version.clone());
             return version.ok_or_else(|| "no node reports its version".to_owned());
         }
+        // `summary.waits` lists what the cluster is waiting for. Take the first usable command from
+        // an entry that needs an operator.
         let operator_waits = summary.waits.iter();
         let mut operator_waits = operator_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
         let command = operator_waits.find_map(|wait| {
             let mut help = wait.help.iter();
-            // Skip suggestions that must run on a particular host, or that apply only if something
-            // is lost.
+            // `when` is the condition under which a suggestion applies. Skip those that must run on
+            // a particular host ("on n2"), or only if something is lost.
             let applicable =
                 help.find(|help| !help.when.starts_with("on ") && !help.when.contains("lost"));
             applicable.map(|help| help.command.clone())
         });
         let Some(command) = command.filter(|_| attempted.len() < COMMANDS_MAX) else {
             return Err(format!(
-                "no way out of {}: typed {attempted:#?}",
+                "failed to recover from {}; commands tried: {attempted:#?}",
                 summary.headline
             ));
         };
+        // Run the command on the first host. `skip(1)` drops the program name.
         let mut words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
         if words.first() == Some(&"roll") {
             words.extend(FAST_ROLL_FLAGS);
@@ -54,12 +57,13 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
         let ran = ran.map_err(|error| error.to_string())?;
         let stderr = String::from_utf8_lossy(&ran.stderr).into_owned();
         let last = stderr.lines().rev().take(2).collect::<Vec<_>>().join(" / ");
-        println!("  {}: typed {command}: {last}", summary.headline);
+        println!("  {}: ran {command}: {last}", summary.headline);
         attempted.push(format!("{command}: {last}"));
     }
 }
 
-/// Waits until no plan is running and nodes have had time to recover automatically.
+/// Waits until the cluster is healthy, or has needed attention for so long that it will not recover
+/// automatically.
 async fn wait_until_settled(test_cluster: &FaultCluster) -> Result<Summary, String> {
     let end = Instant::now() + SETTLE_TIMEOUT;
     let mut unhealthy_since: Option<Instant> = None;
@@ -81,7 +85,7 @@ async fn wait_until_settled(test_cluster: &FaultCluster) -> Result<Summary, Stri
             Err(_) => {}
         }
         if Instant::now() >= end {
-            return Err("the cluster does not come to rest".to_owned());
+            return Err("the cluster did not settle in time".to_owned());
         }
         sleep(std::time::Duration::from_millis(300)).await;
     }

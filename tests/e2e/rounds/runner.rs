@@ -1,6 +1,8 @@
-//! Runs one fault-injection round: starts traffic and a plan, injects the fault, waits for the plan
-//! to settle, optionally rolls back, and builds the trace (the record of all that was observed). It
-//! then recovers the cluster for the next round.
+//! Runs one round of the fault-injection test, on real daemon and database processes.
+//!
+//! A round starts traffic and an update plan, injects the fault that its `Script` selects, waits
+//! for the plan to settle (end or pause), optionally rolls back, and builds the trace (the record
+//! of all that was observed). It then recovers the cluster for the next round.
 
 use std::time::Duration;
 
@@ -33,7 +35,8 @@ use super::{membership, recovery, trace};
 /// A plan that has neither ended nor paused after this long is recorded as still running.
 pub const SETTLE_TIMEOUT: Duration = Duration::from_secs(150);
 const POLL_INTERVAL: Duration = Duration::from_millis(60);
-/// The interval of HAProxy's agent checks. Well within the rounds' `drain_grace`.
+/// How often HAProxy asks each daemon whether its database is ready. Much shorter than the time
+/// that a drain waits for the balancer (`drain_grace`).
 const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 
 /// The balancer, the load and the observers that run during a round.
@@ -45,13 +48,14 @@ pub struct Monitors {
     pub journal: Journal,
     /// The number of journal records that precede the round.
     pub first_record: usize,
+    /// The time at which the round started, on the test's clock.
     pub from_ms: u64,
 }
 
 /// The result of a round.
 pub struct RoundResult {
     pub trace: Trace,
-    /// The final status of each plan, in order.
+    /// The final status of the update plan, followed by that of the rollback if one was requested.
     pub statuses: Vec<String>,
     /// Failures that the round itself detected, apart from the trace rules.
     pub errors: Vec<String>,
@@ -81,6 +85,7 @@ pub async fn run_round_with<Inject>(
 where
     Inject: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
 {
+    // Start the traffic and the plan. An `Added` fault needs a fourth host that is ready to join.
     let before = test_cluster.cluster.installed.clone();
     if script.fault == FaultKind::Added {
         test_cluster.prepare_extra_host().await;
@@ -98,6 +103,7 @@ where
     );
     let mut events = vec![TraceEvent::Plan(trace_plan(plan, &release, script))];
     let mut errors = Vec::new();
+    // Inject the fault when the plan reaches the script's step.
     let target = wait_for_target(test_cluster, &mut monitors, script, plan).await;
     let injected = match target {
         Some(target) => {
@@ -111,6 +117,7 @@ where
         Some(Err(ref why)) => errors.push(why.clone()),
         None => {}
     }
+    // Wait for the plan's outcome, and roll back if the script asks for it.
     let settled = wait_until_settled(test_cluster, &mut monitors, plan).await;
     let mut statuses = vec![settled.status.clone()];
     events.push(TraceEvent::FinalState(settled));
@@ -131,6 +138,7 @@ where
             .await,
         );
     }
+    // Stop everything, build the trace and recover the cluster.
     if let Some(activity) = activity {
         events.extend(activity.finish(&test_cluster.cluster).await);
     }
@@ -167,7 +175,7 @@ async fn roll_back(
         error_code: refused,
     });
     let Ok(rollback) = rollback else {
-        return "back refused".to_owned();
+        return "rollback rejected".to_owned();
     };
     events.push(TraceEvent::Plan(Plan {
         // A database that ignores SIGTERM also blocks the rollback.
@@ -179,11 +187,12 @@ async fn roll_back(
     if settled.status == "Completed" {
         test_cluster.cluster.installed = before.clone();
     }
-    let status = format!("back {}", settled.status);
+    let status = format!("rollback {}", settled.status);
     events.push(TraceEvent::FinalState(settled));
     status
 }
 
+/// Removes the host that an `Added` fault joined to the cluster. Returns the error if that fails.
 async fn clean_up_extra_host(test_cluster: &mut FaultCluster) -> Option<String> {
     match test_cluster.extra_host.take() {
         // The fault's step was never reached, so the host never joined.
@@ -208,6 +217,7 @@ async fn run_suggested_commands(
 }
 
 impl Monitors {
+    /// Starts the monitors, and waits until all databases are in rotation and traffic is flowing.
     async fn start(test_cluster: &FaultCluster, script: &Script) -> Self {
         let cluster = &test_cluster.cluster;
         let clock = cluster.tools.clock;
@@ -231,7 +241,12 @@ impl Monitors {
             prefix: format!("round-{}", script.seed),
         };
         let load = Load::start(&plan, clock);
-        wait_until(WAIT_TIMEOUT, "the load runs", async || load.sent() > 50).await;
+        wait_until(
+            WAIT_TIMEOUT,
+            "the load generator is sending requests",
+            async || load.sent() > 50,
+        )
+        .await;
         let mut journal = Journal::new(cluster.api.clone());
         journal.fetch_new().await.unwrap();
         Self {
@@ -251,10 +266,11 @@ impl Monitors {
         let granted = facts
             .iter()
             .find(|fact| matches!(fact, Fact::Granted { node, .. } if node.as_str() == name));
-        granted.map(|fact| format!("{name} is in no plan: {fact:?}"))
+        granted.map(|fact| format!("{name} was granted an update but is in no plan: {fact:?}"))
     }
 
-    /// Returns the facts since the round started. After a failed read, the next call catches up.
+    /// Returns the journal's events (`Fact`) since the round started. After a failed read, the next
+    /// call catches up.
     async fn facts(&mut self) -> Vec<Fact> {
         let _ = self.journal.fetch_new().await;
         let records = self.journal.records[self.first_record..].iter();
@@ -262,6 +278,7 @@ impl Monitors {
     }
 }
 
+/// Starts HAProxy or the built-in test balancer in front of the databases.
 async fn front(test_cluster: &FaultCluster, script: &Script) -> Box<dyn LoadBalancer> {
     let cluster = &test_cluster.cluster;
     if script.haproxy {
@@ -284,6 +301,8 @@ async fn wait_for_target(
     let end = Instant::now() + SETTLE_TIMEOUT;
     let updating = loop {
         let facts = monitors.facts().await;
+        // The nodes that have reached the step, in order. A fault that corrupts the staged binary
+        // waits for the end of staging instead.
         let mut entered = facts.iter().filter_map(|fact| match fact {
             Fact::StepEntered { node, step, .. }
                 if script.fault != FaultKind::FlipStaged && *step == script.step =>
@@ -308,7 +327,7 @@ async fn wait_for_target(
     let known_leader = monitors.journal.leader().map(ToString::to_string);
     Some(match script.target {
         _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
-        // These are the faults that remove a member.
+        // The faults that remove a member are exactly those for which `keeps_backups` is false.
         _ if !script.fault.keeps_backups() => {
             membership::choose_node_to_remove(test_cluster, &updating, known_leader.as_deref())
         }

@@ -1,5 +1,6 @@
-//! Derives the parameters of a fault-injection round from its number: the release, the fault, its
-//! step and target, and whether the update is rolled back afterwards.
+//! Derives the parameters of one randomized fault-injection test (a round) from its seed: the
+//! release to update to, the fault, the update step and the host at which to inject it, and whether
+//! the update is rolled back afterwards.
 
 use std::fmt;
 
@@ -14,6 +15,7 @@ impl Random {
         Self(seed)
     }
 
+    /// Returns the next random number in `0..bound`.
     pub const fn below(&mut self, bound: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -31,14 +33,17 @@ pub enum ReleaseKind {
     SlowHealth,
     CrashAtStart,
     HangAtStart,
+    /// Exits shortly after it starts serving.
     DiesSoon,
     WrongVersion,
     NeverHealthy,
+    /// Alternates between healthy and unhealthy.
     Flapping,
     /// Runs normally but ignores SIGTERM, which affects the rollback.
     IgnoreTerm,
     /// The origin serves a truncated file.
     OriginShort,
+    /// The origin does not have the file.
     OriginMissing,
     /// The origin serves a file with one flipped bit.
     OriginOther,
@@ -107,6 +112,7 @@ pub struct Script {
     pub seed: u64,
     pub release: ReleaseKind,
     pub fault: FaultKind,
+    /// The step of a node's update, such as draining, at which the fault is injected.
     pub step: Step,
     /// How many nodes pass the step before the fault is injected.
     pub nodes_before_fault: u64,
@@ -116,8 +122,8 @@ pub struct Script {
     /// Whether clients connect through HAProxy, if it is installed. Never set in the rounds that CI
     /// runs.
     pub haproxy: bool,
-    /// Whether the plan needs two approvals, and runs alongside state snapshots and cache
-    /// invalidations.
+    /// Whether the plan needs two approvals, and runs while other requests take snapshots of the
+    /// cluster state and invalidate cached values.
     pub with_background_activity: bool,
     /// Whether the release has a point of no return, so that its rollback must be rejected.
     pub irreversible: bool,
@@ -168,6 +174,7 @@ impl Script {
         let fault_count = FAULT_KINDS.len() as u64;
         let steps = Step::UPDATE_STEPS.len() as u64;
         let fault = FAULT_KINDS[(seed % fault_count) as usize];
+        // The offset only shifts which step each seed gets.
         let step = Step::UPDATE_STEPS[((4 + seed) % steps) as usize];
         let mut random = Random::new(seed);
         let release = if random.below(100) < 55 {
@@ -187,7 +194,8 @@ impl Script {
         };
         let roll_back = random.below(100) < 70;
         let roll_back = (release == ReleaseKind::IgnoreTerm || roll_back) && fault.keeps_backups();
-        // A state snapshot's write fence would reject the creation of the join token.
+        // These faults create a join token, which the cluster rejects while a background state
+        // snapshot blocks writes.
         let joins = matches!(
             fault,
             FaultKind::Added | FaultKind::OldId | FaultKind::Removed
@@ -201,6 +209,7 @@ impl Script {
             nodes_before_fault,
             target,
             roll_back,
+            // The coprime moduli 5, 4 and 7 make these three options vary independently.
             haproxy: seed % 5 == 4,
             with_background_activity: seed % 4 == 3 && !joins,
             irreversible: seed % 7 == 5 && roll_back && should_complete && !joins,
@@ -296,7 +305,7 @@ impl fmt::Display for Script {
             self.step,
             self.nodes_before_fault + 1,
             if self.with_background_activity {
-                ", maintained"
+                ", with background activity"
             } else {
                 ""
             },
@@ -305,7 +314,7 @@ impl fmt::Display for Script {
             } else {
                 ""
             },
-            if self.roll_back { ", then back" } else { "" },
+            if self.roll_back { ", then rollback" } else { "" },
             if self.haproxy { ", behind HAProxy" } else { "" }
         )
     }

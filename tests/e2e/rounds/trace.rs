@@ -1,5 +1,6 @@
-//! Collects the observations of a fault-injection round into its trace, which is then checked
-//! against the invariants.
+//! Builds the trace of one fault-injection test (a round): a single record of client requests,
+//! journal events, database processes and installed binaries. The caller checks it against the
+//! safety invariants.
 
 use aegis_updates_testbed::read_back::read_back;
 use aegis_updates_testbed::releases::Release;
@@ -10,16 +11,23 @@ use aegis_updates_testbed::trace::{FORMAT, Header, Trace, TraceEvent, Traffic};
 use super::fault_cluster::{FaultCluster, TIMINGS};
 use super::runner::{Monitors, SETTLE_TIMEOUT};
 
-/// Stops the monitors, reads back the acknowledged writes, and builds the trace.
+/// Stops the monitors, reads back the acknowledged writes, and builds the trace. `initial_release`
+/// is the release that was installed when the round started.
 pub async fn build_trace(
     test_cluster: &FaultCluster,
     monitors: Monitors,
     events: Vec<TraceEvent>,
     installed: &Release,
 ) -> Trace {
+    // Let the traffic continue briefly, so that the trace also covers the cluster's final state.
     let sent = monitors.load.sent();
     let more = async || monitors.load.sent() > sent + 50;
-    wait_until(WAIT_TIMEOUT, "the load went on", more).await;
+    wait_until(
+        WAIT_TIMEOUT,
+        "the load generator has sent 50 more requests",
+        more,
+    )
+    .await;
     let log = monitors.load.finish().await;
     drop(monitors.front);
     let read_result = read_back(&log.acknowledged, &test_cluster.cluster.databases()).await;

@@ -1,8 +1,9 @@
-//! Kills or freezes the leader, or the follower that proposed a state snapshot, at each step of the
-//! snapshot. The write fence, which rejects writes while the members compute their state digests,
-//! must always be lifted again.
+//! Tests that a state snapshot survives the loss of a member, on three real daemons. In a state
+//! snapshot, the members compare digests of their state while a write fence rejects writes.
 //!
-//! The links are delayed until the crash, so that each step lasts long enough to be observed.
+//! The test kills or freezes the leader, or the follower that proposed the snapshot, at each step.
+//! The snapshot must still commit, and the fence must be lifted. The network links are delayed
+//! until the crash, so that each step lasts long enough to be observed.
 
 use std::time::Duration;
 
@@ -31,9 +32,11 @@ const DELAY: Duration = Duration::from_millis(25);
 const HEARTBEAT: Millis = Millis(250);
 /// Delay between two writes to one member.
 const WRITE_INTERVAL: Duration = Duration::from_millis(60);
-/// A step may pass between two polls, in which case the test takes another snapshot.
+/// The maximum number of snapshots per test case. A step may pass between two polls, in which case
+/// the test takes another snapshot.
 const TRIES_MAX: usize = 20;
 
+/// The steps of a snapshot at which a member is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     /// The snapshot is in the log, and waits for the database backups.
@@ -45,6 +48,7 @@ enum Step {
     Committed,
 }
 
+/// The member that is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Victim {
     Leader,
@@ -63,7 +67,7 @@ impl Step {
     }
 }
 
-/// Returns the newest snapshot in this member's local state.
+/// Returns the newest snapshot in the local state of the member that `api` calls.
 async fn newest_at(api: &Api) -> Option<Snapshot> {
     let path = "/snapshots?consistency=local";
     let response = api.request(&api.members[0], "GET", path, None, None).await;
@@ -75,6 +79,7 @@ struct Fixture {
     test_cluster: FaultCluster,
     /// One client for each member.
     readers: [Api; 3],
+    /// One `Fence` event for each snapshot taken so far.
     fences: Vec<TraceEvent>,
 }
 
@@ -82,6 +87,8 @@ impl Fixture {
     /// Takes one snapshot, and stops the victim as soon as it shows `step`. Returns `false` if the
     /// step was missed.
     async fn interrupt_snapshot(&mut self, victim: Victim, mode: StopMode, step: Step) -> bool {
+        // Assign the roles: the leader, the follower that proposes, and a third member that stays
+        // up.
         let leader_index = leader(&self.test_cluster).await;
         let leader_index = NAMES.iter().position(|name| *name == leader_index).unwrap();
         let (proposer, third) = ((leader_index + 1) % 3, (leader_index + 2) % 3);
@@ -95,13 +102,16 @@ impl Fixture {
             .map(|host| api.members[host].clone())
             .into();
         self.test_cluster.links.delay(DELAY);
-        // If its member goes down, the client retries at the next one with the same idempotency
-        // key.
+        // Propose the snapshot. If the proposer goes down, the client retries at the third member
+        // with the same idempotency key.
         let proposal = tokio::spawn(async move {
+            // Request database backups only if the test must observe `Proposed`, which waits for
+            // them.
             let body = json!({ "databases": step == Step::Proposed });
             api.post("/snapshots", &body, &id.to_string(), WAIT_TIMEOUT)
                 .await
         });
+        // Stop the victim if it shows the step. If the step was missed, `victims` is empty.
         let seen = wait_for(WAIT_TIMEOUT, "the step is reached", async || {
             let newest = newest_at(&self.readers[victim_index]).await;
             let seen = Step::from_snapshot(&newest.filter(|newest| newest.id == id)?);
@@ -113,6 +123,8 @@ impl Fixture {
         stop_daemons(&mut self.test_cluster.cluster, &names, mode).await;
         self.test_cluster.links.heal();
         self.assert_progress_without_victim(third, step).await;
+        // Once the victim is back, it must also see the snapshot committed, with no diverged
+        // member.
         resume_daemons(&mut self.test_cluster.cluster, &names, mode).await;
         self.test_cluster.refresh_pids();
         let response = proposal.await.unwrap().unwrap();
@@ -150,6 +162,7 @@ impl Fixture {
     }
 }
 
+/// Sends writes to one member until cancelled, and returns a record of each response.
 async fn write_until_stopped(api: Api, host: usize, stop: CancellationToken) -> Vec<TraceEvent> {
     let (mut events, mut number) = (Vec::new(), 0);
     while !stop.is_cancelled() {
@@ -168,6 +181,7 @@ async fn fence_is_lifted_after_crash_at_any_step() {
     };
     let test_cluster = FaultCluster::new(timings).await;
     stage::observe(&test_cluster.cluster).await;
+    // Write to every member throughout the test.
     let stop = CancellationToken::new();
     let writers = clients(&test_cluster.cluster, "writer")
         .await
@@ -194,7 +208,7 @@ async fn fence_is_lifted_after_crash_at_any_step() {
                     tries += 1;
                     assert!(tries <= TRIES_MAX, "{victim:?} never showed {step:?}");
                 }
-                println!("{victim:?} {mode:?} at {step:?}, in try {tries}");
+                println!("{victim:?} {mode:?} at {step:?}, on attempt {tries}");
             }
         }
     }

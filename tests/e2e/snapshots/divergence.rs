@@ -1,6 +1,9 @@
-//! Tests state snapshots, in which the members compare digests of their state while a write fence
-//! rejects writes with HTTP 423. If one member's state has diverged, it is reported. With two there
-//! is no majority, so the fence stays up until it times out.
+//! Tests that state snapshots detect a corrupted member, on three real daemons. In a state
+//! snapshot, the members compare digests of their state while a write fence rejects writes with
+//! HTTP 423.
+//!
+//! If one member's state has diverged, the snapshot commits and `status` names that member. If two
+//! have diverged, no digest has a majority, so the fence stays up until it times out.
 
 use std::time::Duration;
 
@@ -18,15 +21,18 @@ use tokio::time::sleep;
 
 use super::{check_fences, clients, fence_event, propose, wait_for_end, write};
 
-/// Each member receives `BATCHES` times `AT_ONCE` writes, which is exactly one token's burst limit.
+/// Each member receives `BATCH_COUNT` batches of `BATCH_SIZE` concurrent writes. The total equals
+/// the burst that the rate limiter allows one API token.
 const BATCHES: usize = 10;
 const AT_ONCE: usize = 10;
 /// Delay between writes while waiting for the fence to be lifted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Flips a bit in a member's stored state. As with a memory error before the write, the store's
-/// checksums stay valid.
+/// Corrupts a member's stored state: flips the bits of `mask` in the node name `n2`, in the row of
+/// the scope (node group) `shop`. As with a memory error before the write, the store's checksums
+/// stay valid.
 async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
+    // The read ensures that this member has applied the scope before it stops.
     run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
     let host = cluster.host_mut(name).unwrap();
     host.stop().await.unwrap();
@@ -44,7 +50,8 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
     run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
 }
 
-/// Sends a hundred writes that must all be fenced, then keeps writing until one is acknowledged.
+/// Sends a hundred writes that the fence must all reject, then keeps writing until one succeeds
+/// (HTTP 201).
 async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
     let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
     let mut events = Vec::new();
@@ -64,7 +71,7 @@ async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
     })
     .await;
     let fenced = events.iter().filter(|event| has_status(event, 423)).count();
-    println!("n{}: {fenced} writes were answered 423", host + 1);
+    println!("n{}: {fenced} writes were rejected with 423", host + 1);
     events
 }
 
@@ -72,22 +79,28 @@ async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
 async fn divergence_is_reported_and_write_fence_times_out() {
     let mut cluster = stage::cluster().await;
     let writers = clients(&cluster, "writer").await;
+    // Store a row and corrupt it on n3 only. n1 and n2 still form a majority.
     run_cli_ok(&cluster, "n3", &["scope", "set", "shop", "--nodes", "n2"]).await;
     flip_state_bit(&mut cluster, "n3", 0b001).await;
     let first = propose(&cluster.api, "first").await;
     let first = wait_for_end(&cluster.api, first.id).await;
     assert_eq!(first.status, SnapshotStatus::Committed);
-    wait_until(WAIT_TIMEOUT, "status names it", async || {
-        let stdout = String::from_utf8(run_cli(&cluster, "n1", &["status"]).await.stdout).unwrap();
-        let first = stdout.lines().next().unwrap_or_default();
-        ["ATTENTION", "n3", "has diverged"]
-            .iter()
-            .all(|word| first.contains(word))
-    })
+    wait_until(
+        WAIT_TIMEOUT,
+        "`status` reports that n3 has diverged",
+        async || {
+            let stdout =
+                String::from_utf8(run_cli(&cluster, "n1", &["status"]).await.stdout).unwrap();
+            let first = stdout.lines().next().unwrap_or_default();
+            ["ATTENTION", "n3", "has diverged"]
+                .iter()
+                .all(|word| first.contains(word))
+        },
+    )
     .await;
 
-    // No two members agree now, so the next snapshot can end only by timing out, although all are
-    // reachable.
+    // Corrupt n2 differently. No two members agree now, so the next snapshot can end only by timing
+    // out, although all are reachable.
     flip_state_bit(&mut cluster, "n2", 0b100).await;
     let second = propose(&cluster.api, "second").await;
     let each = writers.iter().zip(0..);
@@ -96,5 +109,6 @@ async fn divergence_is_reported_and_write_fence_times_out() {
     events.extend([fence_event(&first), fence_event(&second)]);
     let second = wait_for_end(&cluster.api, second.id).await;
     assert_eq!(second.status, SnapshotStatus::Aborted);
+    // The fence stayed up for its whole timeout.
     assert!(check_fences(&cluster, events).await >= FENCE_MAX.0);
 }

@@ -1,9 +1,9 @@
-//! Tests state snapshots on real daemons under writes. In a state snapshot, the members compare
-//! digests of their state at one log index.
+//! Tests state snapshots on three real daemons under writes, and holds the helpers that the tests
+//! share. In a state snapshot, the members compare digests of their state at one log index.
 //!
-//! While they compute the digests, a write fence rejects changes to the operator-managed state with
-//! HTTP 423. The tests record every write and check invariant I19: no fenced write takes effect,
-//! and the fence is lifted in time.
+//! While they compute the digests, a write fence rejects configuration changes, such as creating an
+//! API token, with HTTP 423. The tests record every write and check that no rejected write takes
+//! effect, and that the fence is lifted within `FENCE_MAX`.
 
 mod crashes;
 mod divergence;
@@ -31,12 +31,14 @@ async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
     }
 }
 
+/// Creates one administrator client for each member.
 async fn clients(cluster: &Cluster, name: &str) -> [Api; 3] {
     let of = |host| client_of(cluster, host, name);
     [of(0).await, of(1).await, of(2).await]
 }
 
-/// Sends one write that is subject to the fence. Returns `None` if there was no response.
+/// Sends one write that is subject to the fence: it creates an API token with the ID `token_id`.
+/// Returns `None` if there was no response.
 pub async fn write(api: &Api, member: &str, token: String) -> Option<TraceEvent> {
     let body = json!({ "role": "viewer", "id": token });
     let response = api
@@ -48,12 +50,14 @@ pub async fn write(api: &Api, member: &str, token: String) -> Option<TraceEvent>
     Some(TraceEvent::TokenRequested { token, status })
 }
 
+/// Starts a state snapshot.
 async fn propose(api: &Api, key: &str) -> Snapshot {
     let response = api.post("/snapshots", &json!({}), key, WAIT_TIMEOUT).await;
     let proposed: StateSnapshotResponse = api::parse(response.unwrap()).unwrap();
     proposed.snapshot
 }
 
+/// Waits until the snapshot is committed or aborted.
 async fn wait_for_end(api: &Api, id: SnapshotId) -> Snapshot {
     wait_for(WAIT_TIMEOUT, "the snapshot has ended", async || {
         let all: Snapshots = api::parse(api.get("/snapshots", WAIT_TIMEOUT).await.ok()?).unwrap();
@@ -63,6 +67,7 @@ async fn wait_for_end(api: &Api, id: SnapshotId) -> Snapshot {
     .await
 }
 
+/// Returns the trace event that records the log index of the snapshot's fence.
 fn fence_event(of: &Snapshot) -> TraceEvent {
     TraceEvent::Fence {
         snapshot: of.id,
@@ -89,8 +94,7 @@ async fn check_fences(cluster: &Cluster, events: Vec<TraceEvent>) -> u64 {
     };
     let longest = write_fence::longest_fence_ms(&trace);
     println!(
-        "{} writes were acknowledged and {} fenced; the longest fence was up for {longest} ms of the \
-         cluster's time, and one is due to come down after {FENCE_MAX}",
+        "{} writes were acknowledged and {} fenced; the longest fence lasted {longest} ms of cluster time, with a timeout of {FENCE_MAX}",
         count_status(201),
         count_status(423),
     );

@@ -1,3 +1,5 @@
+//! Detects state divergence in a cluster that mixes two builds of aegis-updates.
+//!
 //! Polls every member for its build, its applied log index and the digest of its state. Members at
 //! the same index must report the same digest, whichever build they run.
 
@@ -12,8 +14,9 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+/// The endpoint that reports the responding member's own state digest.
 pub const STATE_PATH: &str = "/cluster?consistency=local&digest=true";
-/// A principal is limited to 50 requests per second on each member.
+/// Stays below the rate limit of 50 requests per second for each client and member.
 const POLL_INTERVAL: Duration = Duration::from_millis(120);
 
 /// A background task that polls all members concurrently.
@@ -27,7 +30,7 @@ pub struct DigestSample {
     index: u64,
     digest: String,
     member: String,
-    /// The newest cluster version that the build supports.
+    /// The newest cluster version that the member supports, which identifies its build.
     build: u64,
 }
 
@@ -78,6 +81,7 @@ fn parse_sample(body: &Value) -> Option<DigestSample> {
     })
 }
 
+/// Groups the samples by log index, and compares the digests within each group.
 pub fn compare(sampled: Vec<DigestSample>) -> Comparison {
     let mut by_index: BTreeMap<u64, BTreeSet<DigestSample>> = BTreeMap::new();
     for sample in sampled {
@@ -108,7 +112,7 @@ impl fmt::Display for Comparison {
         } = self;
         write!(
             f,
-            "indexes={indexes} across-builds={across_builds} apart={}",
+            "indexes={indexes} across-builds={across_builds} mismatches={}",
             mismatches.len()
         )
     }

@@ -1,5 +1,6 @@
-//! A cluster whose daemons can be replaced by another build while plans run. A failed assertion
-//! prints every member's state and log.
+//! A test cluster of real daemons, each of which can be switched between the released and the
+//! current build of aegis-updates while a plan updates the databases. A failed assertion prints
+//! every member's state and log.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -35,7 +36,9 @@ pub struct MixedCluster {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
+    /// The newest released version.
     Released,
+    /// The build under test.
     Current,
 }
 
@@ -79,7 +82,8 @@ impl MixedCluster {
     pub async fn replace_daemon(&mut self, name: &str, build: Build) {
         let ended = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
         let ended = format!("{ended}");
-        self.ensure(ended == "exit status: 0", &format!("{name} ended: {ended}"))
+        // The daemon must exit cleanly.
+        self.ensure(ended == "exit status: 0", &format!("{name} stopped with {ended}"))
             .await;
         self.start(name, build).await;
         self.replaced_daemons += 1;
@@ -100,14 +104,14 @@ impl MixedCluster {
             Build::Current => 2,
         };
         let member = self.address(name);
-        let what = format!("{name} is a member again, as {build:?}");
+        let what = format!("{name} has rejoined with the {build:?} build");
         self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
             let local = mixed.request(&member, "GET", STATE_PATH, None).await?;
             let members = mixed
                 .request(&member, "GET", "/cluster/members", None)
                 .await?;
             // Until the leader hears from the new daemon, it reports what the previous one
-            // supported.
+            // supported. In `local`, the field `asked` describes the responding member.
             let mut members = members.body["members"].as_array()?.iter();
             let leader_knows =
                 members.any(|entry| entry["node"] == name && entry["supports"]["newest"] == newest);
@@ -135,7 +139,7 @@ impl MixedCluster {
     /// Repeats a POST to one member until the response is not a 503.
     pub async fn post_until_available(&self, name: &str, path: &str, body: &Value) -> ApiResponse {
         let member = self.address(name);
-        let what = format!("POST {path} at {name} is answered");
+        let what = format!("POST {path} at {name} returns a status other than 503");
         self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
             let response = mixed.request(&member, "POST", path, Some(body)).await?;
             (response.status.as_u16() != 503).then_some(response)
@@ -143,7 +147,8 @@ impl MixedCluster {
         .await
     }
 
-    /// Starts a plan for these nodes, and waits until one of them is being updated.
+    /// Starts a plan for these nodes, and waits until one of them is being updated. Returns the
+    /// plan's ID.
     pub async fn begin_plan(&mut self, version: &str, nodes: &[&str]) -> String {
         let published = self
             .cluster
@@ -163,6 +168,7 @@ impl MixedCluster {
             let response = mixed
                 .request(member, "POST", "/execute", Some(&execute))
                 .await?;
+            // An earlier attempt may have started the plan although its response was lost.
             let live =
                 response.body["code"] == "wrong_status" || response.body["code"] == "plan_live";
             (response.status.is_success() || live).then_some(())
@@ -195,7 +201,7 @@ impl MixedCluster {
             .await;
     }
 
-    /// Polls `question` until it returns a value. Panics with diagnostics on a timeout.
+    /// Polls `condition` until it returns a value. Panics with diagnostics on a timeout.
     pub async fn poll_until<T>(
         &self,
         timeout: Duration,
@@ -218,7 +224,7 @@ impl MixedCluster {
         }
     }
 
-    /// Panics with diagnostics unless `holds` is true.
+    /// Panics with `message` and diagnostics unless `condition` is true.
     pub async fn ensure(&self, holds: bool, what: &str) {
         if !holds {
             panic!("{what}\n{}", self.diagnostics().await);

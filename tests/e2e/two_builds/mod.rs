@@ -1,7 +1,8 @@
-//! Tests the newest released build of aegis-updates and this build in one cluster. Daemons are
-//! upgraded and downgraded host by host during rolls (rolling updates of the database). `cluster
-//! finalize` raises the cluster version from 1 to 2, after which the released build must refuse to
-//! start.
+//! Tests the newest released build of aegis-updates and this build in one cluster of real daemons.
+//!
+//! Daemons are upgraded and downgraded host by host during rolls (rolling updates of the database).
+//! `cluster finalize` then raises the cluster version, which selects the data formats in use, from
+//! 1 to 2. After that, the released build must refuse to start.
 //!
 //! `cargo xtask upgrade` builds the release and runs this test.
 
@@ -43,13 +44,14 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     let pids = DatabasePids::watch(&mixed.cluster);
     let poller = DigestPoller::start(mixed.cluster.api.clone());
 
+    // Replacing a daemon must not restart its database.
     upgrade_in_mid_roll(&mut mixed).await;
     downgrade_in_mid_roll(&mut mixed).await;
     let after_rolls = pids.seen();
     println!("database PIDs after two rolls and six daemon swaps: {after_rolls:?}");
     assert!(
         after_rolls.iter().all(|pids| pids.len() == 3),
-        "each database starts once at first, and once per roll"
+        "each database must start exactly three times: initially and once per roll"
     );
     finalize(&mut mixed).await;
     check_old_daemon_refuses_to_start(&mut mixed).await;
@@ -58,9 +60,11 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
         pids.seen()
     );
     assert_eq!(pids.seen(), after_rolls);
+    // The finalized cluster can still update a node.
     let plan = mixed.begin_plan("1.3.0", &["n1"]).await;
     mixed.wait_for_completion(&plan).await;
 
+    // Members at the same log index must have had the same state throughout.
     let compared = poller.finish().await;
     let Comparison {
         indexes,
@@ -73,13 +77,14 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
          refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
         compared.mismatches.len()
     );
-    let what = format!("states apart: {:#?}", compared.mismatches);
+    let what = format!("state digests differ: {:#?}", compared.mismatches);
     mixed.ensure(compared.mismatches.is_empty(), &what).await;
-    let what = format!("too little was compared: {compared}");
+    let what = format!("too few states were compared: {compared}");
     mixed.ensure(indexes >= 10 && across >= 2, &what).await;
 }
 
-/// The cluster cannot be finalized until the last daemon is upgraded.
+/// Upgrades every daemon during a roll. The cluster cannot be finalized until the last one is
+/// upgraded.
 async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.1.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
@@ -93,6 +98,7 @@ async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
     wait_for_version(mixed, 1).await;
 }
 
+/// Downgrades every daemon during a roll, which is allowed until the cluster is finalized.
 async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.2.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
@@ -104,6 +110,7 @@ async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
     wait_for_version(mixed, 1).await;
 }
 
+/// Upgrades every daemon and finalizes the cluster at version 2.
 async fn finalize(mixed: &mut MixedCluster) {
     for name in NAMES {
         mixed.replace_daemon(name, Build::Current).await;
@@ -125,25 +132,34 @@ async fn finalize(mixed: &mut MixedCluster) {
         .ensure(raised["version"] == 2, &format!("raised: {raised}"))
         .await;
     wait_for_version(mixed, 2).await;
+    // Finalizing again is a no-op, and lowering the version is rejected.
     let repeated = mixed
         .post_until_available("n2", "/cluster/finalize", &json!({ "version": 2 }))
         .await;
     let unchanged = repeated.status == 200 && repeated.body["changed"] == false;
     mixed
-        .ensure(unchanged, &format!("again: {repeated:?}"))
+        .ensure(
+            unchanged,
+            &format!("finalizing again must be a no-op: {repeated:?}"),
+        )
         .await;
     let lower = mixed
         .post_until_available("n3", "/cluster/finalize", &json!({ "version": 1 }))
         .await;
     let unchanged_version = lower.status == 409 && lower.body["code"] == "cluster_version";
     mixed
-        .ensure(unchanged_version, &format!("lower: {lower:?}"))
+        .ensure(
+            unchanged_version,
+            &format!("lowering the version must be rejected: {lower:?}"),
+        )
         .await;
 }
 
-/// Checks that the released build rejects the ownership marker, a file beside the database binary,
-/// with exit code 78 (configuration). If an operator removes the marker, as the message suggests,
-/// the build rejects the store with exit code 70 (storage).
+/// Checks that the released build cannot start after finalization.
+///
+/// It first rejects the newer ownership marker, the file beside the database binary that names the
+/// managing cluster, with exit code 78 (configuration). If an operator removes the marker, as the
+/// message suggests, the build rejects the store with exit code 70 (storage).
 async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
     let host = mixed.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
@@ -168,7 +184,7 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
 /// machine it may end before the later daemon swaps.
 async fn plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) {
     let status = mixed.status(plan).await.unwrap_or_default();
-    println!("{plan} is {status} while a daemon is exchanged");
+    println!("{plan} is {status} while a daemon is replaced");
     let plan_in_progress = status == "InProgress";
     mixed
         .ensure(
@@ -178,7 +194,7 @@ async fn plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) 
         .await;
 }
 
-/// Asserts that every member rejects `finalize`, and names the `old` members as the reason.
+/// Asserts that every member rejects `finalize`, and names `old_members` as the reason.
 async fn assert_finalize_rejected(mixed: &MixedCluster, old: &[&str]) {
     for name in NAMES {
         let response = mixed
@@ -192,7 +208,7 @@ async fn assert_finalize_rejected(mixed: &MixedCluster, old: &[&str]) {
         let as_expected = response.status == 409
             && response.body["code"] == "version_unsupported"
             && old.iter().all(named);
-        let what = format!("finalize at {name}, {old:?} being old: {response:?}");
+        let what = format!("finalize at {name} must be rejected because of {old:?}: {response:?}");
         mixed.ensure(as_expected, &what).await;
     }
 }

@@ -1,4 +1,5 @@
-//! Records every database process of a cluster.
+//! Records the PID of every database process in a test cluster, so that a test can check that
+//! replacing a daemon does not restart its database.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -9,6 +10,7 @@ use aegis_updates_testbed::process::Scanner;
 use tokio::time::{Instant, sleep};
 use tokio_util::task::AbortOnDropHandle;
 
+/// A background task that scans for database processes until it is dropped.
 pub struct DatabasePids {
     seen: Arc<Mutex<Vec<BTreeSet<u32>>>>,
     _task: AbortOnDropHandle<()>,

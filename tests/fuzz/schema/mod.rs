@@ -1,5 +1,6 @@
-//! Runs schemathesis, an API fuzzer, against a live member. It generates valid and invalid requests
-//! from the OpenAPI document, and checks each response against that document.
+//! Runs schemathesis, an API fuzzer, against an in-process cluster of one member (`Rig`). It
+//! generates valid and invalid requests from the OpenAPI document, and checks each response against
+//! that document.
 //!
 //! In addition, `monitor` compares the member's state before and after each request. No response
 //! may be a server error, and a rejected request must change nothing.
@@ -74,6 +75,8 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
         );
         return None;
     };
+    // Create a token and a plan, so that requests have existing objects to refer to. `ME` is the
+    // local member.
     let rig = Rig::with_nodes(1).await;
     rig.must_apply(
         ME,
@@ -86,6 +89,7 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
     };
     rig.create_plan(spec(None, strategy)).await;
     let monitor = Arc::new(Monitor::new(rig));
+    // Serve the API and run the fuzzer against it.
     let stop = CancellationToken::new();
     let address = serve(&monitor, &stop).await;
     let fuzzing = fuzz(
@@ -130,16 +134,22 @@ async fn serve(monitor: &Arc<Monitor>, stop: &CancellationToken) -> String {
     );
     let monitored_router =
         router(&api).layer(from_fn_with_state(monitor.clone(), monitor::check_request));
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("failed to bind a port");
+    let address = listener
+        .local_addr()
+        .expect("the listener has no address")
+        .to_string();
     tokio::spawn(serve_tcp(listener, None, monitored_router, stop.clone()));
     address
 }
 
+/// Runs schemathesis to completion, with the Python hooks in this directory.
 async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, examples: u64) -> Output {
     let hooks_dir = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fuzz/schema");
     let bearer = format!("Authorization: Bearer {}", secret_of(role));
-    let scratch = tempfile::tempdir().expect("a directory");
+    let scratch = tempfile::tempdir().expect("failed to create a temporary directory");
     let mut command = Command::new(program);
     command
         .arg("run")
@@ -158,5 +168,5 @@ async fn fuzz(program: &PathBuf, address: &str, role: Role, phases: &str, exampl
         .env("PYTHONDONTWRITEBYTECODE", "1")
         .current_dir(scratch.path())
         .kill_on_drop(true);
-    command.output().await.expect("it is started")
+    command.output().await.expect("failed to run schemathesis")
 }

@@ -1,5 +1,7 @@
-//! Middleware for the schema fuzzer. It handles one request at a time, and compares the member's
-//! state before and after each.
+//! HTTP middleware that checks the API server while schemathesis fuzzes it. No response may be a
+//! server error, and a rejected request must not change the cluster state.
+//!
+//! It handles one request at a time, so that it can compare the state before and after each.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,6 +20,7 @@ const SHOWN_MAX: usize = 5;
 
 /// The member under test, with statistics on the requests that it has handled.
 pub struct Monitor {
+    /// An in-process cluster of one member.
     rig: Rig,
     started: Instant,
     request_lock: tokio::sync::Mutex<()>,
@@ -27,6 +30,7 @@ pub struct Monitor {
 #[derive(Default)]
 struct RequestStats {
     statuses: BTreeMap<u16, u64>,
+    /// The number of requests that changed the state.
     changed: u64,
     violations: Vec<String>,
 }
@@ -96,6 +100,7 @@ pub async fn check_request(
     next: Next,
 ) -> Response<Body> {
     let _guard = monitor.request_lock.lock().await;
+    // Buffer the request, so that it can be retried and quoted in a violation.
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map(|body| body.to_bytes());
     let body = body.unwrap_or_default();
@@ -120,6 +125,7 @@ pub async fn check_request(
     while is_starved(&response) && Instant::now() < deadline {
         response = read_response(send().await).await;
     }
+    // Record the response and any change of state.
     let status = response.0.status;
     let after = monitor.rig.fingerprint();
     let mut stats = monitor.lock_stats();

@@ -1,5 +1,5 @@
-//! Fuzzes tar and zip archives, which a host opens before it has verified their origin. Extraction
-//! must never write outside the destination directory.
+//! Fuzzes tar and zip release archives, which a host opens before it has verified who published
+//! them. Extraction must never write outside the destination directory.
 
 use std::fs::{self, File};
 use std::io::{Seek as _, Write as _};
@@ -15,7 +15,9 @@ use crate::runner::{Target, Verdict};
 
 #[test]
 fn archives() {
-    let program = fs::read("/proc/self/exe").expect("this test has a file");
+    // Build three valid inputs. The first two are a gzipped tarball and a zip file that contain a
+    // binary.
+    let program = fs::read("/proc/self/exe").expect("failed to read the test binary");
     // The ELF header is enough for the file to be recognized as a binary.
     let program = &program[..64];
     let mut tar = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::none()));
@@ -23,12 +25,13 @@ fn archives() {
     for (name, bytes) in [("a/LICENSE", &b"free"[..]), ("a/server", program)] {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
-        tar.append_data(&mut header, name, bytes).expect("packed");
+        tar.append_data(&mut header, name, bytes).expect("failed to add an entry");
         zip.start_file(name, SimpleFileOptions::default())
-            .expect("packed");
-        zip.write_all(bytes).expect("packed");
+            .expect("failed to add an entry");
+        zip.write_all(bytes).expect("failed to add an entry");
     }
     let tar = tar.into_inner().and_then(GzEncoder::finish);
+    // The third is an uncompressed tarball with a symbolic link and a hard link.
     let mut plain = tar::Builder::new(Vec::new());
     for (kind, name, link_target) in [
         (tar::EntryType::Symlink, "a/up", ".."),
@@ -42,18 +45,18 @@ fn archives() {
             "" => plain.append_data(&mut header, name, &b""[..]),
             link_target => plain.append_link(&mut header, name, link_target),
         };
-        packed.expect("packed");
+        packed.expect("failed to add an entry");
     }
     let target = Target {
         name: "archives",
         seeds: vec![
-            tar.expect("a tarball"),
-            zip.finish().expect("a zip file").into_inner(),
-            plain.into_inner().expect("a tarball"),
+            tar.expect("failed to build a tarball"),
+            zip.finish().expect("failed to build the zip file").into_inner(),
+            plain.into_inner().expect("failed to build a tarball"),
         ],
         codec: None,
         inputs: 10_000,
-        check: &|_, bytes| check_input(bytes).expect("a temporary file"),
+        check: &|_, bytes| check_input(bytes).expect("temporary file I/O failed"),
     };
     target.run();
 }

@@ -20,6 +20,8 @@ fn configuration() {
         "AEGIS_UPDATES_DATABASE__HTTP__PATH=/x\nAEGIS_UPDATES_LISTEN__INSECURE_PLAINTEXT=true",
         "AEGIS_UPDATES_NODE__NAME__DEEPER__STILL=1",
     ];
+    // The seeds are the valid inputs to mutate: the example file, alone and with each of the first
+    // two sets of variables.
     let mut seeds = vec![EXAMPLE.to_owned()];
     for set in &variables[..2] {
         seeds.push(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}"));
@@ -41,8 +43,8 @@ fn configuration() {
         check: &|_, bytes| check_input(bytes),
     };
     target.run();
-    // These variables are not used as seeds, which must be valid. Only check that they cause no
-    // panic.
+    // The last two sets of variables are not used as seeds, which must be valid. Only check that
+    // they cause no panic.
     for set in &variables[2..] {
         let _ = check_input(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}").as_bytes());
     }

@@ -1,5 +1,6 @@
-//! Fuzzes Raft log entries. Every entry that decodes is applied, and must leave a state that passes
-//! the state machine's consistency checks.
+//! Fuzzes Raft log entries (`Submission`), starting from entries and states sampled from simulation
+//! runs. Every entry that decodes is applied, and must leave a state that passes the state
+//! machine's consistency checks. A rejected command must change nothing.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::PlanId;
@@ -18,14 +19,16 @@ use serde_json::Value;
 use crate::corpus::{EntrySample, entry_samples};
 use crate::runner::{JsonCodec, Target, Verdict};
 
-/// A gap between entries that is too short to count as a quorum loss. A command that is rejected
-/// after such a gap must change nothing.
+/// A time between entries that is too short to count as a quorum loss. After a longer gap, even a
+/// rejected command may change the state, because the gap itself has consequences.
 const SHORT_GAP_MS: u64 = 1_000;
 
 #[test]
 fn entries() {
     let samples = entry_samples();
-    let seed = |sample: &EntrySample| encode_submission(&sample.submission).expect("it is encoded");
+    let seed = |sample: &EntrySample| {
+        encode_submission(&sample.submission).expect("failed to encode a sample entry")
+    };
     let target = Target {
         name: "entries",
         seeds: samples.iter().map(seed).collect(),
@@ -39,6 +42,7 @@ fn entries() {
     target.run();
 }
 
+/// Applies a mutated entry to the state that preceded the original entry.
 fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(submission) = decode_submission(bytes) else {
         return Ok(Verdict::Undecodable);
@@ -54,6 +58,7 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     if !violations.is_empty() {
         return Err(format!("{violations:?} after {submission:?}"));
     }
+    // The changed rows must be encodable, and the state must survive a restart.
     persistence::take_changed_rows(&mut state)?;
     check_restore(&state)?;
     let Err(refusal) = outcome.result else {
@@ -113,7 +118,9 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
         apply(&mut state, position, &submission);
         let violations = check(&state);
         if !violations.is_empty() {
-            return Err(format!("{violations:?} after {submission:?} later"));
+            return Err(format!(
+                "{violations:?} after the follow-up command {submission:?}"
+            ));
         }
     }
     Ok(())
@@ -122,7 +129,7 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
 /// Returns a digest of the parts of the state that a rejected command must not change.
 fn effects(state: &State) -> Result<impl PartialEq, String> {
     let mut state = state.clone();
-    // Any entry can change this flag, even if its command is rejected.
+    // Any entry can change the flag for Raft joint consensus, even if its command is rejected.
     state.head.membership.joint = false;
     persistence::digest_of_effects(&state)
 }

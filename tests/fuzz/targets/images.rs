@@ -14,17 +14,19 @@ use crate::runner::{Target, Verdict};
 fn images() {
     // Prefer an in-memory file system, because every snapshot write is synced.
     let dir = tempfile::tempdir_in("/dev/shm").or_else(|_| tempfile::tempdir());
-    let dir = dir.expect("a directory");
+    let dir = dir.expect("failed to create a temporary directory");
     let path = dir.path().join("fuzzed.image");
     let mut seeds = Vec::new();
-    // A sparse selection of states is enough, because each one is written to a file.
+    // Build valid snapshot files to mutate. A sparse selection of the simulated states is enough,
+    // because each one is written to a file.
     for sample in entry_samples().iter().step_by(97) {
-        let rows = persistence::all_rows(&sample.state).expect("it is encoded");
+        let rows = persistence::all_rows(&sample.state).expect("failed to encode the state");
         let row = |(key, value)| (Column::Application, key, value);
         let mut rows: Vec<_> = rows.into_iter().map(row).collect();
+        // Add a placeholder journal row, so that the file has rows of both columns.
         rows.push((Column::Journal, vec![0; 12], b"{}".to_vec()));
-        image_rows::write(&path, &rows).expect("it is written");
-        seeds.push(std::fs::read(&path).expect("it is read"));
+        image_rows::write(&path, &rows).expect("failed to write the snapshot");
+        seeds.push(std::fs::read(&path).expect("failed to read the snapshot"));
     }
     let target = Target {
         name: "images",
@@ -47,6 +49,7 @@ fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
     if reread.as_ref() != Some(&rows) {
         return Err("the rows changed in a round trip".to_owned());
     }
+    // The cluster state is stored in the `Application` column.
     let application =
         |(column, key, value)| (column == Column::Application).then_some((key, value));
     match persistence::restore(rows.into_iter().filter_map(application)) {

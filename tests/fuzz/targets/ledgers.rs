@@ -14,7 +14,7 @@ use crate::runner::{JsonCodec, Target, Verdict};
 #[test]
 fn ledgers_of_hosts() {
     let ledgers = ledgers();
-    let seed = |ledger: &Ledger| serde_json::to_vec(ledger).expect("it is encoded");
+    let seed = |ledger: &Ledger| serde_json::to_vec(ledger).expect("failed to encode a ledger");
     let target = Target {
         name: "ledgers",
         seeds: ledgers.iter().map(seed).collect(),
@@ -37,6 +37,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         Ok(decoded) if decoded == ledger => {}
         other => return Err(format!("{ledger:?} was decoded as {other:?}")),
     }
+    // Here and in `run_host`, results are ignored because only a panic is a violation.
     let _ = ledger.startable_binaries();
     run_host(ledger);
     Ok(Verdict::Accepted)
@@ -55,6 +56,7 @@ fn run_host(ledger: Ledger) {
             for input in inputs(&ledger, ms) {
                 advance(&mut host, input, now);
                 let _ = (host.next_wakeup_ms(ms), host.probe_timing());
+                // Advance by 15 minutes, so that pending timeouts expire.
                 let later = Now {
                     boot,
                     ms: ms + 900_000,

@@ -1,6 +1,9 @@
-//! Fuzzes release manifests with their build certificates and enclave attestations. A manifest that
-//! decodes must survive a round trip, and no mutation may make it valid for a binary that was not
-//! signed.
+//! Fuzzes release manifests, including their signed statements about the binary: build certificates
+//! (from its builder) and enclave attestations (from the verifier of a trusted execution
+//! environment).
+//!
+//! A manifest that decodes must survive a round trip, and no mutation may make its statements valid
+//! for a different binary.
 
 use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
@@ -18,15 +21,18 @@ use crate::runner::{JsonCodec, Target, Verdict};
 
 #[tokio::test]
 async fn manifests() {
-    let directory = tempfile::tempdir().expect("a directory");
+    // Build one valid manifest, for a binary whose content is `built`. One key signs both
+    // statements.
+    let directory = tempfile::tempdir().expect("failed to create a directory");
     let (file, key) = (directory.path().join("built"), directory.path().join("key"));
-    std::fs::write(&file, "built").expect("written");
-    let public = keygen(&key).expect("a key");
-    let public = SubjectPublicKeyInfoDer::from_pem_file(public).expect("the public key");
+    std::fs::write(&file, "built").expect("failed to write a file");
+    let public = keygen(&key).expect("failed to generate a key");
+    let public =
+        SubjectPublicKeyInfoDer::from_pem_file(public).expect("failed to read the public key");
     let source = ("https://source.example", "0a1b");
     let certificate = certify(&file, "https://ci.example", source, &key).await;
     let evidence = directory.path().join("evidence");
-    std::fs::write(&evidence, "a quote").expect("written");
+    std::fs::write(&evidence, "a quote").expect("failed to write a file");
     let attested = attest(&file, "https://tee.example", &evidence, &key).await;
     let builders = Builders {
         keys: BTreeSet::from([public.to_vec()]),
@@ -34,7 +40,7 @@ async fn manifests() {
     };
     let manifest = json!({
         "product": "aegis-server", "version": "1.2.0", "platform": "x86_64-linux", "notes": "faster",
-        "critical": ["certificates"], "certificates": [certificate.expect("a certificate"), attested.expect("another")],
+        "critical": ["certificates"], "certificates": [certificate.expect("failed to certify"), attested.expect("failed to attest")],
     });
     let target = Target {
         name: "manifests",

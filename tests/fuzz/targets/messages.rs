@@ -1,5 +1,8 @@
-//! Fuzzes the messages between members, both Raft's and the product's own. A message that decodes
-//! must survive a round trip.
+//! Fuzzes the messages between cluster members, both Raft's (`raft_bodies`) and the daemon's own
+//! (`peer_bodies`). A message that decodes must survive a round trip.
+//!
+//! An input is one byte that selects the message type, followed by the body. The seeds (valid
+//! inputs to mutate) use a subset of the log entries from simulation runs.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::base::digest::Digest;
@@ -28,9 +31,11 @@ fn raft_bodies() {
     let payloads: Vec<_> = entry_samples()
         .iter()
         .step_by(29)
-        .map(|entry_sample| encode_submission(&entry_sample.submission).expect("it is encoded"))
+        .map(|entry_sample| {
+            encode_submission(&entry_sample.submission).expect("failed to encode a sample entry")
+        })
         .collect();
-    let samples = bodies::samples(&payloads).expect("they are encoded");
+    let samples = bodies::samples(&payloads).expect("failed to encode the sample messages");
     let read = |kind: usize, body: &[u8]| {
         let round_trip = bodies::ROUND_TRIPS[kind % bodies::ROUND_TRIPS.len()];
         round_trip(body).map_err(|error| error.to_string())
@@ -110,8 +115,8 @@ fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, S
     encode(&decode::<T>(body)?)
 }
 
-/// Builds the seeds for `peer_bodies`. Each number passed to `tagged` is the index of the message
-/// type in that test's list.
+/// Builds the seeds for `peer_bodies`. Each number passed to `tag_message` is the index of the
+/// message type in that test's list.
 fn samples() -> Vec<Vec<u8>> {
     let mut samples = Vec::new();
     for entry_sample in entry_samples().into_iter().step_by(5) {
@@ -138,6 +143,8 @@ fn samples() -> Vec<Vec<u8>> {
         };
         samples.push(tagged(0, bytes(&request)));
     }
+    // Add a health sample, a join request and a certificate request, which the log entries do not
+    // provide.
     let sample = Sample {
         healthy: true,
         version: Some("1.0.0".to_owned()),
@@ -150,7 +157,7 @@ fn samples() -> Vec<Vec<u8>> {
         step: None,
         remarks: Default::default(),
     };
-    let node = "node-1".parse().expect("a name");
+    let node = "node-1".parse().expect("invalid node name");
     samples.push(tagged(
         4,
         bytes(&SampleRequest {
@@ -170,7 +177,7 @@ fn join_request() -> Vec<u8> {
     let joiner = JoinCluster {
         token: Digest::of(b"token"),
         nonce: Digest::of(b"nonce"),
-        node: "node-2".parse().expect("a name"),
+        node: "node-2".parse().expect("invalid node name"),
         address: "http://127.0.0.1:1".to_owned(),
         api: String::new(),
         peer: "127.0.0.1:1".to_owned(),
@@ -195,5 +202,5 @@ fn certify_request() -> Vec<u8> {
 }
 
 fn bytes<T: Serialize>(value: &T) -> Vec<u8> {
-    encode(value).expect("it is encoded")
+    encode(value).expect("failed to encode a sample message")
 }

@@ -1,5 +1,6 @@
-//! Fuzzes the path, query, headers and body of API requests. No request may cause a server error,
-//! every error must have the standard shape, and a rejected request must not write to the journal.
+//! Fuzzes the path, query, headers and body of API requests, against the real router with an
+//! in-memory cluster service. No request may cause a server error, every error must have the
+//! standard JSON fields, and a rejected request must not write to the journal (the audit log).
 
 use std::sync::Arc;
 
@@ -37,6 +38,7 @@ fn requests() {
     target.run();
 }
 
+/// Builds the well-formed inputs that the fuzzer mutates, three for each route.
 fn seeds() -> Vec<Value> {
     let plan = json!({
         "version": "1.1.0",
@@ -93,6 +95,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         .block_on(check_request(request))
 }
 
+/// Converts an input to a request from an administrator. Returns `None` if it is malformed.
 fn parse_request(bytes: &[u8]) -> Option<Request<Body>> {
     let parts: (usize, String, String, Value, Value) = serde_json::from_slice(bytes).ok()?;
     let (number, parameter, query, headers, body) = parts;
@@ -120,14 +123,17 @@ fn parse_request(bytes: &[u8]) -> Option<Request<Body>> {
     request.body(body).ok()
 }
 
+/// Sends the request to a new cluster and checks the response.
 async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
     let service = InMemoryService::formed();
+    // The rate limit is high enough never to apply.
     let api = ApiState::with_limiter(service.clone(), Limiter::new(1_000_000, 1_000_000));
     create_plan(&api).await;
     let before = service.journal_length();
     let request_text = format!("{request:?}");
     let response = send(&api, request).await?;
     let status = response.status();
+    // A streaming response may never end, so its body is not read.
     let kind = response.headers().get(header::CONTENT_TYPE).cloned();
     let streams = ["text/event-stream", "application/x-ndjson"];
     if status.is_success() && kind.is_some_and(|kind| streams.iter().any(|one| kind == one)) {
@@ -149,6 +155,7 @@ async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
             Err(format!("{status} {body} to {request_text}"))
         };
     }
+    // The request was rejected. Check the error's fields and the journal.
     let has_error_fields = ["error", "code", "remedy"]
         .iter()
         .all(|field| body[field].is_string());
@@ -185,7 +192,7 @@ async fn create_plan(api: &Arc<ApiState>) {
             format!("Bearer {}", secret_of(Role::Admin)),
         )
         .body(Body::from(body.to_string()))
-        .expect("a request");
-    let created = send(api, request).await.expect("a response");
+        .expect("failed to build the request");
+    let created = send(api, request).await.expect("failed to create the plan");
     assert_eq!(created.status(), 201);
 }

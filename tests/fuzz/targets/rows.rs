@@ -13,9 +13,10 @@ use crate::runner::{Target, Verdict};
 #[test]
 fn rows() {
     let mut seeds = BTreeSet::new();
-    // Every seventh state is enough, because consecutive states share most of their rows.
+    // Collect valid rows to mutate from simulated states. Every seventh state is enough, because
+    // consecutive states share most of their rows.
     for sample in entry_samples().iter().step_by(7) {
-        let rows = all_rows(&sample.state).expect("it is encoded");
+        let rows = all_rows(&sample.state).expect("failed to encode the state");
         seeds.extend(rows.iter().map(join_row));
     }
     let target = Target {

@@ -1,6 +1,6 @@
 //! Fuzzes the parsers for short strings in paths, files and flags: names, IDs, digests, durations,
-//! roles, URL origins and join tickets. No parser may panic, and every value except an origin must
-//! survive a round trip.
+//! roles, allowed download URLs (`Origins`) and join tickets (the secrets with which hosts join a
+//! cluster). No parser may panic, and every value except `Origins` must survive a round trip.
 
 use std::fmt::{Debug, Display};
 use std::str::FromStr;
@@ -42,6 +42,7 @@ fn texts() {
 
 fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let text = String::from_utf8_lossy(bytes);
+    // A ticket is a secret, so its round trip uses `reveal` instead of `Display`.
     let ticket = JoinTicket::from_str(&text).ok();
     if let Some(ticket) = &ticket
         && JoinTicket::from_str(&ticket.reveal()).as_ref() != Ok(ticket)

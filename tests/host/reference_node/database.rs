@@ -4,7 +4,7 @@
 //! Also tests the trailer, a record of the version and faults that the `mint` subcommand appends to
 //! the binary to make it a release.
 //!
-//! `node.exit` returns `Some(Ok(code))` if the process exits within the timeout.
+//! `wait_for_exit` returns `Some(Ok(code))` if the process exits within the timeout.
 
 use std::fs;
 use std::process::Stdio;
@@ -110,7 +110,7 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
         assert_eq!(setup.read("first").await.as_deref(), Some("1"));
         assert!(
             setup.put("third", "3").await,
-            "the log goes on after the cut"
+            "the log must accept writes after truncation"
         );
         node.kill().await;
         let node = setup.start_healthy(&release.path).await;
@@ -118,6 +118,8 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
         node.kill().await;
     }
 
+    // A corrupt record that is not the last one cannot be a torn write, so the node refuses to
+    // start.
     let mut damaged = whole;
     let middle = damaged
         .windows(5)
@@ -143,7 +145,10 @@ async fn trailer_determines_release_digest_and_version() {
         ..Recipe::healthy("1.1.0")
     }
     .build(&root.path().join("other"));
-    assert_ne!(one.sha256, other.sha256, "a salt makes another release");
+    assert_ne!(
+        one.sha256, other.sha256,
+        "a different salt must change the digest"
+    );
     assert_ne!(one.sha256, digest_of(&reference_node()));
 
     let run = |argument: &'static str| {
@@ -203,6 +208,7 @@ async fn corrupt_trailer_is_rejected() {
     );
 }
 
+/// Draining a node makes one peer mark it offline, until the node's next heartbeat.
 #[tokio::test]
 async fn peer_drain_mark_lasts_until_next_heartbeat() {
     let root = TempDir::new().unwrap();
@@ -236,19 +242,21 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
         );
         is_marked |= second.peer_last_seen("n1").await.is_none();
     }
-    assert!(is_marked, "the mark shows at once");
+    assert!(is_marked, "the mark must be visible immediately");
     assert!(
         third.peer_last_seen("n1").await.is_some(),
-        "another node's list is its own"
+        "the mark must not affect other peers"
     );
     second.wait_for_peer("n1", 0).await;
 
+    // A node refuses to drain itself.
     let self_drain = setups[0].post(drain, &json!({})).await.unwrap();
     assert_eq!(
         (self_drain.status, self_drain.json()["success"].clone()),
         (200, json!(false))
     );
 
+    // Every node reports its identity and the cluster's size.
     let info = setups[0].get("/api/v1/cluster/info").await.unwrap().json();
     assert_eq!(
         (info["id"].clone(), info["address"].clone()),
@@ -395,7 +403,8 @@ async fn port_and_data_directory_are_exclusive() {
         same_data.log_text()
     );
 
-    assert!(setup.put("key", "value").await, "the first one goes on");
+    // Neither failed start affects the running node.
+    assert!(setup.put("key", "value").await, "the first node keeps serving");
     node.stop().await;
 }
 
@@ -416,7 +425,12 @@ async fn shutdown_finishes_in_flight_request() {
     .await;
     node.signal(Signal::TERM);
     let response = request.await.unwrap();
-    assert_eq!(response.expect("the request is still answered").status, 200);
+    assert_eq!(
+        response
+            .expect("the in-flight request must get a response")
+            .status,
+        200
+    );
     assert_eq!(
         node.wait_for_exit(Duration::from_secs(5)).await,
         Some(Ok(0))

@@ -1,7 +1,8 @@
 //! Tests each fault mode of the reference node (the test database) by observing a real process. A
-//! release's faults are stored in its trailer, a record appended to the binary.
+//! release's faults are stored in its trailer, a record appended to the binary. A number in a
+//! fault, as in `exit-after=1500`, is in milliseconds.
 //!
-//! `node.exit` returns `Some(Ok(code))`, `Some(Err(signal))`, or `None` if the process is still
+//! `wait_for_exit` returns `Some(Ok(code))`, `Some(Err(signal))`, or `None` if the process is still
 //! running after the timeout. Signal 6 is SIGABRT, and 15 is SIGTERM.
 
 use std::net::TcpListener;
@@ -34,6 +35,7 @@ impl NodeFixture {
         Recipe::faulty("1.1.0", fault).build(&self.root.path().join("release"))
     }
 
+    /// Returns the HTTP status of the health endpoint, or `None` if it does not respond.
     async fn health_status(&self) -> Option<u16> {
         self.setup.health().await.map(|response| response.status)
     }
@@ -46,7 +48,7 @@ async fn crash_at_start() {
     assert_eq!(
         node.wait_for_exit(NODE_TIMEOUT).await,
         Some(Err(6)),
-        "it aborts"
+        "the node must abort"
     );
 }
 
@@ -60,9 +62,13 @@ async fn hang_at_start() {
     .await;
     assert!(
         node.wait_for_exit(QUIET_PERIOD).await.is_none(),
-        "it stays up"
+        "the node must keep running"
     );
-    assert_eq!(fixture.health_status().await, None, "it never listens");
+    assert_eq!(
+        fixture.health_status().await,
+        None,
+        "the node must not listen"
+    );
     node.signal(Signal::TERM);
     assert_eq!(node.wait_for_exit(NODE_TIMEOUT).await, Some(Err(15)));
 }
@@ -86,14 +92,14 @@ async fn unhealthy_after_delay() {
         .setup
         .start_healthy(&fixture.release("unhealthy-after=1500").path)
         .await;
-    wait_until(NODE_TIMEOUT, "it turns unhealthy", || async {
+    wait_until(NODE_TIMEOUT, "the node becomes unhealthy", || async {
         fixture.health_status().await == Some(503)
     })
     .await;
     assert!(node.is_running());
     assert!(
         fixture.setup.put("key", "value").await,
-        "only its health is bad"
+        "writes must still succeed"
     );
     node.stop().await;
 }
@@ -169,7 +175,7 @@ async fn slow_stop() {
 async fn never_healthy() {
     let fixture = NodeFixture::new();
     let node = fixture.setup.start(&fixture.release("never-healthy").path);
-    wait_until(NODE_TIMEOUT, "it answers", || async {
+    wait_until(NODE_TIMEOUT, "the node responds", || async {
         fixture.health_status().await.is_some()
     })
     .await;
@@ -182,7 +188,7 @@ async fn never_healthy() {
 async fn garbage_health() {
     let fixture = NodeFixture::new();
     let node = fixture.setup.start(&fixture.release("garbage-health").path);
-    wait_until(NODE_TIMEOUT, "it answers", || async {
+    wait_until(NODE_TIMEOUT, "the node responds", || async {
         fixture.health_status().await == Some(200)
     })
     .await;
@@ -279,7 +285,7 @@ async fn fault_can_target_one_node() {
     let faulty = NodeSetup::new(root.path(), "n2");
     let first = spared.start_healthy(&release.path).await;
     let second = faulty.start(&release.path);
-    wait_until(NODE_TIMEOUT, "n2 answers", || async {
+    wait_until(NODE_TIMEOUT, "n2 responds", || async {
         faulty.health().await.is_some()
     })
     .await;
@@ -303,7 +309,7 @@ async fn fault_can_begin_at_a_later_start() {
         .stop()
         .await;
     let node = fixture.setup.start(&release.path);
-    wait_until(NODE_TIMEOUT, "it answers", || async {
+    wait_until(NODE_TIMEOUT, "the node responds", || async {
         fixture.health_status().await.is_some()
     })
     .await;
@@ -343,6 +349,7 @@ async fn fault_can_be_changed_at_runtime() {
     fixture.setup.set_fault("none").await;
     assert!(fixture.setup.is_healthy().await);
     assert!(fixture.setup.put("key", "value").await);
+    // A fault that only applies at startup is rejected, as are malformed ones.
     for refused in [
         "crash-at-start",
         "nonsense",
@@ -358,7 +365,7 @@ async fn fault_can_be_changed_at_runtime() {
     }
     assert!(
         fixture.setup.is_healthy().await,
-        "a refused change changes nothing"
+        "a rejected fault must have no effect"
     );
     node.stop().await;
 }

@@ -9,7 +9,7 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 /// Sends a GET request and returns the response's head and body. Stops reading at EOF, after
-/// `limit` bytes or after `time`.
+/// `limit` bytes or after `time_limit`.
 async fn read(url: &str, limit: usize, time: Duration) -> (String, Vec<u8>) {
     let (address, path) = url
         .strip_prefix("http://")
@@ -66,6 +66,7 @@ async fn each_origin_mode_behaves_as_documented() {
         "{head}"
     );
 
+    // One byte every 20 ms.
     let drip = Mode::Drip(Duration::from_millis(20));
     let (_, body) = read(&offer("drip", drip), usize::MAX, SHORT).await;
     assert!((1..50).contains(&body.len()), "{} bytes", body.len());
