@@ -314,7 +314,11 @@ impl fmt::Display for Script {
             } else {
                 ""
             },
-            if self.roll_back { ", then rollback" } else { "" },
+            if self.roll_back {
+                ", then rollback"
+            } else {
+                ""
+            },
             if self.haproxy { ", behind HAProxy" } else { "" }
         )
     }

@@ -83,8 +83,11 @@ impl MixedCluster {
         let ended = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
         let ended = format!("{ended}");
         // The daemon must exit cleanly.
-        self.ensure(ended == "exit status: 0", &format!("{name} stopped with {ended}"))
-            .await;
+        self.ensure(
+            ended == "exit status: 0",
+            &format!("{name} stopped with {ended}"),
+        )
+        .await;
         self.start(name, build).await;
         self.replaced_daemons += 1;
     }

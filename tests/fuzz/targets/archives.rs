@@ -25,7 +25,8 @@ fn archives() {
     for (name, bytes) in [("a/LICENSE", &b"free"[..]), ("a/server", program)] {
         let mut header = tar::Header::new_gnu();
         header.set_size(bytes.len() as u64);
-        tar.append_data(&mut header, name, bytes).expect("failed to add an entry");
+        tar.append_data(&mut header, name, bytes)
+            .expect("failed to add an entry");
         zip.start_file(name, SimpleFileOptions::default())
             .expect("failed to add an entry");
         zip.write_all(bytes).expect("failed to add an entry");
@@ -51,7 +52,9 @@ fn archives() {
         name: "archives",
         seeds: vec![
             tar.expect("failed to build a tarball"),
-            zip.finish().expect("failed to build the zip file").into_inner(),
+            zip.finish()
+                .expect("failed to build the zip file")
+                .into_inner(),
             plain.into_inner().expect("failed to build a tarball"),
         ],
         codec: None,

@@ -404,7 +404,10 @@ async fn port_and_data_directory_are_exclusive() {
     );
 
     // Neither failed start affects the running node.
-    assert!(setup.put("key", "value").await, "the first node keeps serving");
+    assert!(
+        setup.put("key", "value").await,
+        "the first node keeps serving"
+    );
     node.stop().await;
 }
 
