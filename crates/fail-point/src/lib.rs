@@ -4,6 +4,7 @@
 //!
 //! The feature also lets tests make Raft snapshots more frequent.
 
+/// Does nothing, because the `testing` feature is off.
 #[cfg(not(feature = "testing"))]
 #[inline]
 pub const fn fail_point(_label: &str) {}
@@ -33,7 +34,9 @@ mod armed {
     /// supervisor is meant to outlive the daemon and is not the process under test.
     const SUPERVISOR: &str = "run-database";
 
+    /// The trigger file's path, read from the environment once.
     static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
+    /// How often this process has reached the label in the trigger file.
     static HITS: AtomicU64 = AtomicU64::new(0);
 
     /// Kills this process with SIGKILL if the trigger file names `label`.
@@ -63,6 +66,7 @@ mod armed {
         // Crash even if the rename fails.
         let _ = fs::rename(file, file.with_extension("reached"));
         let _ = kill_process(getpid(), Signal::KILL);
+        // Never run past the fail point while the signal is being delivered.
         loop {
             std::thread::park();
         }

@@ -1,7 +1,9 @@
-//! Status transitions of plans and their nodes, shared by the commands and `settle`.
+//! Changes the status of a plan (one rolling update) or of a node within it. The commands use these
+//! functions, as does `settle`, which derives the consequences of each log entry.
 //!
-//! `transition_node` and `transition_plan` change a status and record the matching journal fact.
-//! The helpers at the end build the refusals for invalid transitions and stale decisions.
+//! `transition_node` and `transition_plan` change a status and record a `Fact` (an audit event) in
+//! the journal. The other functions start rollbacks, mark nodes as failed, and build the `Refusal`s
+//! for invalid transitions and stale decisions.
 //!
 //! `run_ms` is the replicated clock that nearly stops without a quorum. A generation is the version
 //! of a node's desired state, and a grant is the leader's decision to disrupt a node.
@@ -50,6 +52,7 @@ pub fn transition_node(
     };
     let to = transition(&progress.status)?;
     let from = progress.status.clone();
+    // If the node got further than before, restart the plan's progress deadline.
     if progress.enter(to.clone(), run_ms) {
         plan.progressed_run_ms = run_ms;
     }
@@ -104,6 +107,7 @@ pub fn transition_plan(
             detail: plan.detail.clone(),
         });
     }
+    // If this transition started a rollback, count it by cause.
     if let Some(cause) = plan.rollback.as_ref().filter(|_| !was_rolling_back) {
         let class = cause.class.code().to_owned();
         *state.head.rollback_counts.entry(class).or_default() += 1;
@@ -128,9 +132,11 @@ pub fn begin_automatic_rollback(
         .map(NodeName::as_str)
         .collect();
     let nodes_with_writes = format_names(&nodes_with_writes);
+    // The wording of messages that are stored in the replicated state.
     let text = state.stored_text();
     transition_plan(state, context, id, |plan| {
         if plan.past_point_of_no_return {
+            // The argument records whether a quorum loss caused the pause.
             plan.pause(cause.class == Class::QuorumLost)?;
             plan.detail = Some(text.irreversible(why));
             return Ok(());
@@ -153,6 +159,7 @@ pub fn begin_manual_rollback(
     context: &mut Context<'_>,
     id: PlanId,
 ) -> Result<(), Refusal> {
+    // Fails if a node may already have started an irreversible release.
     no_return::check(state, state.plan(id)?)?;
     let nodes = &state.plan(id)?.nodes;
     let failed = nodes.iter().find_map(|(name, node)| match &node.status {

@@ -27,6 +27,7 @@ pub fn check_request(
     if let Some(release) = release {
         check_url(state, &release.url)?;
         quarantine::check(state, release)?;
+        // A hard fork stops every database at once, so it must be possible to roll it back.
         if strategy.hard_fork && release.prevents_rollback() {
             return Err(Refusal::WayBackNeeded);
         }
@@ -36,6 +37,7 @@ pub fn check_request(
     }
     let all: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
     let names = nodes.unwrap_or(&all);
+    // An observe-only node is monitored, but no operator has armed it (enabled updates on it).
     let is_observe_only =
         |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
     let observe_only_nodes: Vec<NodeName> = names.iter().filter(is_observe_only).cloned().collect();
@@ -47,6 +49,8 @@ pub fn check_request(
     if let Some(release) = release {
         check_upgrade_path(state, release, names)?;
     }
+    // Reject a downgrade, and drift (an installed binary that is not the running one), unless the
+    // strategy allows it.
     for name in names {
         let node = state.node(name)?;
         let running = node.database.version.as_deref();
@@ -168,8 +172,9 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
         return Err(Refusal::NoSecondNode);
     }
     let voters = state.head.membership.voters.len();
-    // Compare with all nodes: in a large cluster most nodes do not vote, and each grant checks the
-    // voters separately.
+    // Subtract from all nodes, not from the voters. In a large cluster most nodes do not vote, and
+    // the
+    // leader checks the voters again before it updates each node.
     let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // A hard fork stops every database by design, and the daemons keep running.
     if is_short && !strategy.hard_fork {

@@ -29,6 +29,7 @@ pub enum Error {
     Unsupported { what: &'static str },
 }
 
+/// Describes why no response arrived, worded to follow the URL.
 fn silence(source: &reqwest::Error) -> String {
     if source.is_timeout() {
         "timed out".to_owned()

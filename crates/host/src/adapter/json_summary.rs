@@ -51,6 +51,7 @@ impl UnorderedDigest {
         let named = Digest::of(&[digest.as_bytes(), name.as_bytes()].concat());
         let mut carry = 0;
         for (sum, byte) in self.0.iter_mut().zip(named.as_bytes()) {
+            // The low byte is this position's sum, and the high byte is the carry.
             [*sum, carry] = (u16::from(*sum) + u16::from(*byte) + u16::from(carry)).to_le_bytes();
         }
     }
@@ -164,6 +165,7 @@ impl<'de> Visitor<'de> for NestedVisitor {
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Summary, A::Error> {
         let (mut sum, mut length) = (UnorderedDigest::default(), 0_u64);
         while let Some(element) = elements.next_element_seed(Self { in_array: true })? {
+            // In a nested array, hash each element with its index so that order matters.
             let position = self.in_array.then(|| length.to_string());
             sum.add(&position.unwrap_or_default(), element.digest);
             length += 1;

@@ -135,6 +135,7 @@ impl Adapter {
         }
     }
 
+    /// Returns the database to rotation after `drain`.
     pub async fn undrain(&self) -> Result<(), Error> {
         match self {
             // The node's next heartbeat clears the drain mark on each peer.
@@ -143,6 +144,7 @@ impl Adapter {
         }
     }
 
+    /// Asks the database to write buffered data to disk, unless it does so when it stops.
     pub async fn flush(&self) -> Result<Flush, Error> {
         match self {
             Self::Aegis(_) => Ok(Flush::OnStop),
@@ -167,6 +169,7 @@ impl Adapter {
         }
     }
 
+    /// Returns an error unless the database supports `delegate`.
     pub fn can_delegate(&self) -> Result<(), Error> {
         match self {
             Self::Http(http) if http.can_delegate() => Ok(()),

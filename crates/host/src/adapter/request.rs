@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::Error;
 
-/// A list of a thousand peers is a few hundred kilobytes.
+/// The maximum size of a response body. A list of a thousand peers is a few hundred kilobytes.
 const BODY_MAX: usize = 4 << 20;
 
 /// A response whose body has been read into memory.
@@ -53,6 +53,7 @@ pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
         .map_err(Error::Client)
 }
 
+/// Sends `request` and reads the whole response. `url` is used only in errors.
 pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse, Error> {
     let failed = |source: reqwest::Error| Error::NoResponse {
         url: url.to_owned(),

@@ -1,7 +1,7 @@
 //! Checks that a file is a complete 64-bit ELF executable for this host's architecture.
 //!
-//! Only the headers are read (System V gABI, chapters 4 and 5). `probe` checks whether the binary
-//! actually runs.
+//! Only the headers are read (System V gABI, chapters 4 and 5). The `probe` module checks whether
+//! the binary actually runs.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -210,6 +210,7 @@ mod tests {
     #[test]
     fn truncation_is_detected_at_any_length() {
         let whole = host_binary();
+        // The step is prime, so the cuts do not line up with aligned structures.
         for length in (0..whole.len()).step_by(509).chain([whole.len() - 1]) {
             let error = check_bytes(&whole[..length]).unwrap_err();
             let expected = match length {
@@ -243,6 +244,7 @@ mod tests {
 
     #[test]
     fn other_architecture_is_reported() {
+        // The `e_machine` values of x86, ARM, AArch64, x86-64 and MIPS.
         for other in [3u16, 40, 183, 62, 8]
             .into_iter()
             .filter(|other| *other != MACHINE)
@@ -260,8 +262,10 @@ mod tests {
     #[test]
     fn non_executables_are_rejected() {
         let mut object = host_binary();
+        // Set `e_type` to `ET_REL`.
         object[16] = 1;
         let mut narrow = host_binary();
+        // Set `EI_CLASS` to 32-bit.
         narrow[4] = 1;
         for bytes in [
             b"#!/bin/sh\nexit 0\n".to_vec(),
@@ -277,6 +281,7 @@ mod tests {
     #[test]
     fn overflowing_offsets_are_reported_as_truncation() {
         let mut bytes = host_binary();
+        // Set `e_phoff` to `u64::MAX`.
         bytes[32..40].fill(0xff);
         assert!(matches!(check_bytes(&bytes), Err(Error::Truncated { .. })));
     }

@@ -1,5 +1,7 @@
-//! Errors from downloading, staging and installing binaries, with their stable codes and failure
-//! classes.
+//! Errors from downloading, staging (verifying before use) and installing database binaries.
+//!
+//! Each error has a stable code for scripts, a failure `Class` that the host reports to the
+//! cluster, and a rule for whether it is retried.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -45,8 +47,8 @@ pub enum Error {
     /// transfer was interrupted.
     #[error("failed to {doing} {url}: {trouble}")]
     Origin {
-        /// The operation, worded to follow "failed to".
         url: String,
+        /// The operation, worded to follow "failed to".
         doing: &'static str,
         /// The cause of the failure.
         trouble: FetchError,
@@ -68,6 +70,7 @@ pub enum Error {
          `origins.headers_file` if the server requires authentication"
     )]
     WebPage { url: String },
+    /// The checksum file at `list` has no entry for `url`.
     #[error("{list} has no digest for {url}")]
     NotPublished { url: String, list: String },
     /// A setting in this host's `[origins]` configuration is invalid.

@@ -3,6 +3,8 @@
 //!
 //! The identity epoch is a counter of changes to members and administrators. Approval keys are
 //! identified by the number that seeds them.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -60,10 +62,13 @@ fn rotate(id: &str) -> Command {
     })
 }
 
+/// Signs the immediate replacement of `old` by `new` with the key of this seed.
 fn signed(log: &TestCluster, by: u8) -> Base64 {
     signed_for(log, by, None)
 }
 
+/// Signs the replacement of `old` by `new`, to take effect at identity epoch `at_epoch`, or
+/// immediately if it is `None`.
 fn signed_for(log: &TestCluster, by: u8, at_epoch: Option<u64>) -> Base64 {
     let cluster = log.state.head.cluster.as_ref().unwrap();
     let message = statement(
@@ -98,6 +103,7 @@ fn replace_at(
 fn approver_majority_replaces_admin() {
     let mut log = cluster();
     let [outgoing, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
+    // Two of the three approvers must sign. A duplicate and `old`'s own signature do not count.
     for too_few in [
         vec![anna.clone()],
         vec![anna.clone(), anna.clone()],
@@ -137,6 +143,8 @@ fn replacement_undoes_old_admins_changes() {
             key,
         })
     };
+    // `old` tries to block the replacement: it revokes an approver, and adds an administrator who
+    // revokes `new` and creates three more approvers.
     apply_as_admin(&mut log, "old", revoke("ben"));
     apply_as_admin(&mut log, "old", create("friend", Role::Admin, None));
     apply_as_admin(&mut log, "friend", revoke("new"));
@@ -153,6 +161,7 @@ fn replacement_undoes_old_admins_changes() {
         "old",
         Command::AdvanceEpoch(AdvanceEpoch { from }),
     );
+    // The replacement still succeeds, and undoes all of those changes.
     assert_eq!(replace(&mut log, signatures.clone()), Ok(Reply::Done));
     let id = "ben".to_owned();
     assert!(log.facts.contains(&Fact::TokenRestored { id }));
@@ -174,6 +183,7 @@ fn scheduled_replacement_waits_for_its_epoch() {
     let from = log.state.head.identity_epoch;
     let at = Some(from + 3);
     let signatures = vec![signed_for(&log, 2, at), signed_for(&log, 3, at)];
+    // The signatures are valid only for the epoch that they name.
     for other in [None, Some(from + 4)] {
         let refused = replace_at(&mut log, signatures.clone(), other);
         assert!(matches!(
@@ -182,6 +192,7 @@ fn scheduled_replacement_waits_for_its_epoch() {
         ));
     }
     replace_at(&mut log, signatures, at).unwrap();
+    // While the replacement waits, `old` revokes its successor and the usual undo window passes.
     let (id, role) = ("old".to_owned(), Role::Admin);
     let revoke_successor = RevokeToken {
         id: "new".to_owned(),
@@ -194,6 +205,7 @@ fn scheduled_replacement_waits_for_its_epoch() {
     let revoked = |log: &TestCluster| ["old", "new"].map(|id| log.state.tokens[id].revoked);
     assert_eq!(revoked(&log), [false, true]);
 
+    // A membership change reaches the scheduled epoch. `false` means not a joint configuration.
     let position = Position {
         index: log.state.head.applied + 1,
         term: log.state.head.term.number,
@@ -214,6 +226,7 @@ fn admin_cannot_take_over_approver_or_admin_tokens() {
         role: Role::Admin,
     };
     let (hash, ttl_ms) = (Digest::of(b"hers"), 1_000_000);
+    // `old` can neither rotate another person's token nor revoke it and reuse its ID.
     for id in ["new", "anna"] {
         let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
         assert_eq!(log.apply_as(old(), rotate(id)), refused);
@@ -230,6 +243,7 @@ fn admin_cannot_take_over_approver_or_admin_tokens() {
         };
         assert_eq!(log.apply_as(old(), create.into()), refused);
     }
+    // `old` may rotate its own token, and a cluster member may rotate an approver's.
     log.apply_as(old(), rotate("old")).unwrap();
     log.apply_as_member(1, rotate("ben")).unwrap();
     let signatures = vec![signed(&log, 2), signed(&log, 3)];
@@ -260,6 +274,7 @@ fn replacement_revokes_tokens_rotated_by_old_admin() {
         };
         log.apply_as_operator(create.into()).unwrap();
     }
+    // `old` learns the secret of `ci` by rotating it, and then uses that secret to rotate it again.
     log.apply_as(by("old"), rotate("ci")).unwrap();
     log.apply_as(by("ci"), rotate("ci")).unwrap();
     let signatures = vec![signed(&log, 2), signed(&log, 3)];

@@ -1,4 +1,6 @@
 //! Tests plan approvals: who may approve, and which approvals a plan needs before it starts.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -21,8 +23,8 @@ fn key(number: u8) -> Ed25519KeyPair {
     Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
 }
 
-/// Returns a pending plan that needs two approvals. There are three approver tokens, two of which
-/// share a key.
+/// Returns a cluster with a pending plan that needs two approvals. The approver tokens `anna` and
+/// `anna-again` share the key with seed 1, and `ben` has the key with seed 2.
 fn pending() -> TestCluster {
     let mut log = TestCluster::with_nodes(3);
     for (name, number) in [("anna", 1), ("ben", 2), ("anna-again", 1)] {
@@ -41,6 +43,7 @@ fn pending() -> TestCluster {
             ..ChangeSettings::default()
         })
     };
+    // Only two distinct keys exist, so three approvals cannot be required.
     let too_many = log.apply_as_operator(settings(3));
     assert!(matches!(
         too_many,
@@ -48,12 +51,13 @@ fn pending() -> TestCluster {
     ));
     log.apply_as_operator(settings(2)).unwrap();
     let create = || Command::CreatePlan(spec(Strategy::default()));
+    // The plan's author must be identifiable, so that self-approval can be rejected.
     assert_eq!(log.apply_as_member(1, create()), Err(Refusal::MakerUnknown));
     log.apply_as_operator(create()).unwrap();
     log
 }
 
-/// Approves the plan as token `name`, signing with key `number` for the cluster `cluster_id`.
+/// Approves the plan as token `name`, signing for `cluster_id` with the key of this seed.
 fn approve_as(
     log: &mut TestCluster,
     name: &str,
@@ -104,7 +108,7 @@ fn execute_requires_two_distinct_approvals() {
     assert_eq!(
         approve_as(&mut log, "anna-again", 1, &this_cluster),
         Ok(Reply::Unchanged),
-        "one key counted twice"
+        "two tokens with the same key should count once"
     );
     let refused = log.apply_as_operator(execute());
     assert!(
@@ -122,6 +126,7 @@ fn execute_requires_two_distinct_approvals() {
 fn forged_foreign_and_self_approvals_are_rejected() {
     let mut log = pending();
     let this_cluster = cluster_id(&log);
+    // `anna` signs with `ben`'s key.
     let forged = approve_as(&mut log, "anna", 2, &this_cluster);
     assert!(
         matches!(forged, Err(Refusal::NotAnApprover { .. })),
@@ -170,11 +175,14 @@ fn revocation_expiry_and_edit_invalidate_approval() {
     }
 }
 
-/// Every approver of an affected scope must approve, and no other approver may.
+/// A scope is a named group of nodes. Every approver of an affected scope must approve, and no
+/// other
+/// approver may.
 #[test]
 fn scope_requires_its_own_approvers() {
     let mut log = pending();
     let this_cluster = cluster_id(&log);
+    // Turn off the cluster-wide requirement, so that only the scope's applies.
     let settings = ChangeSettings {
         approvals: Some(0),
         ..ChangeSettings::default()

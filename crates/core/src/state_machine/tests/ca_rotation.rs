@@ -1,4 +1,10 @@
-//! Tests CA rotation. Each phase starts only after every member has completed the previous one.
+//! Tests the rotation of the certificate authority (CA) that signs member certificates.
+//!
+//! Members first trust the new CA, then present certificates from it, and finally drop the old CA.
+//! Each phase starts only after every member has completed the previous one.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::digest::Digest;
 use crate::fleet::ca_rotation::{Phase, Step};
@@ -21,6 +27,7 @@ fn step(new: &str, phase: Phase) -> Step {
     }
 }
 
+/// Builds the leader's command that completes `step`, which the `ready` nodes have finished.
 fn advance(step: Step, ready: &[u64]) -> Command {
     let ready = ready.iter().map(|number| name(*number)).collect();
     Command::AdvanceCaRotation(AdvanceCaRotation { step, ready })

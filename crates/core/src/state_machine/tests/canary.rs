@@ -1,5 +1,12 @@
 //! Tests canary updates, in which the first nodes run a release and an operator decides whether the
 //! others follow.
+//!
+//! A grant is the leader's decision to update a node. It takes a slot, one unit of
+//! `max_unavailable`.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::plans::gates::Gate;
@@ -34,6 +41,7 @@ fn resume_after_canary_does_not_pause_again() {
     assert_eq!(log.status(), Status::InProgress);
 }
 
+/// Makes `n2` unhealthy on the new release, and has the leader mark it as failed.
 fn fail_canary(log: &mut TestCluster) {
     log.node(2).database = healthy(new_binary());
     log.node(2).database.healthy = false;
@@ -78,6 +86,7 @@ fn canary_phase_limits_slots_below_budget() {
         },
     );
     log.start_update(2);
+    // `max_unavailable` allows a second node, but only after the canary has passed.
     let second = log.grant(3, Purpose::Update, &[]);
     assert_eq!(log.blocking_gate(second.clone()), Some(Gate::Slot));
     log.plan().canary = Canary::Passed;

@@ -3,6 +3,10 @@
 //!
 //! In `report_result`, the last argument is whether the host acted on its permit to restart. In
 //! `grant`, it lists the unhealthy nodes.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
@@ -13,6 +17,8 @@ use crate::plans::strategy::{OnNodeFailure, Strategy};
 use crate::state_machine::commands::{Command, Purpose, RecordQuorumLoss, RollBackPlan};
 use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary};
 
+/// Starts a plan whose release backs up the data first. A rollback restores that backup, and so
+/// discards any later writes.
 fn rolling(strategy: Strategy) -> TestCluster {
     let mut log = TestCluster::rolling(3, strategy);
     let release = log.plan().release.as_mut().unwrap();
@@ -20,6 +26,8 @@ fn rolling(strategy: Strategy) -> TestCluster {
     log
 }
 
+/// Updates the node and fails it at `step`. A node has no clients yet at `Verifying`. At `Soaking`,
+/// the observation period after the update, it has accepted writes.
 fn fail_node(log: &mut TestCluster, number: u64, step: Step) {
     log.start_update(number);
     let goal = log.node(number).intent.clone().unwrap().goal;
@@ -74,6 +82,7 @@ fn node_with_writes_waits_for_operator() {
     let mut log = rolling(Strategy::default());
     fail_node(&mut log, 3, Step::Soaking);
     assert_waits_for_operator(&mut log, "n3");
+    // The failed node has no writes, but rolling back all nodes would discard those on `n2`.
     let mut log = rolling(Strategy {
         on_node_failure: OnNodeFailure::RollbackAll,
         ..Strategy::default()
@@ -105,6 +114,7 @@ fn result_names_nodes_left_on_release() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     fail_node(&mut log, 3, Step::Verifying);
+    // `n2` fails: it reports that it runs the old binary again.
     log.node(2).database.digest = Some(crate::state_machine::test_log::old_binary().digest);
     log.report(
         2,
@@ -112,6 +122,7 @@ fn result_names_nodes_left_on_release() {
     )
     .unwrap();
     assert_eq!(log.status(), Status::RollingBack);
+    // Complete the rollback of `n3`.
     log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
     log.permit(3, crate::fleet::intent::PermitKind::Drain)
         .unwrap();

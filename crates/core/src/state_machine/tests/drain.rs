@@ -1,7 +1,11 @@
 //! Tests drain plans, which keep a node out of rotation during host maintenance.
 //!
-//! A node holds a slot while it counts against `max_unavailable`. In `report_result`, `false` means
+//! The leader grants the drain, and the host then obtains a permit (a short lease) to perform it. A
+//! node holds a slot while it counts against `max_unavailable`. In `report_result`, `false` means
 //! that the host did not restart the database.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::failure::Class;
 use crate::fleet::intent::{Goal, PermitKind};
@@ -39,6 +43,7 @@ fn drained() -> TestCluster {
 #[test]
 fn drain_lasts_until_host_reports_undrained() {
     let mut log = drained();
+    // Advance the wall clock by the whole duration of the drain, one second at a time.
     for _ in 0..3_600 {
         log.wall_ms += 1_000;
         let tick = Tick { previous_ms: 1 };
@@ -68,10 +73,12 @@ fn undrain_ends_or_extends_drain() {
         log.apply_as_operator(undrain(3, 0)),
         Err(Refusal::NotDrained { node })
     );
+    // A delay moves the expiry on both replicated clocks: run time and wall time.
     log.apply_as_operator(undrain(2, 3_600_000)).unwrap();
     let until = log.plan().drain_expiry.unwrap();
     assert_eq!(until.run_ms, log.state.run_ms() + 3_600_000);
     assert_eq!(until.wall_ms, log.state.head.clock.wall_ms + 3_600_000);
+    // Without a delay, the drain expires immediately.
     log.apply_as_operator(undrain(2, 0)).unwrap();
     assert_eq!(log.plan().drain_expiry.unwrap().run_ms, 0);
 }

@@ -2,6 +2,9 @@
 //!
 //! Staging fetches and verifies the release. A node's generation increases whenever its host is
 //! told to stage again.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::digest::Digest;
 use crate::base::limits::EDITS_KEPT;
@@ -16,6 +19,7 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{ALLOWED_URL, PLAN, TestCluster, name, release};
 
+/// Builds the command that changes the release's URL and digest.
 pub fn edit(url: &str, sha256: Digest) -> Command {
     Command::EditPlan(EditPlan {
         plan: PLAN,
@@ -31,6 +35,7 @@ pub fn edit(url: &str, sha256: Digest) -> Command {
 #[test]
 fn source_edit_restages_only_unfinished_hosts() {
     let mut log = TestCluster::staging(3, Strategy::default());
+    // `n1` has staged the release and `n2` is skipped, so only `n3` is still staging.
     log.report_result(1, IntentResult::Staged, false).unwrap();
     let (plan, node) = (PLAN, name(2));
     log.apply_as_operator(SkipNode { plan, node }.into())

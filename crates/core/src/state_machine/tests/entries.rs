@@ -6,6 +6,10 @@
 //! lease that a host then needs to drain or restart its database. A generation is the version of a
 //! node's desired state. A Raft term is open once its leader has committed `OpenTerm`, and commands
 //! are rejected until then.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::access::principal::{Principal, Role};
 use crate::access::token::{Permission, Token};
@@ -41,6 +45,7 @@ fn operator() -> Principal {
     }
 }
 
+/// Returns a submission that creates a plan, with the idempotency key `first`.
 fn create() -> Submission {
     Submission {
         elapsed_ms: 0,
@@ -81,12 +86,14 @@ fn repeated_request_returns_stored_reply() {
     let first = apply_submission(&mut log, &create()).unwrap();
     assert_eq!(apply_submission(&mut log, &create()), Ok(first.clone()));
     assert_eq!((log.state.plans.len(), log.facts.len()), (1, 0));
+    // The same key with a different request body is rejected.
     let mut other = create();
     other.request = Some(key("first", b"another body"));
     let reused = Refusal::KeyReused {
         key: "first".to_owned(),
     };
     assert_eq!(apply_submission(&mut log, &other), Err(reused));
+    // The key is remembered for exactly `REQUEST_KEY_TTL`.
     let mut later = create();
     later.wall_ms = START_WALL_MS + REQUEST_KEY_TTL.0;
     assert_eq!(apply_submission(&mut log, &later), Ok(first));
@@ -101,6 +108,7 @@ fn repeated_request_returns_stored_reply() {
 #[test]
 fn idempotency_table_is_bounded() {
     let mut log = TestCluster::with_nodes(3);
+    // Spread the stored requests over several tokens, so that none exceeds its own quota.
     let stored = |number: usize| {
         let id = (number / REQUEST_KEYS_PER_PRINCIPAL_MAX).to_string();
         let role = Role::Operator;
@@ -111,6 +119,7 @@ fn idempotency_table_is_bounded() {
             reply: Reply::Done,
         }
     };
+    // Fill the table except for one entry.
     log.state.requests = (1..REQUEST_KEYS_MAX).map(stored).collect();
     let mut full = log.fork();
     apply_submission(&mut log, &create()).unwrap();
@@ -139,6 +148,7 @@ fn key_quota_is_per_principal_and_exempts_stops() {
         let node = name(1);
         Command::ClearDrift(ClearDrift { node })
     };
+    // One token uses up its quota with a command that changes nothing.
     for number in 1..=REQUEST_KEYS_PER_PRINCIPAL_MAX {
         apply_submission(&mut log, &keyed_submission(greedy(), number, clear())).unwrap();
     }
@@ -154,9 +164,11 @@ fn key_quota_is_per_principal_and_exempts_stops() {
         Ok(Reply::Unchanged),
         "the stored key should not be evicted"
     );
+    // Another token is unaffected.
     apply_submission(&mut log, &keyed_submission(operator(), 0, clear())).unwrap();
     let plan = PLAN;
     let nodes = None;
+    // Commands that stop a plan are accepted even over the quota.
     for stop_command in [
         Command::PausePlan(PausePlan { plan }),
         Command::CancelPlan(CancelPlan { plan }),
@@ -201,6 +213,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
     };
     let mut log = TestCluster::with_nodes(1);
     let viewer = Permission::Role(Role::Viewer);
+    // Fill the table except for one entry.
     log.state.tokens = (1..TOKENS_MAX)
         .map(|number| token(number, viewer))
         .collect();
@@ -209,6 +222,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
     let full = Err(Refusal::TooManyTokens { limit });
     log.state.tokens.insert(token(0, Permission::Join));
     assert_eq!(log.fork().apply_as_operator(another()), full);
+    // A revoked token makes room.
     let mut revoked = log.fork();
     let id = "7".to_owned();
     revoked
@@ -217,6 +231,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
     revoked.apply_as_operator(another()).unwrap();
     assert!(!revoked.state.tokens.contains_key("7"));
     assert_eq!(revoked.state.tokens.len(), TOKENS_MAX);
+    // So does an expired token.
     log.wall_ms = START_WALL_MS + 1;
     log.apply_as_operator(another()).unwrap();
     assert_eq!(
@@ -229,6 +244,7 @@ fn token_limit_evicts_revoked_and_expired_tokens() {
 #[test]
 fn entry_requires_open_term_formed_cluster_and_version() {
     let mut log = TestCluster::with_nodes(3);
+    // The length of the operator's reason is limited.
     let mut told = create();
     told.reason = Some("x".repeat(REASON_LENGTH_MAX));
     apply_submission(&mut log.fork(), &told).unwrap();
@@ -236,18 +252,21 @@ fn entry_requires_open_term_formed_cluster_and_version() {
     let limit = REASON_LENGTH_MAX;
     let too_long = Err(Refusal::ReasonTooLong { limit });
     assert_eq!(apply_submission(&mut log, &told), too_long);
+    // The cluster version must be recent enough for the command.
     let mut old = log.fork();
     old.state.head.version = Cluster(0);
     let refused = apply_submission(&mut old, &create());
     assert!(matches!(refused, Err(Refusal::ClusterVersion { .. })));
     log.state.head.version = Cluster(2);
     apply_submission(&mut log.fork(), &create()).unwrap();
+    // A new term must be opened first.
     log.term += 1;
     assert_eq!(
         apply_submission(&mut log, &create()),
         Err(Refusal::TermNotOpen)
     );
     log.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
+    // The cluster must have been formed.
     log.state.head.cluster = None;
     assert_eq!(
         apply_submission(&mut log, &create()),
@@ -275,6 +294,7 @@ fn first_entry_of_term_records_leader() {
         let at = position(index, 9, 3);
         apply_membership(&mut log.state, at, &members, &members, joint).len()
     };
+    // A joint configuration records no journal fact, and the final one records one.
     assert_eq!((change(41, true), change(42, false)), (0, 1));
     assert_eq!(log.state.head.term.leader, Some(MemberId(3)));
     assert_eq!(log.state.head.journal.last_index, 42);
@@ -328,6 +348,7 @@ fn gap_is_quorum_loss_only_if_ticks_were_due() {
             ..create()
         };
         apply_submission(&mut log, &tick).unwrap();
+        // A quorum loss either pauses the plan or starts the countdown to a rollback.
         let remembered = matches!(
             log.status(),
             Status::Paused {
@@ -346,6 +367,7 @@ fn gap_is_quorum_loss_only_if_ticks_were_due() {
             .unwrap();
         log
     };
+    // Ticks are due while a plan runs, or while a paused plan has a node in progress.
     assert!(after(TestCluster::rolling(3, Strategy::default())));
     assert!(!after(paused(false)));
     assert!(after(paused(true)));
@@ -354,6 +376,7 @@ fn gap_is_quorum_loss_only_if_ticks_were_due() {
 #[test]
 fn internal_error_pauses_plan_and_raises_alarm() {
     let mut log = TestCluster::rolling(3, Strategy::default());
+    // Corrupt the state: a staged node always has a rollback target.
     log.progress(2).rollback_target = None;
     let grant = log.grant(2, Purpose::Update, &[]);
     let refused = log.apply_as_member(1, grant);
@@ -379,6 +402,7 @@ fn consistency_check_detects_each_violation() {
         check(&log.state)
     };
     assert_eq!(violations_after(&|_| {}), []);
+    // Inconsistent generations, slots and permits.
     let mismatched = violations_after(&|log| log.node(2).generation.number += 1);
     assert_eq!(mismatched, [Violation::GenerationMismatch { node: node() }]);
     let without_slot = violations_after(&|log| log.node(2).slot = None);
@@ -399,6 +423,7 @@ fn consistency_check_detects_each_violation() {
     });
     let (held, allowed) = (2, 1);
     assert_eq!(over, [Violation::OverBudget { held, allowed }]);
+    // Plan statuses that contradict the rest of the plan.
     let no_cause = Violation::RollbackWithoutCause { plan: PLAN };
     assert_eq!(
         violations_after(&|log| log.plan().status = Status::RollingBack),
@@ -463,7 +488,7 @@ fn repeated_failure_does_not_restart_rollback_deadline() {
         node: name(2),
         expected_generation: log.generation(2),
         class,
-        detail: "it stayed ill".to_owned(),
+        detail: "it stayed unhealthy".to_owned(),
         last_progress_run_ms: None,
     }));
     let failed = |fact: &Fact| matches!(fact, Fact::NodeStatus { class: Some(of), detail: Some(_), .. } if *of == class);

@@ -1,10 +1,15 @@
-//! Tests the checks that `apply` repeats for a grant (the leader's decision to disrupt a node) and
-//! for a revert.
+//! Tests the checks that each member repeats when it applies a grant (the leader's decision to
+//! disrupt a node) or a revert (its decision to abandon that update).
 //!
-//! A grant gives the node a slot, one unit of `max_unavailable`. A `Gate` is a safety check, and a
-//! handoff is a leadership transfer. The commit point is the permit to restart the node. The last
-//! argument of `grant` lists the unhealthy nodes, and the first of `rejection` is the proposing
-//! member.
+//! A grant gives the node a slot, one unit of `max_unavailable`, and carries health samples as
+//! evidence. A generation is the version of a node's desired state. A `Gate` is a safety check, and
+//! a handoff is a leadership transfer. The commit point is the host's permit to restart the node.
+//! The last argument of `grant` lists the unhealthy nodes, and the first of `rejection` is the
+//! proposing member.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::ids::MemberId;
 use crate::fleet::intent::{Goal, PermitKind};
@@ -52,6 +57,7 @@ fn grant_requires_leader_and_current_revision_and_generation() {
     log.apply_as_leader(Command::Grant(grant));
     assert!(log.holds_slot(2));
     assert_eq!(log.node_status(2), "Granted");
+    // The slot records whether the node was healthy when it was granted.
     let slot = |log: &mut TestCluster| log.node(2).slot.as_ref().map(|slot| slot.was_healthy);
     assert_eq!(slot(&mut log), Some(true));
     let mut log = rolling(3);
@@ -89,6 +95,7 @@ fn update_grant_requires_free_slot_and_full_evidence() {
     );
     // A node's own slot does not block it, so a grant that never started can be repeated.
     assert_eq!(granted.rejection(1, granted.grant(2, UPDATE, &[])), None);
+    // `Outsiders` blocks the grant if another node is unhealthy or has no health sample.
     let log = rolling(5);
     assert_eq!(
         log.blocking_gate(log.grant(2, UPDATE, &[5])),
@@ -106,6 +113,7 @@ fn update_grant_requires_free_slot_and_full_evidence() {
     assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2, 5])), None);
     let too_few_healthy = log.grant(2, UPDATE, &[2, 4, 5]);
     assert_eq!(log.blocking_gate(too_few_healthy), Some(Gate::Databases));
+    // The health of a skipped node is ignored.
     let mut skipped = rolling(5);
     let reason = String::new();
     skipped.progress(5).status = Status::Skipped { reason };
@@ -141,7 +149,7 @@ fn rollback_grant_requires_node_in_rollback_scope() {
     assert_eq!(log.rejection(1, log.grant(2, HEALTHY_ROLLBACK, &[])), None);
     assert!(
         log.is_stale(log.grant(1, HEALTHY_ROLLBACK, &[])),
-        "it was never updated"
+        "n1 was never updated"
     );
     let only = Scope::Nodes([name(3)].into());
     log.plan().rollback.as_mut().unwrap().scope = only;
@@ -163,6 +171,8 @@ fn only_unhealthy_node_rolls_back_without_free_slot() {
     log.update(2);
     log.start_update(3);
     log.apply_as_operator(rollback()).unwrap();
+    // `n3` holds the only slot. `n2` needs none only if both the purpose and the evidence show that
+    // it is unhealthy.
     assert_eq!(
         log.blocking_gate(log.grant(2, HEALTHY_ROLLBACK, &[])),
         Some(Gate::Slot)
@@ -180,6 +190,7 @@ fn only_unhealthy_node_rolls_back_without_free_slot() {
         None
     );
     assert_eq!(log.rejection(1, log.grant(3, HEALTHY_ROLLBACK, &[])), None);
+    // With a free slot, enough other databases must still be healthy.
     let mut free = rolling(3);
     free.update(2);
     free.apply_as_operator(rollback()).unwrap();
@@ -196,7 +207,10 @@ fn leader_reverts_only_before_commit_point() {
         })
     };
     let mut log = rolling(3);
-    assert!(log.is_stale(revert(&log)), "it only staged");
+    assert!(
+        log.is_stale(revert(&log)),
+        "a node without a grant has nothing to revert"
+    );
     log.apply_as_leader(log.grant(2, UPDATE, &[]));
     assert_eq!(log.rejection(2, revert(&log)), Some(Refusal::NotTheLeader));
     let after = log.generation(2).next();
@@ -205,12 +219,14 @@ fn leader_reverts_only_before_commit_point() {
         node,
         expected_generation: after
     })));
+    // There is nothing to revert once the host has returned the grant.
     let mut answered = log.fork();
     let reason = "no permit".to_owned();
     answered
         .report_result(2, IntentResult::GrantReturned { reason }, false)
         .unwrap();
     assert!(answered.is_stale(revert(&answered)));
+    // A revert is allowed after the drain permit, but not after the restart permit.
     log.permit(2, PermitKind::Drain).unwrap();
     let mut in_progress = log.fork();
     in_progress.permit(2, PermitKind::Restart).unwrap();
@@ -243,8 +259,10 @@ fn zone_order_applies_unless_node_is_unhealthy() {
     for (number, zone) in [(1, "a"), (2, "b"), (3, "a")] {
         log.node(number).zone = Some(zone.to_owned());
     }
+    // Record a failed leadership transfer, so that the leader's node can be updated too.
     log.state.head.term.handoff_failed = true;
     log.update(3);
+    // Zone `b` waits for `n1`, the last node of zone `a`.
     let wave = Some(Gate::PreviousWave);
     assert_eq!(log.blocking_gate(log.grant(2, UPDATE, &[])), wave);
     assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2])), None);

@@ -3,6 +3,10 @@
 //!
 //! A host needs a permit (a short lease) to drain, to restart and to start its database. The
 //! barriers delay those permits.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -37,6 +41,7 @@ fn is_blocked_by_barrier(log: &mut TestCluster, number: u64, kind: PermitKind) -
     matches!(refused, Err(Refusal::NotInStep { .. }))
 }
 
+/// Obtains the node's restart permit and reports that its database has stopped.
 fn stop(log: &mut TestCluster, number: u64) {
     log.permit(number, PermitKind::Restart).unwrap();
     log.node(number).database.digest = None;
@@ -46,10 +51,12 @@ fn stop(log: &mut TestCluster, number: u64) {
 #[test]
 fn nodes_pass_each_barrier_together() {
     let mut log = drained();
+    // No node may stop until all have drained and reached the swap.
     for number in 1..=3 {
         assert!(is_blocked_by_barrier(&mut log, 1, PermitKind::Restart));
         log.report(number, Report::Entered(Step::Swapping)).unwrap();
     }
+    // No node may start until all have stopped.
     for number in 1..=3 {
         assert!(number == 1 || is_blocked_by_barrier(&mut log, 1, PermitKind::Start));
         stop(&mut log, number);
@@ -58,6 +65,7 @@ fn nodes_pass_each_barrier_together() {
         log.permit(number, PermitKind::Start).unwrap();
         log.node(number).database = healthy(new_binary());
     }
+    // No node may serve until all are verified.
     for number in 1..=3 {
         assert!(log.plan().has_other_unverified_nodes(&name(1)));
         log.report(number, Report::Entered(Step::Rejoining))
@@ -78,10 +86,11 @@ fn rollback_start_waits_until_new_release_is_stopped() {
     let failed = IntentResult::Failed {
         step: Step::Restarting,
         class: Class::LauncherActivationFailed,
-        detail: "it ended at once".to_owned(),
+        detail: "it exited immediately".to_owned(),
     };
     log.report_result(2, failed, true).unwrap();
     assert_eq!(log.status(), Status::RollingBack);
+    // `n2` may start the old binary only after `n1` has stopped, in the second iteration.
     for number in [2, 1, 3] {
         log.apply_as_leader(log.grant(
             number,

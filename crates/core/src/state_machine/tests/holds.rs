@@ -2,6 +2,10 @@
 //!
 //! A grant is the leader's decision to disrupt a node, and a `Gate` is a safety check that can
 //! block it.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::fleet::intent::PermitKind;
 use crate::plans::gates::Gate;
@@ -16,6 +20,7 @@ use crate::state_machine::test_log::{PLAN, TestCluster};
 
 const HOUR: u64 = 3_600_000;
 
+/// Returns a running plan that has updated `n2`, under an operator's one-hour hold.
 fn held() -> TestCluster {
     let mut log = TestCluster::rolling(3, Strategy::default());
     log.update(2);
@@ -70,7 +75,8 @@ fn releasing_anothers_hold_requires_all_flag() {
     assert_eq!(log.apply_as_operator(release(false)), Ok(Reply::Unchanged));
 }
 
-/// The hold lasts longer than the plan's progress deadline.
+/// The hold lasts longer than the plan's progress deadline, which is measured in `run_ms`, the
+/// replicated clock for timeouts.
 #[test]
 fn hold_suspends_progress_deadline() {
     let mut log = held();
@@ -78,6 +84,7 @@ fn hold_suspends_progress_deadline() {
     let tick = || Command::Tick(Tick { previous_ms: 1 });
     log.apply_as_leader(tick());
     assert_eq!(log.status(), Status::InProgress);
+    // The plan does not time out when the hold expires either.
     log.wall_ms += HOUR;
     log.apply_as_leader(tick());
     assert_eq!(log.status(), Status::InProgress);

@@ -1,5 +1,8 @@
-//! Tests the journal's human-readable output: one sentence per stage of an update, and recognizable
-//! actor names.
+//! Tests the human-readable output of the journal (the audit log, whose events are `Fact`s): one
+//! sentence per stage of an update, and recognizable actor names.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::access::principal::{Principal, Role};
 use crate::base::ids::MemberId;
@@ -19,6 +22,7 @@ fn each_update_stage_has_one_sentence() {
     let mut collect_sentences =
         |log: &TestCluster| sentences.extend(log.facts.iter().filter_map(Fact::sentence));
     collect_sentences(&log);
+    // Stage the release on every node. `n2` is last, so only its facts are collected.
     for number in [1, 3, 2] {
         let rollback_target = old_binary();
         log.report(number, Report::Preflight { rollback_target })
@@ -27,6 +31,7 @@ fn each_update_stage_has_one_sentence() {
             .unwrap();
     }
     collect_sentences(&log);
+    // Update `n2` step by step. Draining and swapping the binary each need the leader's permit.
     log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     collect_sentences(&log);
     for step in Step::GRANTED_STEPS {

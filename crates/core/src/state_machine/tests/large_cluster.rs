@@ -2,6 +2,10 @@
 //! compact forms must lose no information.
 //!
 //! Evidence is the health samples recorded in a grant, the leader's decision to disrupt a node.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use std::collections::BTreeMap;
 
@@ -44,9 +48,10 @@ fn node_update_does_not_rewrite_other_nodes() {
     let (mut log, mut store) = (TestCluster::rolling(60, Strategy::default()), Store::new());
     write(&mut log, &mut store);
     log.update(2);
+    // Updating one of 60 nodes writes only that node's rows and the plan's header.
     assert!(write(&mut log, &mut store) < 5_000);
 
-    // An earlier build stored the plan as one row. It must load, and be rewritten in parts.
+    // Older versions stored the plan as one row. That form must load, and be rewritten in parts.
     let mut whole = store.clone();
     whole.retain(|key, _| !key.starts_with(b"plan/"));
     whole.insert(
@@ -70,9 +75,11 @@ fn node_update_does_not_rewrite_other_nodes() {
 #[test]
 fn compact_evidence_is_as_strict_as_full_evidence() {
     let mut log = TestCluster::rolling(20, Strategy::default());
+    // Builds a grant for `n2` in which one summary replaces the samples of the other healthy nodes.
+    // `Gate::Outsiders` blocks it if another node is unhealthy or unreachable.
     let compact_grant = |log: &TestCluster, unhealthy: &[u64], unreachable_node: u64| {
         let Command::Grant(mut grant) = log.grant(2, Purpose::Update, unhealthy) else {
-            unreachable!("it is a grant");
+            unreachable!("expected a grant");
         };
         grant
             .evidence

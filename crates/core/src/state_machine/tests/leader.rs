@@ -5,6 +5,10 @@
 //! plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit is the host's
 //! lease for a drain or restart. A handoff is a leadership transfer, and the notice is the delay
 //! before a rollback after a quorum loss.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::base::ids::MemberId;
@@ -32,19 +36,21 @@ fn rolling(strategy: Strategy) -> TestCluster {
     TestCluster::rolling(3, strategy)
 }
 
+/// Builds the leader's decision that this node has failed its health check.
 fn fail(log: &TestCluster, number: u64) -> Command {
     Command::FailNode(FailNode {
         plan: PLAN,
         node: name(number),
         expected_generation: log.generation(number),
         class: Class::HealthGateFailed,
-        detail: "it stayed ill".to_owned(),
+        detail: "it stayed unhealthy".to_owned(),
         last_progress_run_ms: None,
     })
 }
 
 /// The leader timed out the wait for a restart permit, but the permit committed before that
-/// decision did (simulation seeds 526239 and 589666).
+/// decision did. The decision carries the time of the node's last progress, and is stale if that
+/// time no longer matches.
 #[test]
 fn failure_decision_is_stale_after_node_progresses() {
     let mut log = rolling(Strategy::default());
@@ -104,12 +110,14 @@ fn findings_require_leader_current_generation_and_active_plan() {
     assert_eq!(log.rejection(2, fail(&log, 2)), not_leader);
     assert_eq!(log.rejection(2, handle_unreachable(&log, 3)), not_leader);
     assert_eq!(log.rejection(2, lose_quorum()), not_leader);
+    // A finding is stale if the node's generation (the version of its desired state) has changed.
     let (for_two, for_three) = (fail(&log, 2), handle_unreachable(&log, 3));
     let mut newer = log.fork();
     for number in [2, 3] {
         newer.node(number).generation = newer.generation(number).next();
     }
     assert!(newer.is_stale(for_two.clone()) && newer.is_stale(for_three.clone()));
+    // It is also stale if the plan has ended.
     let mut cancelled = log.fork();
     cancelled
         .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
@@ -151,6 +159,7 @@ fn unreachable_node_pauses_plan_or_is_skipped() {
 #[test]
 fn quorum_loss_gives_notice_once_or_pauses() {
     let mut log = rolling(Strategy::default());
+    // By default, the first quorum loss starts the notice.
     log.apply_as_leader(lose_quorum());
     let until = log.plan().rollback_notice_until_run_ms;
     assert_eq!(until, Some(log.plan().strategy.rollback_notice.0));
@@ -159,7 +168,11 @@ fn quorum_loss_gives_notice_once_or_pauses() {
     log.apply_as_leader(Command::Tick(Tick {
         previous_ms: 60_000,
     }));
-    assert!(log.facts.is_empty(), "it is the same loss");
+    assert!(
+        log.facts.is_empty(),
+        "the same quorum loss should not be recorded twice"
+    );
+    // With `OnQuorumLoss::Pause`, the plan pauses instead.
     let on_quorum_loss = OnQuorumLoss::Pause;
     let mut log = rolling(Strategy {
         on_quorum_loss,
@@ -173,6 +186,7 @@ fn quorum_loss_gives_notice_once_or_pauses() {
             ..
         }
     ));
+    // A plan that is already paused records the loss.
     let mut log = rolling(Strategy::default());
     log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
@@ -185,6 +199,7 @@ fn quorum_loss_gives_notice_once_or_pauses() {
         }
     ));
     assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
+    // A rollback continues.
     let mut log = rolling(Strategy::default());
     log.update(2);
     roll_back(&mut log);
@@ -216,8 +231,8 @@ fn progress_deadline_pauses_plan() {
     ));
 }
 
-/// If skipped nodes flap, another node can be granted and returned indefinitely. Only getting
-/// further than before counts as progress (simulation seed 1097666).
+/// If skipped nodes flap, another node can be granted and return its grant indefinitely. Only
+/// getting further than before counts as progress.
 #[test]
 fn repeated_grant_and_return_is_not_progress() {
     let mut log = rolling(Strategy::default());
@@ -225,10 +240,11 @@ fn repeated_grant_and_return_is_not_progress() {
     for run_ms in [10, 20, deadline] {
         log.state.head.clock.run_ms = run_ms;
         log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-        let reason = "a gate is shut".to_owned();
+        let reason = "a safety check failed".to_owned();
         let back = IntentResult::GrantReturned { reason };
         log.report_result(2, back, false).unwrap();
     }
+    // The deadline counts from the first grant, at 10 ms.
     assert_eq!(ticked(&log, 10 + deadline).status(), Status::InProgress);
     let paused = ticked(&log, 11 + deadline).status();
     assert!(matches!(paused, Status::Paused { .. }), "{paused:?}");
@@ -325,6 +341,7 @@ fn failure_ends_unstarted_plan_and_waits_if_paused() {
     granted.apply_as_leader(granted.grant(2, Purpose::Update, &[]));
     granted.apply_as_leader(fail(&granted, 2));
     assert_eq!(granted.status(), Status::RollingBack);
+    // A paused plan starts its rollback only when it is resumed.
     let mut paused = rolling(Strategy::default());
     paused.update(2);
     paused
@@ -348,6 +365,7 @@ fn untouched_healthy_node_counts_as_rolled_back() {
         class: Class::DrainFailed,
         detail: "it does not drain".to_owned(),
     };
+    // Fails `n2` while it drains, and returns the statuses of the node and the plan.
     let after = |database: Database, permitted: bool| {
         let mut log = rolling(Strategy::default());
         log.update(3);
@@ -366,6 +384,8 @@ fn untouched_healthy_node_counts_as_rolled_back() {
     let waits = |ended: (String, Status)| ended.1 == Status::RollingBack;
     assert_eq!(after(old.clone(), true), back);
     assert_eq!(after(old.clone(), false), back);
+    // A real rollback is needed if the new binary is installed or running, or the node is
+    // unhealthy.
     let installed = Some(new_binary().digest);
     assert!(waits(after(
         Database {
@@ -389,6 +409,7 @@ fn plan_ends_when_no_node_is_in_progress() {
     let mut log = rolling(Strategy::default());
     log.update(2);
     log.update(3);
+    // The last node is updated but still drained, so the plan waits for it.
     log.state.head.term.handoff_failed = true;
     log.start_update(1);
     log.node(1).database = Database {
@@ -419,7 +440,7 @@ fn plan_ends_when_no_node_is_in_progress() {
     );
     assert!(
         skipped.node(1).intent.is_some(),
-        "the host should keep its intent"
+        "the host should keep its desired state"
     );
 }
 
@@ -433,6 +454,6 @@ fn hosts_stop_staging_when_plan_ends() {
     assert_eq!(log.node(2).intent, None);
     assert!(
         log.node(3).intent.is_some(),
-        "a finished intent should be kept"
+        "a host that finished staging should keep its desired state"
     );
 }

@@ -2,6 +2,10 @@
 //!
 //! A node holds a slot while a plan may have it out of service. The first argument of `rejection`
 //! is the proposing member.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::access::principal::Role;
 use crate::access::token::Permission;
@@ -28,6 +32,7 @@ fn create(id: &str, grants: Permission) -> Command {
     })
 }
 
+/// Builds the request of node `number` to join. The nonce identifies retries of the same request.
 fn join(token: &str, number: u64, nonce: &str) -> Command {
     Command::JoinCluster(JoinCluster {
         token: Digest::of(token.as_bytes()),
@@ -91,6 +96,7 @@ fn join_requires_valid_join_token() {
     assert_eq!(late.rejection(4, join("join", 4, "x")), bad);
 }
 
+/// Builds the command that starts a membership change. `CloseMembership` ends it.
 fn open(change: Change) -> Command {
     Command::OpenMembership(OpenMembership { change })
 }
@@ -140,7 +146,7 @@ fn held_slot_blocks_changes_except_unreachable_removal() {
         assert_eq!(log.rejection(1, open(change)), held);
     }
     // An unreachable member can be removed, for example if its host is gone or was restored from a
-    // backup (chaos seed 70249).
+    // backup.
     assert_eq!(log.rejection(1, open(remove(3, false))), None);
     assert_eq!(log.rejection(1, open(remove(2, false))), None);
     let busy = Refusal::NodeBusy {
@@ -150,6 +156,7 @@ fn held_slot_blocks_changes_except_unreachable_removal() {
     assert_eq!(log.rejection(1, open(remove(2, true))), Some(busy));
     let idle = TestCluster::with_nodes(3);
     assert_eq!(idle.rejection(1, open(remove(2, true))), None);
+    // The removal also takes the node out of the plan.
     log.apply_as_operator(open(remove(2, false))).unwrap();
     log.apply_as_operator(Command::CloseMembership(CloseMembership { done: true }))
         .unwrap();
@@ -169,6 +176,7 @@ fn voter_count_stays_within_limits() {
     settings(&mut log, 3);
     let full = Refusal::VotersFull { limit: 3 };
     assert_eq!(log.rejection(1, open(promote(2))), Some(full));
+    // The last voter can be neither demoted nor removed.
     let last = |log: &TestCluster, change| {
         let refused = log.rejection(1, open(change));
         matches!(refused, Some(Refusal::WouldLoseQuorum { .. }))
@@ -177,13 +185,17 @@ fn voter_count_stays_within_limits() {
         log.state.head.membership.voters = (1..=voters).map(MemberId).collect();
         assert_eq!(last(&log, demote(1)), voters == 1);
         assert_eq!(last(&log, remove(1, false)), voters == 1);
-        assert!(!last(&log, demote(3)), "it does not vote");
+        assert!(
+            !last(&log, demote(3)),
+            "n3 is not a voter, so demoting it should be safe"
+        );
     }
 }
 
 #[test]
 fn demotion_is_remembered_until_promotion_or_removal() {
     let mut log = TestCluster::with_nodes(3);
+    // Opens a change, closes it as completed or abandoned, and counts the demoted members.
     let mut change = |change, done| {
         log.apply_as_operator(open(change)).unwrap();
         log.apply_as_operator(Command::CloseMembership(CloseMembership { done }))

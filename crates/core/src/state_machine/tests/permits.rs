@@ -4,6 +4,10 @@
 //!
 //! A grant is the leader's decision to disrupt a node. The first argument of `rejection` is the
 //! proposing member.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::limits::GRANT_AGE_MAX;
 use crate::fleet::intent::PermitKind;
@@ -12,6 +16,7 @@ use crate::state_machine::commands::{Command, OpenTerm, PausePlan, Purpose};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::test_log::{PLAN, TestCluster, name};
 
+/// Returns a running plan in which `n2` has a grant but no permit yet.
 fn granted() -> TestCluster {
     let mut log = TestCluster::rolling(3, Strategy::default());
     log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
@@ -35,6 +40,7 @@ fn permit_for_another_host_is_rejected() {
 #[test]
 fn drain_permit_requires_recent_grant_in_same_term() {
     let mut log = granted();
+    // The grant's age is measured in `run_ms`, the replicated clock for timeouts.
     log.state.head.clock.run_ms += GRANT_AGE_MAX.0;
     assert_eq!(
         log.rejection(2, log.permit_request(2, PermitKind::Drain)),
@@ -47,6 +53,7 @@ fn drain_permit_requires_recent_grant_in_same_term() {
         log.rejection(2, log.permit_request(2, PermitKind::Drain)),
         Some(too_old)
     );
+    // Start a new Raft term, once before and once after the drain permit.
     let mut log = granted();
     let mut permitted = log.fork();
     permitted.permit(2, PermitKind::Drain).unwrap();
@@ -72,6 +79,7 @@ fn drain_permit_requires_recent_grant_in_same_term() {
 fn permit_must_be_ordered_new_and_unpaused() {
     let mut log = granted();
     let node = || name(2);
+    // The restart permit must follow the drain permit.
     let out_of_order = Refusal::PermitOutOfOrder { node: node() };
     assert_eq!(
         log.rejection(2, log.permit_request(2, PermitKind::Restart)),

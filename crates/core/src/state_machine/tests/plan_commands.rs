@@ -4,6 +4,10 @@
 //! A grant lets a plan disrupt a node and gives it a slot, one unit of `max_unavailable`. A permit
 //! is the host's lease for a drain or restart. The restart permit is the commit point, after which
 //! only a rollback undoes the update.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use std::collections::BTreeSet;
 
@@ -35,6 +39,7 @@ fn rolling() -> TestCluster {
     TestCluster::rolling(3, Strategy::default())
 }
 
+/// Returns a plan that updated `n2` and is now paused in this direction.
 fn paused(paused_direction: Direction, quorum_lost: bool) -> TestCluster {
     let mut log = rolling();
     log.update(2);
@@ -114,6 +119,7 @@ fn operator_change_increments_revision() {
 
 #[test]
 fn resume_keeps_direction_or_starts_rollback() {
+    // Resumes a plan that was paused in the first direction, and returns its new status.
     let to = |paused_direction, lost, direction| {
         let mut log = paused(paused_direction, lost);
         log.apply_as_operator(resume(direction))
@@ -125,6 +131,7 @@ fn resume_keeps_direction_or_starts_rollback() {
     assert_eq!(to(back, false, None), Ok(Status::RollingBack));
     let refused = to(back, false, Some(forward));
     assert!(matches!(refused, Err(Refusal::WrongStatus { .. })));
+    // After a quorum loss, the operator must choose the direction.
     let needed = Refusal::DirectionNeeded { plan: PLAN };
     assert_eq!(to(forward, true, None), Err(needed));
     assert_eq!(to(forward, true, Some(forward)), Ok(Status::InProgress));
@@ -144,12 +151,14 @@ fn resume_of_unpaused_plan_changes_nothing() {
 
 #[test]
 fn cancel_is_allowed_unless_rolling_back() {
+    // A pending plan is cancelled immediately.
     let mut pending = TestCluster::with_nodes(3);
     let create = Command::CreatePlan(spec(Strategy::default()));
     pending.apply_as_operator(create).unwrap();
     pending.apply_as_operator(CANCEL).unwrap();
     assert_eq!(pending.status(), Status::Cancelled);
     assert_eq!(pending.apply_as_operator(CANCEL), Ok(Reply::Unchanged));
+    // A running plan drops any scheduled rollback, and waits for the node in progress.
     let mut in_progress = rolling();
     in_progress.start_update(2);
     in_progress.plan().rollback_notice_until_run_ms = Some(9_000);
@@ -160,6 +169,7 @@ fn cancel_is_allowed_unless_rolling_back() {
     in_progress.node(2).database = healthy(new_binary());
     in_progress.report_result(2, updated(), true).unwrap();
     assert_eq!(in_progress.status(), Status::Cancelled);
+    // A paused plan can be cancelled unless it was rolling back.
     let mut paused_forward = paused(Direction::Forward, false);
     paused_forward.apply_as_operator(CANCEL).unwrap();
     assert_eq!(paused_forward.status(), Status::Cancelled);
@@ -186,6 +196,7 @@ fn cancel_is_allowed_unless_rolling_back() {
     assert_eq!(unhealthy.status(), Status::Cancelled);
     // The downtime must include a node that is still out of rotation.
     assert!(unhealthy.plan().cost.longest_out_of_rotation_ms >= 90_000);
+    // A running rollback cannot be cancelled.
     let mut back = rolling();
     back.update(2);
     back.apply_as_operator(rollback(None)).unwrap();
@@ -205,6 +216,7 @@ fn rollback_of_active_plan_covers_all_nodes() {
         (Status::RollingBack, Some(Scope::All))
     );
     assert_eq!(log.apply_as_operator(rollback(None)), Ok(Reply::Unchanged));
+    // A rollback of one node is widened to all nodes, even if it is paused.
     let mut one = log.fork();
     one.plan().rollback.as_mut().unwrap().scope = Scope::Nodes([name(2)].into());
     let mut stopped = one.fork();
@@ -213,6 +225,7 @@ fn rollback_of_active_plan_covers_all_nodes() {
     stopped.apply_as_operator(PAUSE).unwrap();
     stopped.apply_as_operator(rollback(None)).unwrap();
     assert_eq!(stopped.status(), Status::RollingBack);
+    // A paused rollback that already covers all nodes must be resumed instead.
     log.apply_as_operator(PAUSE).unwrap();
     assert!(is_wrong_status(log.apply_as_operator(rollback(None))));
 }
@@ -253,6 +266,7 @@ fn rollback_of_ended_plan_creates_new_plan() {
         log.state.plans[&id].nodes.keys().cloned().collect()
     };
     let mut log = ended();
+    // The selection must contain a node that the plan updated.
     let empty = log.fork().apply_as_operator(rollback(Some(&[])));
     assert_eq!(empty, Err(Refusal::EmptyNodes));
     let other = log.fork().apply_as_operator(rollback(Some(&[2, 7])));
@@ -271,6 +285,7 @@ fn rollback_of_ended_plan_creates_new_plan() {
     assert_eq!(plan.strategy.on_quorum_loss, OnQuorumLoss::Pause);
     assert!(plan.strategy.allow_downgrade);
     assert_eq!(plan.strategy.deadlines.soak.0, 0);
+    // A rollback plan cannot itself be rolled back.
     let of_rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan: PlanId(2),
         nodes: None,
@@ -299,11 +314,13 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
     };
     let node = || name(2);
     let mut log = rolling();
+    // The node must hold a slot, and its host must be unreachable.
     let without_slot = log.fork().apply_as_operator(release(true, false));
     assert_eq!(without_slot, Err(Refusal::NoSlot { node: node() }));
     log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
     let reachable = log.fork().apply_as_operator(release(true, true));
     assert_eq!(reachable, Err(Refusal::HostHeard { node: node() }));
+    // Without a permit, the host cannot have acted, so it need not be powered off.
     let mut not_started = log.fork();
     not_started
         .apply_as_operator(release(false, false))
@@ -314,6 +331,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         "Staged",
         "no permit was accepted"
     );
+    // With a permit, the operator must confirm that the host is off.
     log.permit(2, PermitKind::Drain).unwrap();
     let open = log.fork().apply_as_operator(release(false, false));
     assert_eq!(open, Err(Refusal::PermitOpen { node: node() }));
@@ -325,6 +343,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         "the binary was not swapped"
     );
     log.permit(2, PermitKind::Restart).unwrap();
+    // The node's generation (the version of its desired state) must advance past the old grant's.
     let given = log.generation(2);
     log.apply_as_operator(release(true, false)).unwrap();
     assert!(!log.holds_slot(2) && log.generation(2) > given);
@@ -333,6 +352,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         "Granted",
         "past the commit point, the node may run either binary"
     );
+    // A skipped node stays skipped.
     let (plan, reason) = (PLAN, String::new());
     let mut skipped = rolling();
     skipped.apply_as_leader(skipped.grant(2, Purpose::Update, &[]));
@@ -347,7 +367,7 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
 }
 
 /// The node holds a slot from an earlier plan, and its download had the wrong digest. A retry must
-/// stage again before the next grant (simulation seed 7051569).
+/// stage (download and verify) the release again before the next grant.
 #[test]
 fn retry_stages_again_despite_held_slot() {
     let mut log = TestCluster::staging(3, Strategy::default());

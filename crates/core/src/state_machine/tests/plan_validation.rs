@@ -2,6 +2,10 @@
 //!
 //! A slot is one unit of the `max_unavailable` budget. Drift is a difference between a node's
 //! installed and running binaries.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, PlanId};
@@ -41,11 +45,13 @@ fn pending_plan_limit_ignores_expired_plans() {
     let limit = PENDING_PLANS_MAX;
     let full = Refusal::TooManyPending { limit };
     assert_eq!(log.apply_as_operator(create()), Err(full.clone()));
+    // At exactly `PENDING_EXPIRY`, the plans still count and can still be executed.
     log.wall_ms += PENDING_EXPIRY.0;
     assert_eq!(log.apply_as_operator(create()), Err(full));
     assert_eq!(log.status(), Status::Pending);
     let mut executed = log.fork();
     executed.apply_as_operator(execute()).unwrap();
+    // One millisecond later, they have expired.
     log.wall_ms += 1;
     let expired = matches!(
         log.apply_as_operator(execute()),
@@ -65,6 +71,7 @@ fn execute_is_idempotent_and_exclusive() {
         let create = Command::CreatePlan(spec(Strategy::default()));
         log.apply_as_operator(create).unwrap();
     }
+    // The plan is at revision 1.
     let given = Some(2);
     let revised = log
         .fork()
@@ -94,6 +101,7 @@ fn membership_change_or_held_slot_blocks_execute() {
     let mut log = TestCluster::with_nodes(3);
     log.apply_as_operator(Command::CreatePlan(spec(Strategy::default())))
         .unwrap();
+    // Returns the safety checks (gates) that block the plan from starting.
     let blocked = |log: &mut TestCluster| match log.apply_as_operator(execute()) {
         Err(Refusal::NotReady { blocked }) => blocked.iter().map(|blocked| blocked.gate).collect(),
         _ => Vec::new(),
@@ -127,6 +135,7 @@ fn release_url_must_be_allowed() {
         }
     };
     assert!(url_rejection("https://b.example/new".to_owned()).is_some());
+    // The suggested command must omit the secret query string.
     let signed = "https://b.example/new?sig=horse".to_owned();
     let command = "`aegis-updates cluster set --url-allow https://a.example/,https://b.example/`";
     assert!(url_rejection(signed).is_some_and(|why| why.ends_with(command)));
@@ -162,6 +171,7 @@ fn downgrade_and_drift_must_be_allowed_explicitly() {
         assert!(matches!(refused, None | Some(Refusal::Downgrade { .. })));
         refused.is_none()
     };
+    // The release is version 1.1.0. The second argument is `allow_downgrade`.
     assert!(
         try_create(&cluster_running("1.0.9"), false)
             && try_create(&cluster_running(&new_binary().version), false)
@@ -204,6 +214,7 @@ fn budget_must_preserve_quorum_and_min_available() {
         )
     };
     let is_unsafe = |refused| matches!(refused, Some(Refusal::QuorumUnsafe { .. }));
+    // The arguments are the node count, `max_unavailable`, `min_available` and `allow_downtime`.
     assert_eq!(try_create(3, 1, None, false), None);
     assert!(is_unsafe(try_create(3, 0, None, false)));
     assert_eq!(try_create(3, 1, Some(2), false), None);
@@ -233,6 +244,7 @@ fn budget_must_preserve_quorum_and_min_available() {
     // A count that was probably meant as a percentage must not be reported as needing
     // `--allow-downtime`.
     assert!(is_unsafe(try_create(3, 50, None, false)));
+    // A plan that may leave no database running needs `allow_downtime`.
     assert_eq!(try_create(1, 1, None, false), Some(Refusal::NoSecondNode));
     assert_eq!(try_create(1, 1, None, true), None);
     assert_eq!(

@@ -4,6 +4,10 @@
 //! The point of no return is the plan's first permit to restart a node. A state snapshot is a
 //! majority-signed digest of the cluster state. The identity epoch counts changes to members and
 //! administrators. A hard fork stops every database before it starts any.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::failure::Class;
 use crate::base::ids::{PlanId, SnapshotId};
@@ -53,6 +57,9 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
             ..Strategy::default()
         },
     );
+    // Reports a node's database backup for a snapshot, and returns the safety check (gate) that
+    // then
+    // blocks the grant, the leader's decision to update `n2`.
     let report_backup = |log: &mut TestCluster, snapshot, number, result| {
         let note = RecordBackup {
             snapshot: SnapshotId(snapshot),
@@ -63,6 +70,7 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
         complete_snapshot(log);
         log.blocking_gate(log.grant(2, Purpose::Update, &[]))
     };
+    // A failed backup pauses the plan. Resuming it starts snapshot 2.
     report_backup(&mut log, 1, 3, Err("no room".to_owned()));
     assert!(
         log.plan()
@@ -79,6 +87,7 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
         .into(),
     )
     .unwrap();
+    // The backup of `n3` belongs to snapshot 1, so snapshot 2 is still incomplete.
     for (snapshot, number) in [(2, 1), (2, 2), (1, 3)] {
         assert_eq!(
             report_backup(&mut log, snapshot, number, Ok("b".to_owned())),
@@ -113,6 +122,7 @@ fn hard_fork_must_start_in_its_identity_epoch() {
         log.apply_as_operator(AdvanceEpoch { from }.into()).unwrap();
         log
     };
+    // A new epoch ends a hard fork that has not started on any node. Other plans continue.
     let mut pending = TestCluster::with_nodes(3);
     pending.apply_as_operator(spec(fork()).into()).unwrap();
     assert!(matches!(
@@ -147,6 +157,7 @@ fn changed_binary_invalidates_preview() {
         }
         .into()
     };
+    // Neither a node outside the plan nor a change in health invalidates the preview.
     log.node(3).database = healthy(new_binary());
     log.node(2).database.healthy = false;
     assert_eq!(log.rejection(1, execute()), None);
@@ -154,7 +165,7 @@ fn changed_binary_invalidates_preview() {
     assert_eq!(log.rejection(1, execute()), Some(Refusal::PreviewOutdated));
 }
 
-/// If it did, a plan that is started within seconds of a node joining would be rejected.
+/// Otherwise, a plan that is started within seconds of a node joining would be rejected.
 #[test]
 fn first_report_does_not_invalidate_preview() {
     let mut log = TestCluster::with_nodes(3);
@@ -190,6 +201,8 @@ fn irreversible_plan_allows_rollback_until_restart_permit() {
     drained.permit(2, PermitKind::Restart).unwrap();
     assert_eq!(drained.rejection(1, rollback()), refused);
 
+    // Past the point of no return, neither a quorum loss, a resume nor a cancelled plan can roll
+    // back.
     log.update(2);
     log.apply_as_leader(
         RecordQuorumLoss {
@@ -238,6 +251,7 @@ fn old_plans_are_pruned_without_manual_snapshot() {
 #[test]
 fn point_of_no_return_blocks_earlier_plans_rollback() {
     let mut log = TestCluster::rolling(3, Strategy::default());
+    // Insert an earlier, failed plan for the same release.
     let mut failed = log.plan().clone();
     (failed.id, failed.status) = (PlanId(0), Status::Failed);
     log.state.plans.insert(failed.clone());
@@ -264,6 +278,7 @@ fn failed_rollback_does_not_quarantine_release() {
     let mut log = TestCluster::rolling(3, Strategy::default());
     let (class, detail) = (Class::HealthGateFailed, "it crashes".to_owned());
     log.progress(2).status = progress::Status::NeedsOperator { class, detail };
+    // Apply any entry, so that the state machine re-evaluates the plan.
     log.apply_as_operator(AdvanceEpoch { from: 0 }.into())
         .unwrap();
     assert_eq!(
@@ -274,6 +289,7 @@ fn failed_rollback_does_not_quarantine_release() {
 
 #[test]
 fn later_release_inherits_irreversibility_for_unmigrated_nodes() {
+    // Only `n2` received the irreversible release, so a later release would still migrate `n3`.
     for (number, inherits) in [(2, false), (3, true)] {
         let mut log = TestCluster::rolling(3, Strategy::default());
         log.plan().release.as_mut().unwrap().irreversible = true;

@@ -1,8 +1,13 @@
 //! Tests quarantined and revoked releases: how a release enters and leaves quarantine, and the
 //! effect on a plan.
 //!
-//! A grant is the leader's decision to disrupt a node, and a permit is the host's lease for a drain
-//! or restart.
+//! No plan may install a quarantined release. An operator can lift a quarantine, unless the release
+//! repository has revoked the release. A grant is the leader's decision to disrupt a node, and a
+//! permit is the host's lease for a drain or restart.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -51,6 +56,7 @@ fn ended_for(class: Class) -> TestCluster {
     log
 }
 
+/// Updates `n3` and reports that its verification failed with `class`.
 pub fn fail_node(log: &mut TestCluster, class: Class) {
     log.start_update(3);
     let database = &mut log.node(3).database;
@@ -122,6 +128,7 @@ fn unhealthy_release_is_quarantined_until_lifted() {
 fn rollback_target_is_never_quarantined() {
     for (before, is_quarantined) in [(old_binary(), true), (new_binary(), false)] {
         let mut log = TestCluster::rolling(3, Strategy::default());
+        // If `n1` ran the new release before the plan, it would roll back to that release.
         log.progress(1).rollback_target = Some(before);
         fail_node(&mut log, Class::HealthGateFailed);
         log.node(3).database = healthy(old_binary());
@@ -204,6 +211,8 @@ fn revocation_survives_older_metadata_and_manual_quarantine() {
         log.apply_as_operator(manual_quarantine.clone()),
         Ok(Reply::Unchanged)
     );
+    // A revocation replaces the manual quarantine. Neither a repeated quarantine nor older metadata
+    // undoes it.
     revoke(&mut log, 5).unwrap();
     let cause = |log: &TestCluster| log.state.quarantine[&new_binary().digest].cause.clone();
     assert_eq!(cause(&log), Cause::Revoked);
@@ -237,6 +246,7 @@ fn repository_change_needs_idle_cluster_and_keeps_window() {
         log.apply_as_operator(trust("other")),
         Err(Refusal::PlanLive { plan: PLAN })
     );
+    // The revocation ends the plan, so the repository can now be changed.
     revoke(&mut log, 1).unwrap();
     let window: Option<Window> = "sun 02:00-04:00".parse().ok();
     let schedule = ScheduleRolls {

@@ -3,6 +3,10 @@
 //!
 //! A generation is the version of a node's intent (desired state). In `report_result`, the last
 //! argument is whether the host acted on its permit to restart.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
@@ -25,12 +29,14 @@ fn pausing() -> Strategy {
     }
 }
 
+/// Returns a plan in which `n2` is being updated and may restart its database.
 fn granted() -> TestCluster {
     let mut log = TestCluster::rolling(3, pausing());
     log.start_update(2);
     log
 }
 
+/// Returns a plan in which `n2` was updated and has been told to roll back.
 fn rolling_back() -> TestCluster {
     let mut log = TestCluster::rolling(3, pausing());
     log.update(2);
@@ -52,6 +58,7 @@ fn rolling_back() -> TestCluster {
     log
 }
 
+/// The result with which a host gives up an update that it has not started.
 fn returned() -> IntentResult {
     let reason = "no permit".to_owned();
     IntentResult::GrantReturned { reason }
@@ -89,6 +96,7 @@ fn foreign_and_stale_reports_are_rejected() {
         let refused = log.rejection(2, observe(next, generation, report));
         matches!(refused, Some(Refusal::StaleGeneration { .. }))
     };
+    // No report may come from a future generation. Only a notice may come from an older one.
     assert!(
         is_stale_generation(newest.next(), entered())
             && is_stale_generation(newest.next(), changed())
@@ -105,6 +113,7 @@ fn step_report_must_match_intent() {
     assert!(matches!(log.facts[..], [Fact::StepEntered { .. }]));
     log.report(2, Report::Entered(Step::Staging)).unwrap();
     assert_eq!(log.node_status(2), "Staging");
+    // A step that is reported after the result is ignored.
     let mut answered = granted();
     answered.report_result(2, returned(), false).unwrap();
     answered.report(2, Report::Entered(Step::Draining)).unwrap();
@@ -124,6 +133,7 @@ fn answer_for_wrong_goal_fails_node() {
         log.node_status(2)
     };
     let staging = || TestCluster::staging(3, pausing());
+    // Results during an update.
     assert_eq!(
         status_after(granted(), IntentResult::Staged),
         format!("Failed {other}")
@@ -131,10 +141,16 @@ fn answer_for_wrong_goal_fails_node() {
     assert_eq!(status_after(granted(), back()), format!("Failed {other}"));
     assert_eq!(status_after(granted(), returned()), "Staged");
     assert_eq!(status_after(granted(), IntentResult::Reverted), "Staged");
+    // A result during staging.
     let mut log = staging();
     log.report_result(2, returned(), false).unwrap();
-    assert_eq!(log.status().name(), "Failed", "no node got a permit");
+    assert_eq!(
+        log.status().name(),
+        "Failed",
+        "the plan should fail because no node has started its update"
+    );
     assert_eq!(log.node_status(2), format!("Failed {other}"));
+    // Results during a rollback.
     let needs = format!("NeedsOperator {other}");
     assert_eq!(status_after(rolling_back(), updated()), needs);
     assert_eq!(status_after(rolling_back(), IntentResult::Staged), needs);
@@ -158,7 +174,7 @@ fn answer_detail_is_journaled() {
             Fact::Answered { detail, .. } => Some(detail),
             _ => None,
         });
-        recorded.expect("an answer")
+        recorded.expect("the result should be journaled")
     };
     let failed = IntentResult::Failed {
         step: Step::Verifying,
@@ -207,6 +223,7 @@ fn success_requires_healthy_target_digest_and_version() {
         let failed = format!("Failed {}", Class::HealthGateFailed);
         assert_eq!(status_after(database.clone()), failed, "{database:?}");
     }
+    // A rollback succeeds only if the old binary is running.
     let rejoin = Rejoin::SelfCheck;
     let mut back = rolling_back();
     back.report_result(2, IntentResult::RolledBack { rejoin }, true)
@@ -296,6 +313,7 @@ fn external_change_pauses_plan_once() {
     ));
     log.report(2, notice()).unwrap();
     assert_eq!(log.node(2).drift, Some(detail()));
+    // If a quorum loss has scheduled a rollback, the pause remembers that loss.
     let mut noticed = TestCluster::rolling(3, pausing());
     noticed.plan().rollback_notice_until_run_ms = Some(9_000);
     noticed.report(3, notice()).unwrap();
@@ -306,6 +324,7 @@ fn external_change_pauses_plan_once() {
             ..
         }
     ));
+    // A host that acted on its own without a quorum is journaled, but does not pause the plan.
     let mut log = granted();
     let acted = Notice::ActedIsolated { detail: detail() };
     log.report(3, Report::Noticed(acted)).unwrap();

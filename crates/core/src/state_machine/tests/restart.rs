@@ -1,4 +1,7 @@
-//! Tests restart plans, which install no new release.
+//! Tests restart plans, which restart each database on the binary that it already runs.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use crate::base::digest::Digest;
 use crate::fleet::observation::{Database, IntentResult, Report};
@@ -30,6 +33,7 @@ fn restart_targets_each_nodes_running_binary() {
     log.apply_as_operator(create_restart_plan()).unwrap();
     log.apply_as_operator(execute()).unwrap();
     assert_eq!(log.plan().kind, Kind::Restart);
+    // Each node stages (prepares) its own running binary.
     for number in 1..=3 {
         let rollback_target = if number == 3 {
             other.clone()
@@ -50,6 +54,7 @@ fn restart_targets_each_nodes_running_binary() {
         log.report_result(number, updated(), true).unwrap();
     }
     assert_eq!(log.status(), Status::Completed);
+    // No binary changed, so there is nothing to roll back.
     let (plan, nodes) = (PLAN, None);
     let rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
@@ -78,7 +83,8 @@ fn restart_rejects_node_with_unknown_version() {
     assert_eq!(log.status(), Status::Pending);
 }
 
-/// A hold means that no node may be disrupted, even without a new release.
+/// An operator's hold blocks all disruption, even without a new release. The grant is the leader's
+/// decision to restart the node, and `Gate::Hold` is the check that blocks it.
 #[test]
 fn hold_blocks_restart() {
     let mut log = TestCluster::with_nodes(3);

@@ -1,5 +1,9 @@
 //! Tests the rollback preference (automatic or manual) of a scope, which is a named group of nodes.
 //! The preference overrides the plan's strategy.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use super::quarantine::{fail_node, revoke, trust_repository};
 use crate::base::failure::Class;
@@ -12,6 +16,7 @@ use crate::state_machine::commands::{RollBackPlan, RollBackRevoked};
 use crate::state_machine::rollback_preference;
 use crate::state_machine::test_log::{PLAN, TestCluster, name};
 
+/// Puts the node into a scope of its own, with this preference.
 fn set_preference(log: &mut TestCluster, number: u64, rollback: RollbackPreference) {
     log.state.scopes.insert(Scope {
         name: name(number),
@@ -39,6 +44,7 @@ fn failure_follows_scope_preference() {
     fail_node(&mut log, Class::HealthGateFailed);
     assert_eq!(log.rollback_scope(), Some(plan::Scope::All));
 
+    // A manual preference on any node pauses the plan until an operator rolls it back.
     let mut log = rolling(&[Automatic, Manual], Strategy::default());
     fail_node(&mut log, Class::HealthGateFailed);
     assert!(matches!(log.status(), Status::Paused { .. }));
@@ -71,13 +77,16 @@ fn revoked_release_rolls_back_per_scope_except_hard_fork() {
     log.update(1);
     assert_eq!(log.status(), Status::Completed);
     revoke(&mut log, 1).unwrap();
+    // Only `n1` is rolled back automatically. `n2` is manual, and `n3` has no preference.
     let due = |log: &TestCluster| roll_back_revoked::due(&log.state).map(|(_, nodes)| nodes);
     assert_eq!(due(&log), Some([name(1)].into()));
 
+    // A hard fork's versions cannot run together, so it is never rolled back in part.
     log.plan().strategy.hard_fork = true;
     assert_eq!(due(&log), None);
     log.plan().strategy.hard_fork = false;
 
+    // Start the rollback plan and make it fail.
     log.apply_as_leader(RollBackRevoked { plan: PLAN }.into());
     let back = log.state.active_plan().unwrap().id;
     log.state.plans.get_mut(&back).unwrap().status = Status::Failed;

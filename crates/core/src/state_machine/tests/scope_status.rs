@@ -1,7 +1,12 @@
-//! Tests the status of a scope (a group of nodes): its residency, which is what the nodes run, and
-//! its transition, which is the operation in progress.
+//! Tests the status of a scope (a group of nodes), which has two parts.
 //!
-//! In the transition tables, `turn` is the event that starts the rollback of an active plan.
+//! The residency is what the nodes run: the old release (`LegacyOnly`), the new one (`TargetOnly`)
+//! or both (`Coexisting`). The transition is the operation in progress: a pending plan
+//! (`AwaitingCutover`), an update (`CuttingOver`), a rollback or nothing.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use std::collections::BTreeSet;
 
@@ -42,7 +47,7 @@ fn status_follows_update_and_rollback() {
     assert_eq!(
         status_of(&log, 2..=2),
         (TargetOnly, CuttingOver),
-        "of that node alone"
+        "a scope with only the updated node"
     );
     let roll_back = Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
@@ -118,6 +123,8 @@ fn cluster_in(transition: Transition) -> TestCluster {
     log
 }
 
+/// `PRODUCT` lists every change of status as `(from, event, to)`. This test triggers each event and
+/// checks that exactly those changes occur. The event `turn` starts the rollback of an active plan.
 #[test]
 fn every_edge_of_residency_and_transition_is_taken() {
     let mut taken = BTreeSet::new();
@@ -127,6 +134,7 @@ fn every_edge_of_residency_and_transition_is_taken() {
         act(&mut log);
         taken.insert((from, event, ScopeStatus::compute(&log.state, &scope).name()));
     };
+    // Builds a cluster in this transition, with these databases on `n2` and `n3`.
     let with = |transition, second: &Database, third: &Database| {
         let mut log = cluster_in(transition);
         (log.node(2).database, log.node(3).database) = (second.clone(), third.clone());
@@ -137,6 +145,7 @@ fn every_edge_of_residency_and_transition_is_taken() {
         healthy(new_binary()),
         Database::default(),
     );
+    // Plan events change the transition, in each of the three residencies.
     for (second, third) in [(&on_old, &on_old), (&on_new, &on_old), (&on_new, &on_new)] {
         let cluster_at = |transition| with(transition, second, third);
         take(cluster_at(AwaitingCutover), "execute", &|log| {
@@ -160,6 +169,7 @@ fn every_edge_of_residency_and_transition_is_taken() {
                 .unwrap();
         });
     }
+    // Host reports change the residency, in each of the four transitions.
     for transition in [Idle, AwaitingCutover, CuttingOver, RollingBack] {
         for third in [&on_old, &on_new, &down] {
             for (from, to) in [(&on_old, &on_new), (&on_new, &on_old)] {

@@ -3,6 +3,9 @@
 //!
 //! The write fence blocks changes while the members compute the digest. A node holds a slot while a
 //! plan may have it out of service.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader.
 
 use aws_lc_rs::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -23,6 +26,7 @@ use crate::state_machine::snapshots::{fence, fenced_at};
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, spec};
 
+/// Proposes a snapshot. If `expected` is set, the snapshot aborts on any other digest.
 fn propose(log: &mut TestCluster, expected: Option<Digest>) -> SnapshotId {
     let propose = ProposeSnapshot {
         epoch: None,
@@ -52,6 +56,7 @@ fn get_snapshot(log: &TestCluster, id: SnapshotId) -> Snapshot {
     log.state.snapshots[&id].clone()
 }
 
+/// Advances `run_ms`, the replicated clock for timeouts, and applies a tick.
 fn advance_time(log: &mut TestCluster, ms: u64) {
     log.state.head.clock.run_ms += ms;
     log.apply_as_leader(Command::Tick(Tick { previous_ms: 0 }));
@@ -66,6 +71,7 @@ fn matching_majority_commits_snapshot_and_flags_mismatch() {
     let mut log = TestCluster::with_nodes(3);
     let id = propose(&mut log, None);
     assert_eq!(fenced_at(&log.state, log.state.head.applied), Some(id));
+    // `records` computes the digest of the operator-managed state.
     let digest = records(&log.state).unwrap();
     let fenced = log.apply_as_operator(create());
     assert!(
@@ -77,6 +83,7 @@ fn matching_majority_commits_snapshot_and_flags_mismatch() {
         digest,
         "reports and clocks must not affect the digest"
     );
+    // `n3` disagrees, so the majority is reached only with `n1` and `n2`.
     found(&mut log, id, 3, Digest::of(b"a flipped bit"));
     found(&mut log, id, 1, digest);
     assert!(fence(&log.state).is_some());
@@ -156,7 +163,8 @@ fn snapshot_waits_for_slots_and_earlier_snapshots() {
     assert!(!get_snapshot(&log, second).is_open() && !get_snapshot(&log, third).is_open());
 }
 
-/// Minimum cache epochs never decrease, even when the number of keys exceeds the limit.
+/// Invalidating a cache key raises its minimum epoch (`cache_floor`), below which cached values are
+/// stale. That minimum never decreases, even when the number of keys exceeds the limit.
 #[test]
 fn minimum_cache_epochs_never_decrease() {
     let mut log = TestCluster::with_nodes(3);
@@ -169,6 +177,7 @@ fn minimum_cache_epochs_never_decrease() {
     assert_eq!(invalidate(&["a"], 5), (Ok(Reply::Done), [5, 0]));
     assert_eq!(invalidate(&["a", "b"], 3), (Ok(Reply::Done), [5, 3]));
     assert_eq!(invalidate(&["a"], 4), (Ok(Reply::Unchanged), [5, 3]));
+    // An empty list invalidates every key.
     assert_eq!(invalidate(&[], 4), (Ok(Reply::Done), [5, 4]));
     let many: Vec<String> = (0..=CACHE_FLOORS_MAX)
         .map(|number| number.to_string())
@@ -205,6 +214,9 @@ fn journal_prune_requires_exported_snapshot_hash() {
 
 #[test]
 fn automatic_snapshot_follows_configured_interval() {
+    // Returns how many identity epochs (changes to members or administrators) pass before a
+    // snapshot
+    // starts automatically.
     let taken = |every| {
         let mut log = TestCluster::with_nodes(3);
         let change = ChangeSettings {
@@ -227,6 +239,7 @@ fn automatic_snapshot_follows_configured_interval() {
         None
     };
     assert_eq!(taken(Some(2)), Some(2));
+    // 0 disables automatic snapshots, and the default is 100.
     assert_eq!(taken(Some(0)), None);
     assert_eq!(taken(None), Some(100));
 }
@@ -240,6 +253,7 @@ fn snapshot_approvals_are_signed_and_journaled() {
     }
     let snapshot = propose(&mut log, None);
     let (right, wrong) = (records(&log.state).unwrap(), Digest::of(b"a flipped bit"));
+    // Builds a node's approval of a digest, signed with the key of the node in the third argument.
     let approval = |log: &TestCluster, number: u8, by: u8, found| {
         let mut approval = ApproveSnapshot {
             snapshot,
@@ -254,6 +268,7 @@ fn snapshot_approvals_are_signed_and_journaled() {
         });
         approval
     };
+    // An approval is rejected if it is unsigned, was altered or has another node's signature.
     let unsigned = ApproveSnapshot {
         signed: None,
         ..approval(&log, 2, 2, right)
@@ -266,6 +281,7 @@ fn snapshot_approvals_are_signed_and_journaled() {
         let refused = log.rejection(2, forged.into());
         assert!(matches!(refused, Some(Refusal::ForeignReport { .. })));
     }
+    // The journal records the majority's signatures and the member that disagreed.
     for (number, found) in [(3, wrong), (1, right), (2, right)] {
         let approval = approval(&log, number, number, found);
         log.apply_as_member(number.into(), approval.into()).unwrap();

@@ -1,5 +1,9 @@
 //! Tests update windows, which limit the hours in which a plan updates nodes. A `Gate` is a safety
 //! check that can block a node's update.
+//!
+//! `TestCluster` applies log entries directly to the replicated state, without Raft or hosts. Nodes
+//! are identified by number: node 2 is `n2`, and node 1 is the leader. `TestCluster::rolling`
+//! starts a plan (a rolling update) whose release every node has downloaded.
 
 use crate::plans::gates::Gate;
 use crate::plans::plan::Status;
@@ -21,6 +25,7 @@ fn nightly() -> Strategy {
     }
 }
 
+/// Returns a plan with the nightly window, at this time after midnight on Monday.
 fn rolling_at(ms: u64) -> TestCluster {
     let mut log = TestCluster::rolling(3, nightly());
     log.wall_ms = MONDAY + ms;
@@ -28,6 +33,7 @@ fn rolling_at(ms: u64) -> TestCluster {
     log
 }
 
+/// Returns the check, if any, that would block the leader from starting this node's update.
 fn blocking_gate(log: &mut TestCluster, number: u64) -> Option<Gate> {
     let grant = log.grant(number, Purpose::Update, &[]);
     log.blocking_gate(grant)
@@ -56,6 +62,7 @@ fn update_must_fit_inside_window() {
 fn closed_window_suspends_deadline_and_allows_rollback() {
     let mut log = rolling_at(2 * HOUR);
     log.update(2);
+    // Move past the window and past the progress deadline, which is measured in `run_ms`.
     log.wall_ms = MONDAY + 5 * HOUR;
     log.state.head.clock.run_ms += 2 * log.plan().strategy.progress_deadline.0;
     log.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
@@ -99,6 +106,7 @@ fn window_can_be_overridden_but_databases_gate_cannot() {
     log.apply_as_operator(withdraw()).unwrap();
     assert_eq!(log.apply_as_operator(withdraw()), Ok(Reply::Unchanged));
     assert_eq!(blocking_gate(&mut log, 2), Some(Gate::Window));
+    // The check that enough databases are healthy cannot be overridden.
     let gate = Gate::Databases;
     assert_eq!(
         log.apply_as_operator(enable_override(gate)),
@@ -116,9 +124,10 @@ fn window_too_short_for_one_node_is_rejected() {
     let create = |strategy| Command::CreatePlan(spec(strategy));
     assert!(
         log.fork().apply_as_operator(create(strategy)).is_ok(),
-        "a whole day"
+        "equal start and end times should mean the whole day"
     );
     let mut short = nightly();
+    // The soak, the observation period after each update, is longer than the two-hour window.
     short.deadlines.soak.0 = 3 * HOUR;
     let refused = log.fork().apply_as_operator(create(short)).err();
     assert!(

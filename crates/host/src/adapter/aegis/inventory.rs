@@ -1,5 +1,6 @@
-//! Counts and hashes the data of an Aegis server through its HTTP API, and checks whether peers can
-//! replicate to it.
+//! Counts and hashes the data of an Aegis database server through its HTTP API, so that an update
+//! can verify that a restart lost no records. Also checks whether peers can replicate to the
+//! server.
 //!
 //! The data is grouped into models: `sql`, `keys`, `documents`, `graph`, `timeseries` and `vault`.
 //! An inventory holds the record counts of each model.
@@ -250,6 +251,7 @@ fn field(fields: &BTreeMap<String, Summary>, name: &str) -> Result<Summary, Stri
     found.ok_or_else(|| format!("the response has no {name}"))
 }
 
+/// Converts a JSON list of objects into a map from each object's `name` to the given count field.
 fn named_counts(list: &Value, count: &str) -> Result<Items, String> {
     let entry = |entry: &Value| Some((entry["name"].as_str()?.to_owned(), entry[count].as_u64()?));
     let items = list
@@ -258,12 +260,14 @@ fn named_counts(list: &Value, count: &str) -> Result<Items, String> {
     items.ok_or_else(|| format!("the response is not a list of name and {count}"))
 }
 
+/// Percent-encodes a URL path segment.
 fn escape(segment: &str) -> String {
     let encoded: String = url::form_urlencoded::byte_serialize(segment.as_bytes()).collect();
     encoded.replace('+', "%20")
 }
 
-/// The API lists only the default database's tables, but a restore replaces all databases.
+/// Whether `default` is the only SQL database. The API lists only that database's tables, but a
+/// restore replaces all databases.
 fn has_only_default_database(data_dir: &Path) -> bool {
     let files = std::fs::read_dir(data_dir.join("databases"));
     files.is_ok_and(|mut files| {

@@ -1,4 +1,5 @@
-//! The adapter for the Aegis server.
+//! The HTTP client for Aegis, the database server that this daemon updates. It checks health, marks
+//! the node as draining, creates backups and logs in when required.
 //!
 //! The health endpoint reports the version, and the peers' member lists confirm that a node has
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
@@ -41,6 +42,7 @@ pub struct Settings {
     pub ca_file: Option<PathBuf>,
     /// The name in the certificate, if it differs from the host in `address`.
     pub tls_name: Option<String>,
+    /// What confirms that the database has rejoined its cluster after a restart.
     pub rejoin_evidence: RejoinEvidence,
 }
 
@@ -86,6 +88,7 @@ pub struct Aegis {
     credentials: Option<Credentials>,
     scheme: &'static str,
     client: Client,
+    /// The arguments for the test run of a new binary.
     probe_arguments: Vec<String>,
     /// Login tokens by address, because each node issues its own.
     tokens: Mutex<BTreeMap<String, Secret>>,
@@ -173,7 +176,9 @@ impl Aegis {
         let rows = list
             .as_array()
             .ok_or_else(|| invalid_response("expected a list"))?;
-        // Without `--node-id`, Aegis gets a new id at each start, and the old row remains.
+        // Match on the ID or the address, and take the newest row. Without `--node-id`, Aegis gets
+        // a new
+        // ID at each start, and the old row remains.
         let Settings {
             node_id,
             address,

@@ -26,6 +26,7 @@ pub struct Counter {
 }
 
 impl Counter {
+    /// Returns the request for the count: a GET that must return 200.
     pub(super) fn endpoint(&self) -> Endpoint {
         Endpoint {
             url: self.url.clone(),
@@ -67,6 +68,7 @@ impl Counter {
     }
 }
 
+/// Shows only the URL, without its secrets.
 impl fmt::Debug for Counter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&redact_url(&self.url))

@@ -30,10 +30,12 @@ pub struct Endpoint {
     pub statuses: Vec<u16>,
 }
 
+/// The default `method`.
 fn get() -> String {
     "GET".to_owned()
 }
 
+/// The default `statuses`.
 fn ok() -> Vec<u16> {
     vec![200]
 }
@@ -48,6 +50,7 @@ pub struct Settings {
     pub undrain: Option<Endpoint>,
     /// If unset, the database is assumed to flush when it stops.
     pub flush: Option<Endpoint>,
+    /// Must succeed before the database is stopped.
     pub safe_to_stop: Option<Endpoint>,
     /// Tells the database to hand over its sessions to the next process.
     pub delegate: Option<Endpoint>,
@@ -110,6 +113,7 @@ impl Http {
         &self.settings.inventory
     }
 
+    /// Counts the records of each configured data model, such as tables or keys.
     pub async fn inventory(&self) -> Inventory {
         let mut inventory = Inventory::default();
         for (model, counter) in self.counters() {
@@ -127,6 +131,7 @@ impl Http {
         inventory
     }
 
+    /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.
     pub async fn safe_to_stop(&self) -> Result<(), String> {
         match &self.settings.safe_to_stop {
             Some(endpoint) => match self.call(endpoint).await {
@@ -149,10 +154,12 @@ impl Http {
         self.settings.delegate.is_some()
     }
 
+    /// Tells the database to hand over its sessions to the next process.
     pub async fn delegate(&self) -> Result<(), Error> {
         self.call_if_configured(&self.settings.delegate).await
     }
 
+    /// Creates a database backup and returns its name.
     pub async fn back_up(&self) -> Result<String, Error> {
         let endpoint = self.settings.backup.as_ref().ok_or(Error::Unsupported {
             what: "create a backup; set `database.http.backup` to its backup endpoint",

@@ -61,6 +61,7 @@ pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
     let mut start = [0; 4];
     file.read_exact_at(&mut start, 0).ok()?;
     match start {
+        // Each pattern is the format's magic number.
         [0x1f, 0x8b, 8, _] => Some(ArchiveFormat::Gzip),
         [0x28, 0xb5, 0x2f, 0xfd] => Some(ArchiveFormat::Zstandard),
         [b'P', b'K', 3, 4] => Some(ArchiveFormat::Zip),
@@ -131,6 +132,7 @@ pub fn extract_by_digest(
         .open(&temp_path)
         .map_err(io_context("create", &temp_path))
         .map_err(Error::Staging)?;
+    // Extract each entry over the previous one, until one has the digest.
     let size = for_each_file(archive, |_, program| {
         file.set_len(0)?;
         (&file).rewind()?;
@@ -170,10 +172,12 @@ pub(super) fn classify_error(error: &io::Error, doing: &'static str, path: &Path
             fault = violation.fault;
         }
         let io = cause.downcast_ref::<io::Error>();
+        // An OS error comes from the local disk, not from the archive's content.
         if let Some(number) = io.and_then(io::Error::raw_os_error) {
             let system = io::Error::from_raw_os_error(number);
             return Error::Staging(io_context(doing, path)(system));
         }
+        // `io::Error::source` skips the error that it wraps, so try `get_ref` first.
         current = match io.and_then(io::Error::get_ref) {
             Some(inner) => Some(inner),
             None => cause.source(),
@@ -195,12 +199,13 @@ pub enum SelectionError {
 }
 
 /// Returns the path and digest of the archive's only binary for this architecture. If there are
-/// several, exactly one must be named `called`, the file name of the installed binary.
+/// several, exactly one must have the file name of the installed binary, `installed_name`.
 pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest), SelectionError> {
     let mut programs: Vec<(PathBuf, Digest)> = Vec::new();
     let read = for_each_binary(archive, |name, program| {
         let (digest, _) = copy_and_hash(program, &mut io::sink())?;
         programs.push((name.to_owned(), digest));
+        // `None` continues with the next binary.
         Ok(None::<()>)
     });
     read.map_err(|error| SelectionError::Unreadable(error.to_string()))?;

@@ -7,7 +7,7 @@ use flate2::write::GzEncoder;
 
 use super::*;
 
-/// Returns bytes that start like an ELF binary for this host and end with `last`, to make the
+/// Returns bytes that start like an ELF binary for this host and end with `suffix`, to make the
 /// digest unique.
 fn fake_binary(last: &str) -> Vec<u8> {
     let mut bytes = fs::read("/proc/self/exe").unwrap();
@@ -16,6 +16,7 @@ fn fake_binary(last: &str) -> Vec<u8> {
     bytes
 }
 
+/// Builds a `.tar.gz` from `(name, content)` files and `(name, target)` symbolic links.
 fn tarball(files: &[(&str, &[u8])], links: &[(&str, &str)]) -> File {
     let mut tar = tar::Builder::new(GzEncoder::new(
         tempfile::tempfile().unwrap(),
@@ -83,6 +84,7 @@ fn selects_only_binary_or_the_one_with_installed_name() {
         let found = select_binary(&archive, installed).map(|(_, digest)| digest);
         assert_eq!(found, Ok(Digest::of(&server)));
     }
+    // Selection fails if several binaries exist but none has the name, or if there is no binary.
     let why = select_binary(&zipped(&two), Path::new("else"))
         .unwrap_err()
         .to_string();
@@ -125,7 +127,10 @@ fn extraction_ignores_entry_paths() {
         assert!(other.is_none());
     }
     let left = fs::read_dir(directory.path()).unwrap().count();
-    assert_eq!(left, 1, "only the directory of the archive");
+    assert_eq!(
+        left, 1,
+        "nothing should be written outside the archive's directory"
+    );
     assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 0);
 }
 
@@ -140,6 +145,7 @@ fn truncated_and_oversized_archives_are_rejected() {
         .unwrap();
     let broken = extract_by_digest(&archive, &path, &Digest::of(&server));
     assert!(matches!(broken, Err(Error::Archive { .. })));
+    // Test the size limit directly, with an endless stream and a limit of 10 bytes.
     let mut left = 10;
     let mut bounded = LimitedReader {
         reader: &mut io::repeat(0),

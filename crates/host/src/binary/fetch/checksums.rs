@@ -12,8 +12,9 @@ use super::source::{Limits, read_to_vec};
 use crate::binary::{Client, Error};
 
 const CHECKSUM_FILE: &str = "SHA256SUMS";
-/// A line is about 100 bytes and a release has fewer than 1,000 files. The timeouts are short
-/// because a client is waiting for the response.
+/// The download limits for the checksum file. A line is about 100 bytes and a release has fewer
+/// than
+/// 1,000 files. The timeouts are short because an API client is waiting for the response.
 const LIMITS: Limits = Limits {
     size_max: 1 << 20,
     slowest_rate: 1 << 10,

@@ -68,7 +68,9 @@ pub async fn download_binary(
     download_from(&client.at(url)?, directory, expected, limits).await
 }
 
-/// Like `download_binary`, but reads from any source: an origin, another member or an upload.
+/// Like `download_binary`, but reads from any source: a release server, another cluster member or
+/// an
+/// upload.
 pub async fn download_from(
     source: &dyn ArtifactSource,
     directory: &Path,
@@ -89,6 +91,7 @@ pub async fn download_from(
     let complete = match received {
         Ok(complete) => complete,
         Err(error) => {
+            // If the partial file is locked, it belongs to another download.
             if !matches!(error, Error::Busy { .. }) {
                 remove_partial(&path).await;
             }
@@ -178,6 +181,7 @@ struct PartialFile {
     is_web_page: bool,
 }
 
+/// Locks the partial file at `path`, and writes and hashes `chunks` until the channel closes.
 fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile, Error> {
     let file = OpenOptions::new()
         .read(true)
@@ -195,6 +199,7 @@ fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile
             return Err(Error::Staging(io_context("lock", &path)(error)));
         }
     }
+    // Truncate only after locking, so that another download's file is never emptied.
     file.set_len(0)
         .map_err(io_context("empty", &path))
         .map_err(Error::Staging)?;

@@ -72,6 +72,7 @@ pub struct ScopedHeader {
 }
 
 impl FetchConfig {
+    /// Removes the password from the proxy URL, so that the configuration can be displayed.
     pub fn hide_secrets(&mut self) {
         self.proxy = self.proxy.as_deref().map(redact_url);
     }
@@ -118,6 +119,7 @@ impl FetchConfig {
 }
 
 impl Proxies {
+    /// Adds the proxies to an HTTP client builder.
     pub fn apply(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, Error> {
         type ProxyConstructor = fn(&str) -> reqwest::Result<Proxy>;
         let http: ProxyConstructor = |address| Proxy::http(address);
@@ -167,6 +169,7 @@ pub fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
         .collect()
 }
 
+/// Parses the headers file. An error message is worded to follow the file's path.
 fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, String> {
     let text = std::fs::read_to_string(path).map_err(|error| format!(": {error}"))?;
     let lines = (1..).zip(text.lines().map(str::trim));
@@ -180,6 +183,7 @@ fn read_headers(path: &Path) -> Result<Vec<ScopedHeader>, String> {
         .collect()
 }
 
+/// Parses one `https://host/ Name: value` line.
 fn header(line: &str) -> Option<ScopedHeader> {
     let (url_prefix, header) = line.split_once(char::is_whitespace)?;
     let (name, value) = header.split_once(':')?;
@@ -217,6 +221,7 @@ mod tests {
     #[test]
     fn configured_proxy_overrides_the_environment() {
         let unconfigured = FetchConfig::default();
+        // In these tests, `horse` stands for a secret.
         let own = FetchConfig {
             proxy: Some("http://u:horse@own:3128".to_owned()),
             ..FetchConfig::default()

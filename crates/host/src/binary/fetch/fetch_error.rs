@@ -8,6 +8,8 @@ use std::time::Duration;
 use url::Url;
 
 /// Why a request to an origin or a transfer from another source failed.
+///
+/// `at` is the endpoint that was contacted: `host:port` or the proxy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FetchError {
     #[error(
@@ -45,6 +47,7 @@ impl FetchError {
     /// Classifies a failed request for `url`. `proxy` is the proxy that it was sent through.
     pub fn classify(error: &reqwest::Error, url: &Url, proxy: Option<String>) -> Self {
         let host = url.host_str().unwrap_or_default().to_owned();
+        // Collect the error's source chain. The last entry is the root cause.
         let mut causes = Vec::new();
         let mut next: Option<&(dyn Error + 'static)> = Some(error);
         while let Some(cause) = next {

@@ -109,6 +109,7 @@ impl Client {
     /// responds with an error status, or if a local file is inaccessible.
     pub async fn size(&self, url: &str) -> Result<Option<u64>, Error> {
         let origin = self.at(url)?;
+        // An uploaded file is stored on a cluster member, so there is no server to ask.
         if origin.upload_node().is_some() {
             return Ok(None);
         }
@@ -252,6 +253,7 @@ impl Origin<'_> {
         loop {
             let error = match to.with_min_rate(response.chunk()).await? {
                 Ok(Some(chunk)) => {
+                    // `push` returns `false` if the receiver has stopped.
                     if to.push(chunk).await? {
                         continue;
                     } else {

@@ -1,4 +1,5 @@
-//! Distributes binaries between members, so that only one host downloads a release from its origin.
+//! Distributes binaries between cluster members, so that only one host downloads a release from its
+//! origin (the release server).
 //!
 //! The nodes form a binary tree. The root downloads from the origin, and every other host streams
 //! the file from its parent while it is still arriving there. Each receiver verifies the digest, so
@@ -147,6 +148,7 @@ pub async fn fetch(
         return Ok(found);
     }
     let origin = client.at(url)?;
+    // An uploaded file has no origin to fall back to.
     if origin.upload_node().is_none() {
         return download_from(&origin, directory, expected, &share_of_limits(1)).await;
     }
@@ -234,6 +236,7 @@ pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Opti
     let complete = directories.map(|directory| directory.join(digest.to_string()));
     let part = files::sibling_path(&complete[0], ".", ".part");
     let end = Instant::now() + LONG_POLL_TIMEOUT;
+    // Long poll: wait until more bytes arrive, the file is complete or the timeout passes.
     loop {
         let active = with_active_downloads(|all| all.get(&complete[0]).copied());
         let (complete, part) = (complete.clone(), part.clone());
@@ -321,6 +324,8 @@ impl ArtifactSource for MemberSource<'_> {
                 offset += piece.bytes.len() as u64;
                 to.check_size(piece.size)?;
                 let is_complete = piece.size.is_some_and(|size| offset >= size);
+                // Stop if the receiver is gone (`push` returns `false`) or the whole file has
+                // arrived.
                 if !piece.bytes.is_empty() && !to.push(piece.bytes).await? || is_complete {
                     return Ok(());
                 }
@@ -329,7 +334,7 @@ impl ArtifactSource for MemberSource<'_> {
     }
 }
 
-/// Returns the parent of node `own` in the distribution tree, or `None` if it must download from
+/// Returns the parent of `node` in the distribution tree, or `None` if it must download from
 /// the origin. Each node has at most two children, so a host normally sends the file at most twice,
 /// whatever the cluster's size.
 pub fn tree_parent<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
@@ -373,7 +378,11 @@ mod tests {
         assert_eq!(piece(directories, digest, 0).await, None);
         let path = staged.path().join(digest.to_string());
         std::fs::write(files::sibling_path(&path, ".", ".part"), "wh").unwrap();
-        assert_eq!(piece(directories, digest, 0).await, None, "left by a crash");
+        assert_eq!(
+            piece(directories, digest, 0).await,
+            None,
+            "a partial file without an active download should not be served"
+        );
         let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
         let found = piece(directories, digest, 1).await.unwrap();
         assert_eq!((&found.bytes[..], found.size), (&b"h"[..], None));

@@ -1,8 +1,9 @@
 //! The `ArtifactSource` trait, and the size and speed limits that apply to every transfer.
 //!
-//! An artifact (a binary or an archive) comes from an origin, another member or an upload. The
-//! receiver verifies its digest, so a source need not be trusted. The worst that it can do is waste
-//! time, and the limits bound that.
+//! An artifact (a binary or an archive) comes from an origin (a release server), another cluster
+//! member or an upload. The receiver verifies its digest, so a source need not be trusted. The
+//! worst
+//! that it can do is waste time, and the limits bound that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -135,6 +136,7 @@ impl Transfer {
     /// Fails if `size` exceeds the limit. A source that knows its size calls this before it sends
     /// anything.
     pub fn check_size(&self, size: Option<u64>) -> Result<(), Error> {
+        // `None` compares as less than any `Some`, so an unknown size passes.
         if size > Some(self.limits.size_max) {
             return Err(Error::TooLarge {
                 url: self.source_name.clone(),

@@ -17,6 +17,7 @@ use super::fetch_error::FetchError;
 use super::source::{ArtifactSource, ByteCounter, FROM_UPLOAD, Limits, Transfer};
 use crate::binary::{Error, require_space};
 
+/// How errors and logs refer to an upload, which has no URL.
 const NAME: &str = "the uploaded file";
 /// How long to keep reading and discarding the rest of a request body that is not needed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
@@ -37,7 +38,8 @@ impl Upload {
 
     /// Stores the upload in `directory` under its digest, if that digest is `expected`.
     pub async fn store(self, directory: &Path, expected: &Digest) -> Result<PathBuf, Error> {
-        // Installing the binary later needs the bytes and the inode for a second copy.
+        // Require twice the size and two inodes, because installing the binary later makes a second
+        // copy.
         let needed = self.size.saturating_mul(2);
         let stored = match require_space(directory, needed, 2) {
             Ok(()) => download_from(&self, directory, expected, &Limits::default()).await,

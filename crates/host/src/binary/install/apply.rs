@@ -173,6 +173,8 @@ fn partial_path(install: &Install) -> PathBuf {
     files::sibling_path(install.swap_path(), ".", ".aegis-updates-part")
 }
 
+/// Writes the copy under its partial name, sets its attributes, syncs it and renames it to the
+/// prepared path. Each `fail_point` lets a test crash the process at that step.
 fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
     let path = partial_path(install);
     let installed = open_plain(install.program())?;
@@ -272,13 +274,9 @@ impl Prepared {
         result.await.unwrap_or(false)
     }
 
-    /// Sets whether the binary is installed without execute permission, so that it cannot start
-    /// yet.
-    ///
-    /// # Errors
-    ///
-    /// Returns an error if the mode or the lock file cannot be written, or if the content has
-    /// changed.
+    /// Sets the start lock. If `locked`, the binary is installed without execute permission, so
+    /// that it
+    /// cannot start yet.
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let current = self.clone();
         *self = files::run_blocking(move || {
@@ -297,6 +295,7 @@ impl Prepared {
         Ok(())
     }
 
+    /// Returns the path of the prepared binary. For a multi-file release, it goes through the link.
     fn program(&self) -> PathBuf {
         self.install.program_of(&self.path)
     }
@@ -314,6 +313,7 @@ impl Prepared {
         let (program, replaced) = (self.install.program(), self.install.swap_path());
         let installed = plain_identity(program)?;
         match self.identity_at(&self.program())? {
+            // The prepared file is unchanged.
             Some(found) if found == self.identity => {}
             // An earlier call already renamed the file.
             None if installed.is_some() && installed == self.current_identity() => {

@@ -15,7 +15,7 @@ use crate::files::{errno_context, io_context};
 const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
 
 /// Copies the attributes of `installed` to `new`. The owner is set first, because changing it
-/// clears the set-ID bits and capabilities.
+/// clears the set-ID bits and capabilities. `path` is used only in errors.
 pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     let wanted = installed.metadata().map_err(apply_error("stat", path))?;
     let present = new.metadata().map_err(apply_error("stat", path))?;

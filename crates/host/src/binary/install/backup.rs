@@ -155,11 +155,13 @@ mod tests {
             .unwrap();
         assert_eq!((saved.digest, saved.copied), (Digest::of(&old), true));
         assert_eq!(fs::read(&saved.path).unwrap(), old);
+        // An intact copy is reused.
         let again = backup_current_binary(Running::Process(child.id()), &backups)
             .await
             .unwrap();
         assert!(!again.copied);
 
+        // A corrupt copy is replaced.
         fs::write(&saved.path, b"damaged").unwrap();
         let repaired = backup_current_binary(Running::Process(child.id()), &backups)
             .await

@@ -68,6 +68,7 @@ fn next_data(file: &File, offset: u64, length: u64) -> io::Result<Option<(u64, u
             let end = rustix::fs::seek(file, rustix::fs::SeekFrom::Hole(start))?;
             Ok(Some((start, end)))
         }
+        // There is no more data after `offset`.
         Err(Errno::NXIO) => Ok(None),
         // This file system does not support seeking to holes.
         Err(Errno::INVAL) => Ok(Some((offset, length))),
@@ -124,6 +125,7 @@ mod tests {
         copy_contents(&from, &to).unwrap();
         let (original, copied) = (from.metadata().unwrap(), to.metadata().unwrap());
         assert_eq!(copied.len(), length);
+        // Allow one extra 4 KiB block, which is eight 512-byte units.
         assert!(
             copied.blocks() <= original.blocks() + 8,
             "the holes were filled"

@@ -29,6 +29,7 @@ pub(crate) fn set_locked(install: &Install, next: &File, locked: bool) -> Result
     let path = install.program();
     let present = next.metadata().map_err(io_context("stat", path))?;
     let present = present.permissions().mode() & 0o7777;
+    // Take the unlocked mode from whichever file is still executable, or else from the lock file.
     let modes = [Some(present), installed_mode(install)];
     let unlocked_mode = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
         Some(mode) => mode,
@@ -126,6 +127,8 @@ mod tests {
     #[tokio::test]
     async fn locked_binary_cannot_start_and_unlock_restores_mode() {
         for case in 0..8 {
+            // The three bits of `case` select whether each swap is locked and whether the second is
+            // late.
             let [first, second, is_late] = [1, 2, 4].map(|bit| case & bit != 0);
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("server");
@@ -139,6 +142,7 @@ mod tests {
                 let mut next = prepare(Path::new(source), &install, &digest).await.unwrap();
                 next.set_locked(locked).await.unwrap();
                 if is_late {
+                    // A deadline of 0 has always passed.
                     drop(apply_before(&next, Some(0)).await.unwrap_err())
                 } else {
                     apply_binary(&next).await.unwrap();

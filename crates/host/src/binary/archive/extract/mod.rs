@@ -48,6 +48,7 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
             continue;
         }
         fs::create_dir_all(files::parent(&path))?;
+        // Keep only the permission bits, which drops set-UID, set-GID and sticky.
         let mode = file.unix_mode().unwrap_or(0o644) & 0o777;
         let to = OpenOptions::new()
             .write(true)
@@ -82,6 +83,7 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
             let why = format!("{} is not a file, directory or link", name.display());
             return Err(violation(ArchiveFault::SpecialFile, why));
         }
+        // Both the entry's own path and the target of a hard link must be inside the directory.
         let linked = entry.link_name()?.filter(|_| kind.is_hard_link());
         let is_outside = [Some(&*name), linked.as_deref()]
             .into_iter()
@@ -101,6 +103,7 @@ fn is_inside(directory: &Path, name: &Path) -> bool {
         return false;
     }
     let full_path = directory.join(name);
+    // The path may not exist yet, so resolve its nearest existing ancestor.
     let resolved = full_path
         .ancestors()
         .find_map(|path| path.canonicalize().ok());

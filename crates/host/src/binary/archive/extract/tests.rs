@@ -12,6 +12,7 @@ use crate::binary::archive::classify_error;
 /// An entry's type, name and link target.
 type Entry = (EntryType, &'static str, &'static str);
 
+/// Builds a tar archive of empty entries.
 fn archive(entries: &[Entry]) -> File {
     let mut tar = tar::Builder::new(tempfile::tempfile().unwrap());
     for (kind, name, link) in entries {
@@ -43,6 +44,7 @@ fn try_extract(entries: &[Entry]) -> Result<(), &'static str> {
 
 #[test]
 fn escaping_and_special_entries_have_distinct_codes() {
+    // Files and links that stay inside the directory are accepted.
     let file = (EntryType::Regular, "lib/words", "");
     assert_eq!(try_extract(&[file]), Ok(()));
     let hard = |to| (EntryType::Link, "lib/same", to);
@@ -94,6 +96,7 @@ fn wrapped_errors_are_classified_by_their_cause() {
         matches!(classified, Error::Staging(ref error) if error.is_disk_full()),
         "{classified:?}"
     );
+    // A violation of the size limit (code `archive_swells`) is also found through a wrapper.
     let mut remaining = 10;
     let mut oversized = LimitedReader {
         reader: &mut io::repeat(0),

@@ -27,7 +27,7 @@ const PART: &str = "part";
 const DEPTH_MAX: usize = 3;
 
 /// Unpacks `archive` into the store, unless the release is already there, and returns the path of
-/// its binary. `program` is the binary's digest. Blocking.
+/// its binary. `digest` is the binary's digest. Blocking.
 pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<PathBuf, Error> {
     let Some(store) = install.releases_dir() else {
         return Err(Error::NotPlain {
@@ -42,6 +42,7 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     if binary_path.exists() && verify::verify(&binary_path, program).is_ok() {
         return Ok(binary_path);
     }
+    // Unpack into the temporary directory, after removing what an interrupted attempt left.
     let part = store.join(PART);
     for leftover in [&part, &release_dir] {
         remove(leftover)?;
@@ -60,6 +61,8 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
             why,
         }
     })?;
+    // Give the files the installed release's owner, check the binary, and move the release into
+    // place.
     let installed = install.program_of(install.swap_path());
     let owner = fs::metadata(files::parent(&installed)).ok();
     finalize_tree(&root, &root, owner.map(|owner| (owner.uid(), owner.gid())))?;
@@ -129,6 +132,7 @@ pub fn prune(
         return Ok(0);
     };
     let installed = install.swap_path().canonicalize().ok();
+    // Collect the removable releases with their change times, so that the oldest sort first.
     let mut found = Vec::new();
     for entry in fs::read_dir(&store)
         .map_err(staging_error("list", &store))?

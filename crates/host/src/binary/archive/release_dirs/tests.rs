@@ -1,4 +1,6 @@
-//! Tests for installing, rolling back and rejecting multi-file releases.
+//! Tests the installation, rollback and rejection of multi-file releases in a temporary directory.
+//!
+//! Each release is a directory, and the symbolic link `current` points to the installed one.
 
 use std::process::Command;
 
@@ -23,6 +25,9 @@ impl Fixture {
         fixture
     }
 
+    /// Creates the release directory `name` and returns its binary's digest. `data` is written to
+    /// the
+    /// data file and appended to the binary, so that each release has a different digest.
     fn release(&self, name: &str, data: &str) -> Digest {
         let release = self.directory.path().join(name);
         fs::create_dir_all(release.join("bin")).unwrap();
@@ -48,6 +53,7 @@ impl Fixture {
         fs::read_to_string(self.install.swap_path().join("lib/words")).unwrap()
     }
 
+    /// Points `current` at the stored release whose binary has this digest.
     async fn swap_to(&self, program: &Digest) {
         let unused_source = Path::new("");
         let ready = prepare(unused_source, &self.install, program)
@@ -64,6 +70,7 @@ async fn swap_and_rollback_replace_the_whole_directory() {
     let old = verify::digest_of(&File::open(fixture.install.program()).unwrap()).unwrap();
     let new = fixture.release("new", "new");
     let program = unpack(&fixture.pack("new"), &fixture.install, &new).unwrap();
+    // Unpacking does not change the installed release.
     assert_eq!(fixture.installed_data(), "old");
     assert!(
         fixture
@@ -73,6 +80,7 @@ async fn swap_and_rollback_replace_the_whole_directory() {
     );
     fixture.swap_to(&new).await;
     assert_eq!(fixture.installed_data(), "new");
+    // Nothing is pruned: `new` is installed and `old` is listed as needed.
     assert_eq!(
         prune(&fixture.install, &BTreeSet::from([old]), 0).unwrap(),
         0
@@ -119,6 +127,7 @@ fn release_link_must_be_a_symlink() {
 /// A power loss can leave a partial release in either the temporary or the final directory.
 #[test]
 fn interrupted_unpack_is_redone() {
+    // `whole` is a placeholder for the final directory, which is named after the digest.
     for leftover in [PART.to_owned(), "whole".to_owned()] {
         let fixture = Fixture::new();
         let new = fixture.release("new", "new");
