@@ -277,6 +277,11 @@ impl Prepared {
     /// Sets the start lock. If `locked`, the binary is installed without execute permission, so
     /// that it
     /// cannot start yet.
+    ///
+    /// # Errors
+    ///
+    /// Returns an error if the mode or the lock file cannot be written, or if the content has
+    /// changed.
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let current = self.clone();
         *self = files::run_blocking(move || {
