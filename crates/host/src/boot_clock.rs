@@ -1,6 +1,9 @@
-//! The clock of the host state machine. It reads `CLOCK_BOOTTIME`, which never jumps and keeps
-//! counting while the host is suspended. With the `replay` feature, which makes test runs
-//! deterministic, it reads a simulated clock instead.
+//! The clock for the timeouts of the host state machine, which decides each step of this host's
+//! update.
+//!
+//! It reads `CLOCK_BOOTTIME`, which never jumps and keeps counting while the host is suspended.
+//! With the `replay` feature, which makes test runs deterministic, it reads a simulated clock
+//! instead.
 
 #[cfg(not(feature = "replay"))]
 use std::fs;

@@ -59,7 +59,7 @@ impl Check {
         }
     }
 
-    /// Runs the check once.
+    /// Runs the check once. `node` is this node's name, which is passed to a command.
     pub async fn run(&self, node: &str, time_limit: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
             let ran = subprocess::run(&self.command, node, "", time_limit).await;
@@ -78,6 +78,7 @@ impl Check {
         values.iter().try_for_each(|value| self.check_bounds(value))
     }
 
+    /// Checks one value against the bounds. `series` holds its labels, for the error message.
     fn check_bounds(&self, (series, value): &(String, f64)) -> Result<(), CheckFailure> {
         let series = if series.is_empty() {
             String::new()
@@ -144,6 +145,7 @@ fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
     }
 }
 
+/// Formats a series' labels as `name=value` pairs, without the metric name.
 fn labels(metric: &Value) -> String {
     let pairs = metric.as_object().into_iter().flatten();
     let pairs = pairs.filter(|(name, _)| *name != "__name__");

@@ -21,24 +21,26 @@ use crate::binary::fetch::peer_fetch::Piece;
 
 /// Reads this member's replica of the cluster state, and sends requests to other members.
 pub trait ClusterLink: Send + Sync + 'static {
-    /// Returns this node's part of the applied state, or `None` if the node is not in it yet.
+    /// Returns this node's part of the cluster state, as of the last applied Raft log entry.
+    /// Returns `None` if the node is not in it yet.
     fn applied(&self) -> Option<AppliedState>;
 
     /// Returns a receiver that wakes whenever the result of `applied` may have changed.
     fn changes(&self) -> watch::Receiver<u64>;
 
-    /// Returns the latest term whose leader has started making decisions. A new leader has no
-    /// health samples from this host.
+    /// Returns the latest Raft term whose leader has started making decisions. If it changes, the
+    /// host sends a health sample immediately, because a new leader has none.
     fn term(&self) -> u64;
 
     /// The databases of the other nodes.
     fn peers(&self) -> Vec<Peer>;
 
-    /// Returns the origins from which the cluster allows artifacts to be downloaded.
+    /// Returns the origins (download locations) from which the cluster allows releases to be
+    /// fetched.
     fn origins(&self) -> Vec<String>;
 
-    /// Returns the release repository that the cluster trusts, and the replicated wall time in
-    /// milliseconds.
+    /// Returns the release repository that the cluster trusts, and the cluster's replicated
+    /// wall-clock time in milliseconds. The default implementation has neither.
     fn repository(&self) -> (Option<Repository>, u64) {
         (None, 0)
     }

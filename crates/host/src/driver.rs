@@ -44,8 +44,8 @@ const IDLE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// after its next crash.
 const MANAGER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a drain is repeated. Some databases undo it automatically: Aegis does so with its next
-/// heartbeat, within five seconds.
+/// How often a drain request is repeated. Some databases undo a drain automatically: the Aegis
+/// database does so with its next heartbeat, within five seconds.
 const DRAIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// Keeps a hung probe from blocking the next one. A database that takes this long is not healthy.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,6 +57,7 @@ pub struct Driver {
     pub host: Host,
     pub effects: Arc<dyn HostEffects>,
     pub link: Arc<dyn ClusterLink>,
+    /// Sets the state that the readiness endpoint reports to the load balancer.
     pub switch: ReadinessSwitch,
     pub boot: BootClock,
 }
@@ -76,6 +77,7 @@ struct Background {
     /// When the latest probe started.
     probed_at: Option<Instant>,
     last_sample: Option<(Instant, SampleKey)>,
+    /// When the drain request was last repeated.
     drained_at: Option<Instant>,
     /// The ID of the running effect, and the token that cancels it.
     running_effect: Option<(u64, CancellationToken)>,
@@ -125,6 +127,7 @@ impl Driver {
         let mut ticks = interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         self.step(&mut background, Input::Restarted).await?;
+        // Handle an event as it arrives. Every other wakeup leads to a `poll`.
         let result = loop {
             tokio::select! {
                 _ = stop.changed() => break Ok(()),
@@ -152,8 +155,8 @@ impl Driver {
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
         let age = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
         let at_ms = boot_clock::now_ms().saturating_sub(age);
-        // `Contact` asserts that the applied state is current, so that state must be delivered
-        // first.
+        // `Contact` reports when this host last knew that the cluster had a quorum. It implies that
+        // the applied state was current then, so that state must be delivered first.
         if let Some(applied) = self.link.applied() {
             // The generation increases each time the leader gives this node a new desired state.
             if applied.generation > self.host.ledger.newest_generation {
@@ -191,6 +194,7 @@ impl Driver {
     /// Returns the probe interval. During an update, the plan sets it.
     fn probe_interval(&self) -> Duration {
         if self.is_updating() {
+            // `probe_timing` returns the interval and the timeout.
             self.host.probe_timing().0.as_duration()
         } else {
             IDLE_PROBE_INTERVAL
@@ -285,7 +289,8 @@ impl Driver {
     /// the same on every host, and would then take all healthy databases out of rotation.
     fn update_readiness(&self, background: &Background) {
         let newest = background.latest_probe.as_ref();
-        // Ignore the probe if the process is running but was probed at the wrong address.
+        // Ignore the probe if it found the process and also has an error. That means that the
+        // database listens on a different port than the one that was probed.
         let is_usable =
             |probe: &&HealthProbe| probe.process_error.is_none() || probe.process.is_none();
         let reports_healthy = newest.filter(is_usable).map(|probe| probe.reports_healthy);
@@ -417,6 +422,7 @@ fn log_outcome(id: u64, act: &str, result: &Result<EffectOutput, Failure>) {
     }
 }
 
+/// Cancels the running effect if it has this ID.
 fn cancel(background: &mut Background, id: u64) {
     if let Some((_, cancellation)) = background
         .running_effect
@@ -426,6 +432,7 @@ fn cancel(background: &mut Background, id: u64) {
     }
 }
 
+/// Sleeps until `due`, or forever if it is `None`.
 async fn at(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
@@ -460,6 +467,7 @@ async fn monitor_process_manager(
     effects: Arc<dyn HostEffects>,
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
+    // The last error, so that a repeated one is logged only once.
     let mut problem = None;
     loop {
         sleep(MANAGER_CHECK_INTERVAL).await;

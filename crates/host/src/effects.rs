@@ -27,8 +27,8 @@ pub trait HostEffects: Send + Sync + 'static {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>>;
 
-    /// Checks the database's process, the installed file and the database's health. `drained` is
-    /// copied into the result.
+    /// Checks the database's process, the installed file and the database's health. `drained`,
+    /// which is whether the node is out of rotation, is copied into the result.
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe>;
 
     /// Discards the process manager's cached status. Called when the leader gives this node a new

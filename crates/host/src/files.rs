@@ -157,7 +157,8 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     }
 }
 
-/// Runs `work` inline, because a replayed run is single-threaded.
+/// Runs `work` inline, because the `replay` feature makes test runs deterministic and
+/// single-threaded.
 #[cfg(feature = "replay")]
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     work()

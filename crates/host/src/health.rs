@@ -1,9 +1,9 @@
-//! Health checks for users of the library, re-exported as `aegis_updates::health`.
+//! Health checks for users of the library, re-exported as `aegis_updates::health`. They probe a
+//! database once, or poll it until consecutive probes are healthy and report the expected version.
 //!
-//! The agent does not call this module. Both use the same probe, `adapter::aegis::check_health`,
-//! so they interpret a response in the same way. This module adds only a polling loop, which waits
-//! for consecutive healthy probes with the expected version. During a plan, the host state machine
-//! decides whether a node is healthy, and `HealthCheck` has no effect on it.
+//! The daemon does not call this module, so `HealthCheck` has no effect on a rolling update. Both
+//! use the same probe, `adapter::aegis::check_health`, so they interpret a response in the same
+//! way.
 
 use std::time::Duration;
 

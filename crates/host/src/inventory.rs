@@ -1,8 +1,8 @@
-//! An inventory holds the record counts of a database, grouped by model (a kind of data, such as
-//! `sql` or `documents`). Comparing the inventories from before and after a restart reveals lost
-//! data. This file does no I/O.
+//! Counts of a database's records (an inventory), and their comparison. Comparing the inventories
+//! from before and after a restart reveals lost data.
 //!
-//! An inventory contains no stored values, so it is safe to log and to replicate.
+//! Counts are grouped by model, a kind of data such as `sql` or `documents`. An inventory contains
+//! no stored values, so it is safe to log and to replicate. This file does no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Inventory(pub BTreeMap<String, Count>);
 
+/// The record counts of one model.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Count {
     /// Records per table, collection or similar.
@@ -156,7 +157,8 @@ impl fmt::Display for Loss {
 pub mod tests {
     use super::*;
 
-    /// Parses `model/item=count …`.
+    /// Parses `model/item=count …`. Without `/item`, the item is named after the model. Counts of
+    /// `timeseries` are approximate.
     pub fn inventory(text: &str) -> Inventory {
         let mut models: BTreeMap<String, Items> = BTreeMap::new();
         for word in text.split_whitespace() {

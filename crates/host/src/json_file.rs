@@ -1,4 +1,5 @@
-//! Reads and atomically writes the JSON files of a data directory, with their format number.
+//! Reads and atomically writes the daemon's JSON files. Each file carries a format number, so that
+//! an older daemon rejects a file that a newer release wrote.
 
 use std::io;
 use std::path::Path;
@@ -37,8 +38,9 @@ pub fn check_directory(directory: &Path) -> Result<(), Error> {
         entries => entries?,
     };
     for path in entries {
-        // A mirrored file must pass its checksum before its format number can be trusted. Any
-        // other error is left to the reader of the file, which may be able to recover from it.
+        // Skip a file that has a mirror (a checksummed second copy), because its format number
+        // cannot be trusted before the checksum is verified. Any other error is left to the reader
+        // of the file, which may be able to recover from it.
         if path.extension().is_some_and(|suffix| suffix == "json")
             && !files::sibling_path(&path, "", ".mirror").exists()
             && let Ok(Some(bytes)) = files::read_if_present(&path)

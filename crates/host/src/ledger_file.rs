@@ -1,5 +1,6 @@
-//! Stores the ledger, the host's durable record of its progress, as a mirrored JSON file that
-//! survives any crash. The host state machine defines its contents.
+//! Stores the ledger, the host's durable record of its progress in an update. It is a JSON file
+//! with a second copy (a mirror), so that it survives any crash. The host state machine defines its
+//! contents.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,8 +13,8 @@ use aegis_updates_fail_point::fail_point;
 use super::mirrored::MirroredFile;
 use super::{files, supervisor};
 
-/// Reads and writes the ledger, and keeps the built-in supervisor's allowlist of binaries in step
-/// with it.
+/// Reads and writes the ledger. Also keeps the allowlist, the binaries that the built-in process
+/// supervisor may start, in step with it.
 #[derive(Debug, Clone)]
 pub struct LedgerFile {
     file: Arc<Mutex<MirroredFile>>,
@@ -47,8 +48,9 @@ impl LedgerFile {
 
     /// Loads the ledger, or returns a new one if there is no file.
     ///
-    /// It is an error if both copies are damaged. Starting over would forget the newest generation
-    /// (the intent's fencing token), and the host could then act on an older intent.
+    /// It is an error if both copies are damaged. Starting over would forget the newest generation,
+    /// a counter that increases with each instruction from the leader. The host could then act on
+    /// an outdated instruction.
     pub fn load(&self, node: &NodeName) -> Result<Ledger, Error> {
         let file = self.file.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(ledger) = file.read::<Ledger>().map_err(Error::Io)? else {
@@ -109,6 +111,8 @@ mod tests {
             let mut files = entries.map(|entry| std::fs::read_to_string(entry.unwrap().path()));
             files.any(|text| text.unwrap().contains(&Digest::of(content).to_string()))
         };
+        // Each new last good binary reaches the allowlist. The ledger files are removed first,
+        // because they also contain the digest.
         for binary in [b"one", b"two"] {
             ledger.last_good = Some(Binary {
                 version: "1.0.0".to_owned(),
@@ -117,11 +121,15 @@ mod tests {
             file.save(&ledger).unwrap();
             std::fs::remove_file(directory.path().join("ledger.json")).unwrap();
             std::fs::remove_file(directory.path().join("ledger.json.mirror")).unwrap();
-            assert!(listed(binary), "the supervisor may start what is good");
+            assert!(
+                listed(binary),
+                "the allowlist must contain the last good binary"
+            );
             file.save(&ledger).unwrap();
         }
         let other: NodeName = "node-2".parse().unwrap();
         assert!(matches!(file.load(&other), Err(Error::Foreign { .. })));
+        // The ledger survives damage to one copy, but not to both.
         std::fs::write(directory.path().join("ledger.json"), b"{").unwrap();
         assert_eq!(file.load(&name).unwrap(), ledger);
         std::fs::write(directory.path().join("ledger.json.mirror"), b"{").unwrap();

@@ -18,6 +18,7 @@ use super::files::{self, io_context};
 use super::process::proc;
 use super::{json_file, session};
 
+/// An acquired lock. It is released when this value is dropped and no child shares it.
 #[derive(Debug)]
 pub struct ExecutorLock {
     file: File,
@@ -129,6 +130,7 @@ fn write_record(record_file: &Path, leader: Option<u32>) -> Result<(), files::Er
     }
 }
 
+/// Returns the path of the file that holds the `ChildRecord`.
 fn record_path(lock: &Path) -> PathBuf {
     files::sibling_path(lock, "", ".acting")
 }

@@ -17,6 +17,7 @@ struct Marker {
     cluster: String,
 }
 
+/// The outcome of a successful `claim`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Claim {
     New,
@@ -121,6 +122,7 @@ pub fn owner(install_path: &Path) -> Result<Option<String>, Error> {
     }
 }
 
+/// Returns the path of the marker file.
 pub fn path(install_path: &Path) -> PathBuf {
     files::sibling_path(install_path, ".", ".aegis-updates-cluster")
 }

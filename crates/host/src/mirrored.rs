@@ -17,8 +17,8 @@ use serde::de::DeserializeOwned;
 use super::files::{self, Error, io_context};
 use super::json_file;
 
-/// The start of the first field, which holds the SHA-256 of everything after it except the trailing
-/// padding.
+/// The text around the checksum, which is the first field of the file. It is the SHA-256 of
+/// everything after that field except the trailing padding.
 const CHECKSUM_PREFIX: &str = r#"{"sha256":""#;
 const CHECKSUM_SUFFIX: &str = r#"","#;
 /// Files are padded with spaces to a multiple of this size, so that their length rarely changes.
@@ -65,9 +65,11 @@ impl MirroredFile {
     pub fn write(&mut self, value: &impl Serialize) -> Result<(), Error> {
         let text = serde_json::to_string(&Versioned::new(value))
             .map_err(|error| io_context("encode", self.path())(error.into()))?;
+        // Insert the checksum as the object's first field.
         let fields = text.trim_start_matches('{');
         let sum = Digest::of(fields.as_bytes());
         let mut bytes = format!("{CHECKSUM_PREFIX}{sum}{CHECKSUM_SUFFIX}{fields}").into_bytes();
+        // `self.length` stays 0 if a write fails, so that the next write uses an atomic rename.
         let length = std::mem::take(&mut self.length);
         bytes.resize(
             bytes.len().next_multiple_of(PADDING_BLOCK).max(length),
@@ -137,7 +139,8 @@ mod tests {
             file.write(&note(letter, 1_900)).unwrap();
             fs::read(&file.paths[1]).unwrap()
         });
-        // Each bit of `arrived` selects whether one 512-byte sector has the new content.
+        // Each bit of `sector_mask` selects whether one of the first four 512-byte sectors has the
+        // new content. The mask 15 is left out, because it is a complete write.
         for arrived in 0..15 {
             let torn: Vec<u8> = (0..PADDING_BLOCK)
                 .map(|at| [old[at], new[at]][arrived >> (at / 512) & 1])
@@ -169,6 +172,7 @@ mod tests {
         let mut file = MirroredFile::new(directory.path().join("note"));
         file.write(&note("1", 9)).unwrap();
         let intact = fs::read(file.path()).unwrap();
+        // The first 120 bytes cover the checksum and the fields.
         for bit in 0..120 * 8 {
             let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);

@@ -1,5 +1,6 @@
 //! Opens and identifies plain files: regular files that are not symbolic links and have exactly one
-//! hard link. The install path must be one, so that renaming over it really replaces the binary.
+//! hard link. The path at which the database's binary is installed must be a plain file, so that
+//! renaming over it really replaces the binary.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -66,6 +67,7 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
     })
 }
 
+/// Wraps an I/O error in `Error::Applying`, the error for a failed installation.
 pub(super) fn apply_error(
     doing: &'static str,
     path: &Path,

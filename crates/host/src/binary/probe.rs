@@ -1,5 +1,6 @@
-//! Runs a staged (already verified) binary once with harmless arguments, to check that it can start
-//! on this host. This catches problems such as a missing shared library before the node is drained.
+//! Runs a downloaded and verified binary once with harmless arguments, to check that it can start
+//! on this host. This catches problems such as a missing shared library before the node is taken
+//! out of rotation.
 
 use std::fs::File;
 use std::io;
@@ -48,8 +49,10 @@ impl Probe {
     }
 
     /// Runs `binary` in a new session with an empty environment, and then kills anything left in
-    /// its process group. The child inherits the executor's file lock, so a restarted daemon cannot
-    /// begin an action while the child is alive.
+    /// its process group.
+    ///
+    /// `lock` is the file lock that lets only one daemon modify this host. The child inherits it,
+    /// so a restarted daemon cannot begin an action while the child is alive.
     pub async fn run(&self, binary: &Path, lock: Option<&ExecutorLock>) -> Result<(), Error> {
         let failed = |outcome: String, output: &File| Error::ProbeFailed {
             path: binary.to_owned(),
@@ -66,6 +69,7 @@ impl Probe {
             Ok(child) => child,
             Err(error) => return Err(failed(format!("failed to start: {error}"), &output)),
         };
+        // The child leads a new session, so its PID is also the ID of its process group.
         let leader = child.id();
         record_process_group(lock, leader).await?;
         let wait_result = tokio::time::timeout(self.timeout, child.wait()).await;
@@ -93,6 +97,7 @@ impl Probe {
         output: &File,
         lock: Option<&ExecutorLock>,
     ) -> io::Result<Command> {
+        // Passing the lock file as standard input makes the child inherit the lock.
         let stdin = match lock {
             Some(lock) => lock.for_child()?,
             None => Stdio::null(),

@@ -40,6 +40,7 @@ pub fn prune(
             candidates.push((modified, entry.path()));
         }
     }
+    // Oldest first.
     candidates.sort();
     let surplus = candidates.len().saturating_sub(keep_count);
     for (_, path) in candidates.iter().take(surplus) {

@@ -20,7 +20,8 @@ use super::Error;
 use crate::files;
 use crate::files::io_context;
 
-/// Large enough that the cost of system calls is negligible compared to hashing.
+/// The read buffer size. Large enough that the cost of system calls is negligible compared to
+/// hashing.
 const CHUNK: usize = 256 * 1024;
 /// Cache capacity, enough for a database's current and previous binaries. A full cache is cleared.
 const DIGESTS_MAX: usize = 64;
@@ -129,6 +130,7 @@ pub struct KnownDigest {
 /// Caches the digests of files that are checked repeatedly, such as a running process's executable.
 #[derive(Debug, Default)]
 pub struct DigestCache {
+    /// Each entry has its own lock, which is held while that file is hashed.
     entries: Mutex<BTreeMap<FileIdentity, Arc<Mutex<Option<Digest>>>>>,
 }
 

@@ -1,4 +1,5 @@
-//! Copies files and directories with their metadata, for a data-directory copy.
+//! Copies files and directories with their metadata, to back up the database's data directory
+//! before an update.
 //!
 //! `copy::copy_cancellable` throttles the writes of file contents, because the Raft store may be on
 //! the same disk. The daemon exits if its store stalls, and would then restart the copy from the
@@ -22,7 +23,8 @@ use crate::lock::ExecutorLock;
 use crate::session::ResourceLimits;
 use crate::{files, session};
 
-/// Clears the flag when dropped, which stops the copying thread if its future is cancelled.
+/// Holds the `keep_going` flag and clears it when dropped. This stops the copying thread if its
+/// future is cancelled.
 struct CancelOnDrop(Arc<AtomicBool>);
 
 impl Drop for CancelOnDrop {

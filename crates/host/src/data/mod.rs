@@ -78,10 +78,10 @@ impl DatabaseDataDir {
         require_space(&self.directory, size, INODES_NEEDED)
     }
 
-    /// Copies the data, unless this plan has already done so.
+    /// Copies the data, unless this plan (rolling update) has already done so.
     ///
-    /// The newest copy of a different binary is kept, so that two consecutive updates can both be
-    /// rolled back.
+    /// The newest copy that belongs to a different binary is kept, so that two consecutive updates
+    /// can both be rolled back.
     pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), DataCopyError> {
         let (
             data,
@@ -94,6 +94,7 @@ impl DatabaseDataDir {
         let destination = self.copy_root().join(format!("{plan}-{source}"));
         let (known, copying) = (destination.clone(), self.copy_root().join(COPYING));
         let temporary = copying.clone();
+        // Make room and list the entries to copy. `None` means that the copy already exists.
         let entries = run_blocking(move || {
             data.finish_restore()?;
             if known.exists() {
@@ -110,6 +111,7 @@ impl DatabaseDataDir {
         if !entries.is_empty() {
             copying::copy_entries(entries, &copying, wanted.timeout.as_duration(), lock).await?;
         }
+        // Sync the copy before it gets its final name, so that a named copy is always complete.
         let result = run_blocking(move || {
             let opened = fs::File::open(&copying).map_err(io_context("open", &copying))?;
             rustix::fs::syncfs(opened).map_err(files::errno_context("sync", &copying))?;
@@ -150,6 +152,7 @@ impl DatabaseDataDir {
         self.copy_of(program).is_some() || self.copy_root().join(RESTORING).exists()
     }
 
+    /// Returns the directory of the copy that belongs to this binary, if there is one.
     fn copy_of(&self, program: &Digest) -> Option<PathBuf> {
         let program = program.to_string();
         let mut copies = fs::read_dir(self.copy_root()).ok()?.filter_map(Result::ok);
@@ -235,6 +238,7 @@ fn size(directory: &Path) -> Result<u64, Error> {
             continue;
         }
         let source = fs::symlink_metadata(&entry).map_err(io_context("stat", &entry))?;
+        // `blocks` counts 512-byte units.
         sum = sum.saturating_add(source.blocks().saturating_mul(512));
         if source.is_dir() {
             sum = sum.saturating_add(size(&entry)?);
@@ -368,6 +372,8 @@ mod tests {
     /// If the daemon is killed between any two renames, the next attempt has the same result.
     #[tokio::test]
     async fn interrupted_restore_resumes() {
+        // The crash happens before any rename (0), after one entry was moved aside (1), or after
+        // the copy was renamed to `RESTORING` (2).
         for moved in 0..3 {
             let fixture = Fixture::new();
             let old = Digest::of(b"old");
@@ -390,11 +396,11 @@ mod tests {
                 fs::rename(copy, copy_root.join(RESTORING)).unwrap();
             }
             assert!(fixture.data.needs_restore(&old));
-            assert!(fixture.data.restore(&old).unwrap(), "after {moved}");
+            assert!(fixture.data.restore(&old).unwrap(), "crash point {moved}");
             assert_eq!(
                 fixture.read("keys").as_deref(),
                 Some("old"),
-                "after {moved}"
+                "crash point {moved}"
             );
             assert!(fixture.data.directory.join("tables").is_dir());
         }

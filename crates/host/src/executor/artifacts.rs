@@ -1,6 +1,12 @@
-//! Actions on binaries: staging a release, saving the previous binary and checking that backup,
-//! preparing the new binary next to the install path, and swapping it in with an atomic rename.
-//! Also pins the release repository's root.
+//! The executor's actions on the database's binary. In the order of an update:
+//!
+//! - `stage` downloads and verifies a release.
+//! - `prepare` writes a copy of the new binary next to the install path.
+//! - `back_up` saves the current binary for a rollback, and `check_backup` verifies a saved one.
+//! - `swap` renames the prepared copy over the install path.
+//!
+//! This file also stores the release repository's root metadata, which signatures are verified
+//! against.
 
 use std::path::PathBuf;
 
@@ -36,7 +42,8 @@ type PreparedGuard = OwnedMutexGuard<Option<Prepared>>;
 
 impl Executor {
     /// Does everything for an update that is possible while the node still serves: verifies the
-    /// signature, fetches, checks and test-runs the binary, and prepares it for the swap.
+    /// signature, fetches, checks and test-runs the binary, and prepares it for the swap. `running`
+    /// is the version that `target` would replace, if known.
     pub(super) async fn stage(
         &self,
         target: &Binary,
@@ -48,6 +55,7 @@ impl Executor {
         self.cancel_prefetch();
         let fetching = self.fetcher();
         let signed = fetching.verify_release(target, running).await?;
+        // The archive's digest, if this host installs a whole release directory.
         let whole = self.archive_to_unpack(url, signed.as_ref()).await;
         let whole = whole.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
         let fetched = fetching.fetch(
@@ -101,6 +109,7 @@ impl Executor {
     /// Checks that the rollback target is intact on this host, and fetches it from another member
     /// if not.
     pub(super) async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
+        // This host installs release directories behind a symbolic link.
         if self.paths.install.link().is_some() {
             return self.check_unpacked(digest).await;
         }
@@ -174,6 +183,7 @@ impl Executor {
                 return Ok(());
             }
             *verified = None;
+            // Reuse an intact copy that a previous daemon process wrote. Otherwise write a new one.
             let whole = prepared(&paths.install, &digest).await;
             *verified = match whole.map_err(binary_failure)? {
                 Some(whole) => Some(whole),
@@ -204,7 +214,8 @@ impl Executor {
         self.with_file_lock(doing, REMOVE_TIMEOUT, work).await
     }
 
-    /// Runs `work` under the lock on the prepared files, with a timeout.
+    /// Runs `work` under the lock on the prepared files, with a timeout. `operation` describes the
+    /// work in the timeout message.
     ///
     /// File I/O cannot be interrupted inside a system call. After a timeout, the work continues in
     /// the background and keeps the lock, so nothing else touches those files until it finishes.
@@ -230,11 +241,11 @@ impl Executor {
     }
 
     /// Renames the prepared binary over the install path. If `locked` is set, it is installed
-    /// without execute permission.
+    /// without execute permission, so that the process manager cannot start it yet.
     ///
     /// `not_after_ms` is the expiry of the restart permit, the leader's time-limited permission to
-    /// restart this node. It is `None` for a revert, which reinstalls the old binary and needs no
-    /// permit.
+    /// restart this node. It is `None` for a revert, which abandons the update, reinstalls the old
+    /// binary and needs no permit.
     ///
     /// A file that `prepare` verified is not hashed again, because the permit is short and a binary
     /// can be large.

@@ -1,5 +1,8 @@
-//! Actions on the database's data: running the data checks (`protection`), and copying or restoring
-//! the data directory or a database backup while the database is stopped.
+//! The executor's actions on the database's data.
+//!
+//! It runs the data checks (`protection`), which detect records lost in a restart. While the
+//! database is stopped, it also copies or restores the data directory, or restores one of the
+//! database's own backups.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::{
@@ -14,6 +17,7 @@ use crate::files::run_blocking;
 use crate::process::RunningProcess;
 
 impl Executor {
+    /// Runs one step of the data checks. Does nothing if they are disabled.
     pub(super) async fn run_data_effect(
         &self,
         effect: &DataEffect,
@@ -25,8 +29,8 @@ impl Executor {
         }
     }
 
-    /// Checks that the data directory can be copied. Runs during staging, while every node still
-    /// serves.
+    /// Checks that the data directory can be copied. Runs when the release is downloaded, while
+    /// every node still serves.
     pub(super) async fn check_can_copy_data(&self) -> Result<(), Failure> {
         let Some(data) = self.paths.data.clone() else {
             return Err(Failure::new(
@@ -112,8 +116,8 @@ impl Executor {
         {
             return Ok(());
         }
-        // Remove the binary's execute permission during the restore. The swap normally does this,
-        // but a retry has no swap.
+        // Remove the binary's execute permission, so that nothing starts it during the restore.
+        // Installing the binary normally does this, but a retry skips that step.
         let install = self.paths.install.clone();
         let locked = run_blocking(move || start_lock::lock(&install)).await;
         locked.map_err(|error| data_failure(error.into()))?;
@@ -144,6 +148,7 @@ impl Executor {
             return data.copy(copy, &self.lock).await.map_err(data_failure);
         }
         let digest = *digest;
+        // `Previous` means that this start is a rollback.
         if matches!(launch_config, LaunchConfig::Previous { .. }) {
             let restored = run_blocking(move || data.restore(&digest)).await;
             if restored.map_err(|error| data_failure(error.into()))? {

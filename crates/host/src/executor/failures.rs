@@ -1,5 +1,5 @@
-//! Converts host errors into the `Failure` values that the host state machine handles. The
-//! failure's kind determines whether it retries.
+//! Converts errors on this host into `Failure` values for the host state machine, which decides
+//! each step of the update. The failure's kind determines whether the step is retried.
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::failure::Class;
@@ -17,7 +17,7 @@ pub fn binary_failure(error: binary::Error) -> Failure {
     Failure::new(kind, with_code(&with_source(&error), error.code()))
 }
 
-/// Treats every trust error as permanent.
+/// Converts a failed verification of a release's signature. It is always permanent.
 pub fn trust_failure(error: &trust::Error) -> Failure {
     Failure::new(
         FailureKind::Permanent,

@@ -1,6 +1,6 @@
-//! Verifies the signatures of releases and fetches them to this host. This happens when a plan
-//! stages a release, or in advance (a prefetch) if the cluster will install one automatically in
-//! its next maintenance window.
+//! Verifies the signatures of releases and fetches them to this host. This happens at the start of
+//! a rolling update (staging), or in advance (a prefetch) if the cluster will install a release
+//! automatically in its next maintenance window.
 
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -20,7 +20,8 @@ use crate::binary::{Client, Limits};
 use crate::cluster_link::ClusterLink;
 use crate::trust::SignedRelease;
 
-/// Distinguishes an unreachable origin from a slow one.
+/// The timeout for connecting to a download server. It distinguishes an unreachable server from a
+/// slow one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The interval between prefetch attempts. It is long because a thousand hosts may be retrying and
 /// a prefetch is not urgent.
@@ -96,8 +97,8 @@ impl Fetcher {
         verified.map_err(|error| trust_failure(&error))
     }
 
-    /// Fetches a release from another member or from its origin. A signed release may not exceed
-    /// its signed size.
+    /// Fetches a release from another member or from `url`. A signed release may not exceed its
+    /// signed size.
     pub async fn fetch(
         &self,
         url: &str,
@@ -120,7 +121,9 @@ impl Fetcher {
         fetched.await.map_err(binary_failure)
     }
 
+    /// Verifies and fetches a release, unless it is already on this host.
     async fn prefetch(&self, release: &Release) -> Result<(), Failure> {
+        // A host that installs release directories behind a link needs the whole archive.
         let archive = archive_digest(&release.url).filter(|_| self.paths.install.link().is_some());
         let wanted = FetchTarget::select(release.sha256, archive);
         let path = self.paths.artifacts.join(wanted.digest().to_string());

@@ -41,8 +41,8 @@ pub struct Hooks {
     /// Runs when the node may receive traffic again. If it fails, it is retried, and no other node
     /// is updated until it succeeds.
     pub after_undrain: Vec<String>,
-    /// Replaces the data with the database backup named in `BACKUP`, while the database is stopped.
-    /// Must be safe to run again.
+    /// Replaces the data with the database backup named in the `BACKUP` environment variable, while
+    /// the database is stopped. Must be safe to run again.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub restore: Vec<String>,
     /// Hooks that run only for plans that name them.
@@ -122,7 +122,8 @@ impl HookRunner {
         })
     }
 
-    /// Runs the `after_drain` hook, and cancels any pending retry of `after_undrain`.
+    /// Runs the `after_drain` hook. Also cancels any pending retry of `after_undrain`, and resets
+    /// the plan's `after` hooks.
     pub async fn on_drained(&self, time_limit: Millis) -> Result<(), Failure> {
         let _guard = self.hook_lock.lock().await;
         *lock_unpoisoned(&self.undrain_failure) = None;
@@ -170,6 +171,7 @@ impl HookRunner {
         Err(Failure::new(FailureKind::Permanent, why))
     }
 
+    /// Restores a database backup with the restore hook, which inherits `lock`.
     pub async fn restore(&self, restore: &Restore, lock: &ExecutorLock) -> Result<(), Failure> {
         let Restore { backup, timeout } = restore;
         let command = self.restore_command(backup).await?;
@@ -195,6 +197,7 @@ impl HookRunner {
         self.resolve_named(names).await.map(drop)
     }
 
+    /// Runs one phase of each named hook in order, and stops at the first failure.
     pub async fn run_named(&self, names: &[NodeName], when: HookPhase) -> Result<(), Failure> {
         for (name, named) in self.resolve_named(names).await? {
             let (command, when) = match when {
@@ -210,6 +213,7 @@ impl HookRunner {
         Ok(())
     }
 
+    /// Looks up the named hooks in the configuration. Fails if one is not defined.
     async fn resolve_named(
         &self,
         names: &[NodeName],
@@ -334,8 +338,8 @@ impl Executor {
 mod tests {
     use super::*;
 
-    /// Otherwise a load balancer that is driven by the hooks would send clients to a database that
-    /// is about to stop.
+    /// A retry after a new drain would make a load balancer that is driven by the hooks send
+    /// clients to a database that is about to stop.
     #[tokio::test]
     async fn undrain_retry_is_dropped_after_a_new_drain() {
         let directory = tempfile::tempdir().unwrap();
@@ -357,6 +361,7 @@ mod tests {
         // On this single-threaded runtime, the retry task cannot start until this task yields, so
         // the drain gets the lock first.
         runner.on_drained(Millis::seconds(5)).await.unwrap();
+        // Wait for the retry task, which is next in line for the lock.
         drop(runner.hook_lock.lock().await);
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "left\n");
         runner.on_undrained().await;

@@ -1,9 +1,9 @@
-//! Runs the actions (`Effect`) that the host state machine chooses, one at a time, on the real
-//! host.
+//! Runs the actions of an update (`Effect`), such as draining the node or replacing its binary, one
+//! at a time on this host.
 //!
 //! Every action is safe to repeat, so a restarted daemon can run the one that was in progress
-//! again. The state machine, `host_machine` in the `core` crate, decides which action comes next
-//! and what each outcome means.
+//! again. The host state machine, `host_machine` in the `core` crate, decides which action comes
+//! next and what each outcome means.
 //!
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
 //! submodules implement them by topic.
@@ -53,20 +53,21 @@ use crate::cluster_link::ClusterLink;
 
 /// Performs actions on this host's files, the database's process and the database's API.
 pub struct Executor {
-    /// The file that durably records this host's progress.
+    /// Stores the ledger, the durable record of this host's progress.
     ledger: LedgerFile,
+    /// The client for the database's HTTP API.
     adapter: Arc<Adapter>,
     process: Arc<dyn ProcessManager>,
     link: Arc<dyn ClusterLink>,
     paths: HostPaths,
     hook_runner: Arc<HookRunner>,
-    /// Runs the data checks. `None` disables them.
+    /// Runs the data checks, which detect records lost in a restart. `None` disables them.
     protector: Option<Protector>,
-    /// Held for as long as this daemon runs actions. Child processes inherit it.
+    /// The file lock that lets only one daemon modify this host. Child processes inherit it.
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
-    /// The prepared binary next to the install path, if this daemon has verified it. The mutex also
-    /// serializes all work on those files.
+    /// The copy of the new binary that waits next to the install path, if this daemon has verified
+    /// it. The mutex also serializes all work on those files.
     prepared_binary: Arc<Mutex<Option<Prepared>>>,
     /// The binaries that the ledger references, which must not be pruned.
     needed_binaries: Arc<std::sync::Mutex<BTreeSet<Digest>>>,
@@ -80,7 +81,7 @@ pub struct Executor {
 #[derive(Debug, Clone)]
 pub struct HostPaths {
     pub install: Install,
-    /// The directory of staged binaries, named by digest.
+    /// The directory of staged (downloaded and verified) binaries, named by digest.
     pub artifacts: PathBuf,
     /// The directory of binaries saved for rollbacks, named by digest.
     pub backups: PathBuf,
@@ -136,8 +137,8 @@ impl Executor {
         }
     }
 
-    /// Checks during staging that this host supports what the plan needs besides the swap: its
-    /// named hooks, the handover of in-flight work and a data-directory copy.
+    /// Checks before the download that this host supports everything that the plan needs: its named
+    /// hooks, the handover of in-flight work and a data-directory copy.
     async fn check_capabilities(
         &self,
         hooks: &[NodeName],

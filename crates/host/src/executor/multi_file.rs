@@ -1,5 +1,6 @@
-//! Staging and rollback checks for multi-file releases. On a host that sets
-//! `database.release_link`, the whole archive is unpacked and installed as a directory.
+//! Unpacks releases that consist of several files, and checks that an earlier one is still
+//! available for a rollback. On a host that sets `database.release_link`, the whole archive is
+//! unpacked and installed as a directory behind that symbolic link.
 
 use std::fs;
 use std::path::PathBuf;
@@ -61,7 +62,8 @@ impl Executor {
         run_blocking(is_inside).await.unwrap_or(false)
     }
 
-    /// Unpacks the archive and returns the path of its binary.
+    /// Unpacks the archive and returns the path of its binary, which must have the digest
+    /// `binary_digest`.
     pub(super) async fn unpack(
         &self,
         archive: PathBuf,

@@ -18,10 +18,12 @@ use crate::files::run_blocking;
 use crate::process::{Error, RunningProcess, proc};
 use crate::readiness::{ReadinessSwitch, State};
 
+/// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
-    /// Runs one health probe. `drained` is copied into the result.
+    /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
+    /// into the result.
     pub(super) async fn probe_database(
         &self,
         drained: bool,
@@ -32,6 +34,7 @@ impl Executor {
         // attributed to this one.
         let inspected = self.inspect_process().await;
         let health = self.health(response_timeout).await;
+        // Report an error if the process and the health response contradict each other.
         let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
                 (None, installed, Some(self.process_not_found_message()))
@@ -164,6 +167,7 @@ impl Executor {
                 unhealthy_reason: probe.process_error.clone().or(probe.detail.clone()),
                 manager: Some(probe.manager.name.clone()).filter(|name| !name.is_empty()),
                 pending_changes: probe.manager.pending_changes.clone(),
+                // Only one problem is reported, so these are in order of priority.
                 problem: error_while_healthy
                     .or(ledger
                         .missing_data

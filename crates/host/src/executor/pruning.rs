@@ -1,5 +1,6 @@
-//! Periodically removes files that this host no longer needs: old binaries, and a binary that was
-//! prepared next to the install path for an update that never reached this node.
+//! Periodically removes files that this host no longer needs: old staged (downloaded) binaries, old
+//! backups, and a binary that was written next to the install path for an update that never reached
+//! this node.
 
 use std::num::NonZeroUsize;
 use std::sync::PoisonError;
@@ -17,7 +18,8 @@ use crate::binary::{Error, discard, find_any_prepared};
 use crate::files;
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
-/// Enough for the binary that a pending plan has staged, and the archive that it came in.
+/// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,
+/// and the archive that it came in.
 const STAGED_KEPT: usize = 2;
 /// The default for `origins.releases_kept`: how many previous releases stay available to
 /// `rollback`.
@@ -75,6 +77,7 @@ impl Executor {
             // A previous daemon process may have left a prepared binary.
             *verified = find_any_prepared(&self.paths.install).await.unwrap_or(None);
         }
+        // Remove the binary next to the install path if no update needs it.
         if verified
             .take_if(|prepared| !needed.contains(&prepared.digest()))
             .is_some()
@@ -82,6 +85,7 @@ impl Executor {
         {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
+        // Prune the downloads, the backups and the unpacked release directories.
         let mut staged = needed.clone();
         staged.extend(self.offered_digests());
         let paths = self.paths.clone();

@@ -1,5 +1,6 @@
-//! Actions that concern the database's traffic: draining and undraining, waiting for connections to
-//! close, flushing, and asking peers whether the node has rejoined.
+//! The executor's actions on the database's traffic: draining the node (taking it out of rotation)
+//! and undraining it, waiting for connections to close, flushing, and asking the peer databases
+//! whether the node has rejoined.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -42,7 +43,7 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
-    /// Waits until the database has no client connections. A stopped database has none.
+    /// Waits until the database has no active client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let end = Instant::now() + time_limit.as_duration();
         loop {
@@ -60,8 +61,8 @@ impl Executor {
         }
     }
 
-    /// Flushes the database's buffered writes. If `delegates` is set, first asks it to hand over
-    /// in-flight client work to the next process.
+    /// Flushes the database's buffered writes. If `hands_over_work` is set, first asks it to hand
+    /// over in-flight client work to the next process.
     pub(super) async fn flush(
         &self,
         time_limit: Millis,
@@ -83,6 +84,7 @@ impl Executor {
     /// Asks each healthy peer database when it last saw this node. A peer that does not respond
     /// counts as unhealthy and is omitted.
     pub(super) async fn ask_peers(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
+        // For this database, its own health check is the only evidence that it has rejoined.
         if self.adapter.rejoin_evidence() == RejoinEvidence::LocalHealth {
             return Ok(EffectOutput::Peers(BTreeMap::new()));
         }

@@ -47,6 +47,8 @@ pub struct BuiltinManager {
     spawn_count: AtomicUsize,
     /// Held while a supervisor is spawned, so that concurrent callers spawn only one.
     spawn_lock: Mutex<()>,
+    /// The digest of the installed binary, if known. It is sent with a start request, so that the
+    /// supervisor need not hash the file.
     installed: Memory<Option<KnownDigest>>,
     /// Set once the supervisor has been asked to switch to the installed aegis-updates binary.
     reexec_requested: AtomicBool,
@@ -103,6 +105,7 @@ impl ProcessManager for BuiltinManager {
                     REQUEST_TIMEOUT,
                 )
                 .await?;
+            // A start request has no stop timeout to report.
             let status = into_result(reply, Duration::ZERO)?;
             status.database.ok_or_else(|| Error::StartFailed {
                 why: format!(
@@ -151,6 +154,9 @@ impl ProcessManager for BuiltinManager {
             let is_ours = status
                 .as_ref()
                 .is_some_and(|status| status.started_by_supervisor);
+            // A difference from the configuration is expected if the supervisor started the
+            // database: the next restart applies it. Otherwise it is drift, an outside change that
+            // a restart would discard.
             ManagerStatus {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
@@ -243,7 +249,7 @@ impl BuiltinManager {
     }
 
     /// Fails if the database's port is held by a process that is neither the database nor in the
-    /// session of a recent one.
+    /// Unix session of a current or recent database process.
     async fn check_port_owner(&self) -> Result<(), Error> {
         let port = self.port;
         let state = self.load_state().await?;

@@ -1,5 +1,6 @@
-//! The backend of `ExternalManager` for any process manager without dedicated support. It runs the
-//! `start` and `status` commands from the host's configuration file.
+//! Controls a database whose process manager has no dedicated support, by running the `start` and
+//! `status` commands from the host's configuration file. This is one of the backends of
+//! `ExternalManager`.
 
 use std::time::Duration;
 

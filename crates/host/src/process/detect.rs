@@ -49,6 +49,7 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
         if pm2::is_pm2(parent) {
             return identify_pm2(pid, &command_line);
         }
+        // The program's name is the first word, or the second if an interpreter runs it.
         let names = command_line
             .iter()
             .take(2)

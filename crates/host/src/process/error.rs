@@ -31,7 +31,7 @@ pub enum Error {
     /// An external process manager could not be queried, failed a request or is misconfigured.
     #[error("{manager}: {why}")]
     Manager { manager: String, why: String },
-    /// Another process listens on the database's port. The agent neither stops it nor starts a
+    /// Another process listens on the database's port. The daemon neither stops it nor starts a
     /// second database beside it.
     #[error(
         "port {port} is in use by {}, but `database.install_path` is {}; nothing was changed. If that process is \

@@ -161,7 +161,8 @@ impl ExternalManager {
         read.await.ok()?
     }
 
-    /// Asks the process to stop, unless it has been asked already.
+    /// Asks the process to stop, unless it has been asked already. If `stays_down` is set, the
+    /// manager must not restart it.
     async fn request_stop(&self, identity: ProcessIdentity, stays_down: bool) -> Result<(), Error> {
         if self.last_stopped().await == Some(identity) {
             return Ok(());
@@ -187,6 +188,7 @@ impl ExternalManager {
         loop {
             match self.find().await? {
                 Some(identity) if Some(identity) != ended => return Ok(identity),
+                // The old process is still shutting down.
                 Some(_) => {}
                 None => {
                     let state = self.refresh_status().await?.state;

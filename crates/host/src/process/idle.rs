@@ -12,15 +12,20 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv
 /// two packets of a response.
 const IDLE_AFTER_MS: u32 = 1_000;
 
+/// The netlink flags `NLM_F_REQUEST | NLM_F_DUMP`.
 const REQUEST_AND_DUMP: u16 = 0x301;
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const NLMSG_ERROR: u16 = 2;
 const NLMSG_DONE: u16 = 3;
+/// `IPPROTO_TCP`.
 const TCP: u8 = 6;
+/// The state filter that selects `TCP_ESTABLISHED`.
 const ESTABLISHED: u32 = 1 << 1;
 /// `INET_DIAG_INFO`, the attribute that holds a `tcp_info` (`linux/tcp.h`).
 const INET_DIAG_INFO: u16 = 2;
+/// The size of an `nlmsghdr`.
 const HEADER_LEN: usize = 16;
+/// The size of an `inet_diag_msg`.
 const DIAG_MSG_LEN: usize = 72;
 /// The size of the receive buffer. The kernel's messages are a page or two at most.
 const BUFFER_LEN: usize = 64 * 1024;
@@ -41,7 +46,8 @@ pub fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
     Ok(found)
 }
 
-/// Compares the `tcpi_last_data_sent` and `tcpi_last_data_recv` fields of a `tcp_info`.
+/// Compares the `tcpi_last_data_sent` (offset 44) and `tcpi_last_data_recv` (offset 52) fields of a
+/// `tcp_info`. Each is the number of milliseconds since that event.
 fn is_idle(info: &[u8]) -> bool {
     let (Some(sent_ms), Some(received_ms)) = (u32_at(info, 44), u32_at(info, 52)) else {
         return false;
@@ -49,14 +55,15 @@ fn is_idle(info: &[u8]) -> bool {
     sent_ms.min(received_ms) >= IDLE_AFTER_MS && sent_ms <= received_ms
 }
 
-/// Calls `each` with the local port, inode and `tcp_info` of every established TCP socket.
+/// Calls `visit` with the local port, inode and `tcp_info` of every established TCP socket.
 fn dump_sockets(family: AddressFamily, each: &mut dyn FnMut(u16, u64, &[u8])) -> io::Result<()> {
     let socket = socket(
         AddressFamily::NETLINK,
         SocketType::RAW,
         Some(netlink::SOCK_DIAG),
     )?;
-    // An `nlmsghdr`, followed by an `inet_diag_req_v2` whose zero ID matches every socket.
+    // An `nlmsghdr` (length, type, flags), followed by a 56-byte `inet_diag_req_v2` (family,
+    // protocol, attributes to return, states) whose zero ID matches every socket.
     let mut request = vec![0; HEADER_LEN + 56];
     let length = u32::try_from(request.len()).unwrap_or_default();
     request[0..4].copy_from_slice(&length.to_ne_bytes());
@@ -97,12 +104,14 @@ fn next_message(bytes: &[u8]) -> Option<(&[u8], u16, &[u8])> {
     Some((body, u16_at(bytes, 4)?, after))
 }
 
-/// Parses an `inet_diag_msg` and passes its `tcp_info` attribute to `each`.
+/// Parses an `inet_diag_msg` and passes its `tcp_info` attribute to `visit`.
 fn parse_socket_message(message: &[u8], each: &mut dyn FnMut(u16, u64, &[u8])) {
+    // The local port is at offset 4, in network byte order, and the inode is at offset 68.
     let local = message.get(4..6).and_then(|port| port.try_into().ok());
     let (Some(local), Some(inode)) = (local, u32_at(message, 68)) else {
         return;
     };
+    // Attributes follow. Each has a 2-byte length, a 2-byte type and a value padded to 4 bytes.
     let mut rest = message.get(DIAG_MSG_LEN..).unwrap_or_default();
     while let (Some(length), Some(kind)) = (u16_at(rest, 0), u16_at(rest, 2)) {
         let length = usize::from(length);

@@ -90,10 +90,11 @@ impl Launch {
         all.filter(|(name, _)| is_database_variable(name))
     }
 
-    /// Describes how this running database differs from `wanted`, or returns `None` if a restart
+    /// Describes how this running database differs from `desired`, or returns `None` if a restart
     /// would change nothing. Environment variables are listed by name only.
     pub fn describe_difference(&self, wanted: &Self) -> Option<String> {
         let mut all = Vec::new();
+        // Flags that only one side has.
         let (running, configured) = (options(&self.arguments), options(&wanted.arguments));
         for (words, some, others) in [
             ("running with", &running, &configured),
@@ -105,6 +106,7 @@ impl Launch {
                 all.push(format!("{words} {}", only.join(" ")));
             }
         }
+        // Environment variables. A session variable counts only if it is configured.
         let names = self.environment.keys().chain(wanted.environment.keys());
         let names: BTreeSet<_> = names
             .filter(|name| is_database_variable(name) || wanted.environment.contains_key(*name))
@@ -115,6 +117,7 @@ impl Launch {
             let names = names.into_iter().collect::<Vec<_>>().join(", ");
             all.push(format!("environment variables differ: {names}"));
         }
+        // The working directory and the user.
         let configured = wanted.working_dir.canonicalize();
         let configured = configured.unwrap_or_else(|_| wanted.working_dir.clone());
         if self.working_dir != configured {

@@ -89,8 +89,8 @@ pub trait ProcessManager: Send + Sync + 'static {
         false
     }
 
-    /// Returns the manager's view of the database, such as its restart count and configuration
-    /// drift. Called for every health probe, so it must be cheap.
+    /// Returns the manager's view of the database, such as its restart count and any drift (outside
+    /// changes that a restart would apply). Called for every health probe, so it must be cheap.
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus>;
 
     /// Discards cached status, so that the next decision is based on a fresh query.

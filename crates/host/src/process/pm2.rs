@@ -1,4 +1,5 @@
-//! The PM2 backend of `ExternalManager`.
+//! Queries and controls a database that runs under the PM2 process manager. This is one of the
+//! backends of `ExternalManager`.
 //!
 //! It runs `pm2` as the user who owns the PM2 daemon, and only while that daemon is running.
 //! Otherwise `pm2` would start a new daemon, along with every process saved there.
@@ -23,6 +24,7 @@ const STATUS_CACHE_TTL: Duration = Duration::from_secs(600);
 const MIN_KILL_TIMEOUT_MS: u64 = 300_000;
 
 pub struct Pm2 {
+    /// The database's process name in PM2.
     name: String,
     /// The `PM2_HOME` directory.
     home: PathBuf,
@@ -52,6 +54,7 @@ struct Pm2Env {
     #[serde(default)]
     watch: serde_json::Value,
     kill_timeout: Option<u64>,
+    /// The number of restarts, despite its name.
     #[serde(default)]
     restart_time: u64,
 }
@@ -147,6 +150,7 @@ impl ProcessEntry {
                 "PM2 could kill the database while it is saving data; run `pm2 restart {name} --kill-timeout {MIN_KILL_TIMEOUT_MS}`"
             )
         });
+        // Drift is a setting that makes a restart unsafe, so that it needs an operator's consent.
         let drift = match (watches, kills_early && !autorestart) {
             (true, _) => Some(format!(
                 "PM2 watches the database's files and would restart it as soon as the binary is replaced; run \
@@ -241,7 +245,8 @@ impl ServiceBackend for Pm2 {
     }
 
     /// Warns if the database's PM2 daemon has died. The database's output then goes to a pipe
-    /// without a reader, and in that state Aegis reports itself as healthy but drops client writes.
+    /// without a reader. In that state, the Aegis database reports itself as healthy but drops
+    /// client writes.
     fn orphan_warning(&self, pid: u32) -> Option<String> {
         let mut ancestors = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
         let orphaned = !ancestors.any(is_pm2);

@@ -125,7 +125,7 @@ pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
 }
 
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
-/// count because a unit may start the database through a wrapper script.
+/// count because a process manager may start the database through a wrapper script.
 pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     let runs = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
     if runs(pid) {
@@ -225,6 +225,8 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
 pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     let mut established = sockets()?;
     established.retain(|socket| socket.state == TcpState::Established);
+    // If a client runs on this host, its end of the connection is listed too. Index those sockets
+    // by (server address, client address).
     let far_ends = established
         .iter()
         .filter(|end| end.remote_address.port() == port);
@@ -239,6 +241,7 @@ pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     let served: Vec<(SocketAddr, SocketAddr)> = served
         .map(|end| (end.local_address, end.remote_address))
         .collect();
+    // Subtract the connections whose client socket belongs to `own_pid`.
     let on_this_host = served.iter().filter_map(|ends| clients.get(ends).copied());
     let on_this_host: Vec<u64> = on_this_host.collect();
     let ours = if on_this_host.is_empty() {

@@ -1,5 +1,5 @@
-//! The systemd backend of `ExternalManager`. It queries and controls the database's unit with
-//! `systemctl`.
+//! Queries and controls a database that runs as a systemd unit, using `systemctl`. This is one of
+//! the backends of `ExternalManager`.
 //!
 //! It also detects drift: changes to the unit that a restart would apply and a rollback could not
 //! undo.
@@ -117,6 +117,8 @@ fn service_status(
              and set TimeoutStopSec=300"
         )
     });
+    // Report the first of: a restart that could kill the database early, changed arguments, and
+    // changed environment variables.
     let drift = match argv(lookup("ExecStart")).zip(running) {
         _ if !restarts && kills_early => stop_blocker
             .as_ref()
@@ -264,6 +266,8 @@ impl ServiceBackend for Systemd {
 mod tests {
     use super::*;
 
+    /// Returns the status for the `systemctl show` output `text` and a process with this command
+    /// line.
     fn lookup(text: &str, running: &str) -> ServiceStatus {
         let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
         let properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
@@ -293,6 +297,7 @@ mod tests {
             (Some(12), ServiceState::Up, true, 2)
         );
         assert_eq!(service_status.drift, None);
+        // A changed environment is drift, unless the unit has an environment file.
         let with =
             |given| lookup(&format!("{running}\nEnvironment={given}"), "/x/db --port 1").drift;
         assert_eq!(with("A=1 \"B=two \\\"words\\\"\""), None);
@@ -302,8 +307,10 @@ mod tests {
         );
         let drift = with("A=2 C=3").unwrap();
         assert!(drift.contains("different values for `A`, `C`"), "{drift}");
+        // So are changed arguments.
         let drift = lookup(running, "/x/db --port 2").drift.unwrap();
         assert!(drift.contains("with `1` instead of `2`"), "{drift}");
+        // Without automatic restarts, a short stop timeout is drift too.
         let never = running.replace("always", "no");
         let drift = lookup(&never, "/x/db --port 1").drift.unwrap();
         assert!(drift.contains("TimeoutStopSec=300"), "{drift}");

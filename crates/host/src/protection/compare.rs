@@ -46,11 +46,13 @@ impl Protector {
         after: Option<&Baseline>,
     ) -> Result<Vec<String>, Failure> {
         let Restart { task, baseline, .. } = restart;
+        // If a single count shows nothing missing, the comparison is done.
         let restored = restart.restore.clone().unwrap_or_default();
         let (expected, mut busy) = expected(baseline, &restored, state.copy_of(task.target));
         if after.is_some_and(|after| expected.losses(&after.inventory).is_empty()) {
             return Ok(Vec::new());
         }
+        // Otherwise, count for a while to find out which models are busy.
         let (inventory, changing) = self.sample_inventory(SAMPLE_DURATION).await;
         if !self.adapter.health().await.healthy {
             return Err(transient_failure(
@@ -58,9 +60,12 @@ impl Protector {
             ));
         }
         busy.extend(changing);
+        // Peers can change the replicated model unless the write listener is intercepting their
+        // writes.
         if baseline.replicates && !self.is_holding() {
             busy.insert(REPLICATED_MODEL.to_owned());
         }
+        // Set aside the losses that the plan accepts (`--accept-loss`).
         let is_accepted =
             |loss: &Loss| task.policy.accepts(&loss.model) && !restored.contains(&loss.model);
         let (accepted, mut losses): (Vec<_>, Vec<_>) = expected
@@ -71,6 +76,7 @@ impl Protector {
             .iter()
             .map(|loss| format!("accepted loss of {loss}"))
             .collect();
+        // A recovery, such as an automatic rollback, reports losses but is never blocked by them.
         if task.policy.recovery {
             notes.extend(
                 losses
@@ -94,6 +100,7 @@ impl Protector {
                     Some(confirmed) => {
                         losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
                     }
+                    // Without that test, only an emptied table counts as a loss.
                     None if loss.emptied => losses.push(loss),
                     None => notes.push(format!(
                         "fewer records while clients were changing them: {loss}"
@@ -113,6 +120,9 @@ impl Protector {
 }
 
 /// Returns the inventory that the restarted database should have, and the models that were busy.
+///
+/// The `restored` models were replaced from a saved copy of the data in a rollback, so their counts
+/// come from `copy`, the baseline of that copy.
 fn expected(
     baseline: &Baseline,
     restored: &BTreeSet<String>,
@@ -121,7 +131,8 @@ fn expected(
     let (mut inventory, mut busy) = (baseline.inventory.clone(), baseline.busy.clone());
     for model in restored {
         inventory.0.remove(model);
-        // Approximate counts from the time of the roll may have expired entirely.
+        // Approximate counts are of records that expire, so those in the copy may all be gone by
+        // now.
         if let Some(copy) = copy.filter(|copy| !copy.inventory.is_approximate(model)) {
             inventory.0.extend(
                 copy.inventory

@@ -1,5 +1,6 @@
-//! Creates, restores and removes the copies of the database's data directory that the data checks
-//! use. They are kept inside it, so that reflinks work. All functions here block.
+//! Creates, restores and removes copies of the database's data directory, which are used to test a
+//! new binary and to restore data in a rollback. They are kept inside that directory, so that
+//! reflinks work. All functions here block.
 //!
 //! ```text
 //! DATA_DIR/.aegis-updates-copies/
@@ -29,6 +30,7 @@ pub const NEWER: &str = "newer";
 const SCRATCH: &str = "scratch";
 /// A file inside each copy that identifies the restart for which it was made.
 const ID_FILE: &str = ".aegis-updates-id";
+/// How often to try copying a file that changes while it is read.
 const COPY_ATTEMPTS: usize = 5;
 /// The deepest directory level that is copied. It stops a cycle of symbolic links.
 const DEPTH_MAX: usize = 32;
@@ -61,6 +63,7 @@ impl Save {
     pub fn run(&self) -> Result<(), String> {
         let root = root(&self.data_dir)?;
         let target = root.join(&self.name);
+        // Unless an earlier attempt made this copy, delete the outdated copies and make it.
         if fs::read_to_string(target.join(ID_FILE)).ok().as_ref() != Some(&self.id) {
             let is_kept = |path: &PathBuf| {
                 path.ends_with(NEWER)
@@ -83,6 +86,7 @@ impl Save {
             .map_err(describe)
     }
 
+    /// Marks the scratch copy with this job's ID, syncs it and renames it to `target`.
     fn commit(&self, scratch: &Path, target: &Path) -> Result<(), Error> {
         files::write_durably(&scratch.join(ID_FILE), self.id.as_bytes(), 0o600)?;
         sync_file_system(scratch)?;
@@ -90,6 +94,7 @@ impl Save {
         files::rename_durably(scratch, target)
     }
 
+    /// Replaces the live files that this job lists with those in `copy`.
     fn restore(&self, copy: &Path) -> Result<(), Error> {
         for name in &self.restore.files {
             // Without this check, restoring from a deleted copy would only delete the live files.
@@ -181,6 +186,7 @@ fn root(data_dir: &Path) -> Result<PathBuf, String> {
     }
 }
 
+/// Lists the directory, without the database's own backups, `lost+found` and this tool's files.
 fn data_entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut entries = files::entries(directory)?;
     entries.retain(|entry| {
@@ -190,6 +196,8 @@ fn data_entries(directory: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(entries)
 }
 
+/// Returns the disk usage of `path` in bytes, following symbolic links. Anything unreadable counts
+/// as 0.
 fn size(path: &Path, depth: usize) -> u64 {
     match fs::metadata(path) {
         Ok(metadata) if metadata.is_dir() && depth < DEPTH_MAX => files::entries(path)
@@ -236,7 +244,8 @@ fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> R
     }
 }
 
-/// Returns false if the file changed during every attempt.
+/// Copies one file, and tries again if it changes meanwhile. Returns `false` if it changed during
+/// every attempt.
 fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
     let stamp = |file: &File| {
         let metadata = file.metadata().map_err(io_context("read", from))?;
@@ -248,8 +257,8 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
         let target = File::create(to).map_err(io_context("create", to))?;
         copy::copy_contents(&source, &target).map_err(io_context("copy to", to))?;
         if before.0 == 0 {
-            // Aegis truncates a file before it rewrites it, so wait to see whether an empty file
-            // grows.
+            // The length is 0. The Aegis database truncates a file before it rewrites it, so wait
+            // to see whether the file grows.
             #[expect(
                 clippy::disallowed_methods,
                 reason = "the helper process has nothing else to do"
@@ -310,6 +319,7 @@ mod tests {
                 files: files.iter().map(ToString::to_string).collect(),
             },
         };
+        // An update saves the old data, and then the new binary changes it.
         ["documents/a", "keys", "backups/b"]
             .iter()
             .for_each(|name| write(name, "old"));
@@ -317,6 +327,7 @@ mod tests {
         ["documents/a", "documents/b", "keys"]
             .iter()
             .for_each(|name| write(name, "new"));
+        // A rollback restores only `documents`. Repeating it must not overwrite the `newer` copy.
         for _ in 0..2 {
             save(NEWER, "2", &["documents"]).run().unwrap();
             assert_eq!(
@@ -331,6 +342,7 @@ mod tests {
         }
         assert_eq!(read(&format!("{DIRECTORY}/newer/backups/b")), None);
 
+        // If the copy is missing, the restore fails and leaves the live files alone.
         fs::remove_dir_all(data_dir.join(DIRECTORY).join(old.to_string())).unwrap();
         assert!(save(NEWER, "3", &["keys"]).run().is_err());
         assert_eq!(read("keys").unwrap(), "new");

@@ -1,5 +1,6 @@
-//! Runs the privileged work of the data checks in a separate process: `aegis-updates data-helper`.
-//! This file has both the daemon's side (`Helper`) and the helper's entry point (`execute`).
+//! Runs privileged work for the data checks, which protect the database's data during a restart, in
+//! a separate process: `aegis-updates data-helper`. This file has both the daemon's side (`Helper`)
+//! and the helper's entry point (`execute`).
 //!
 //! The daemon's systemd unit forbids namespaces, firewall rules and writes to most directories.
 //! Under systemd the helper is therefore a transient unit. It receives its job in a file and writes
@@ -29,6 +30,7 @@ use crate::{files, json_file};
 /// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// The work of one helper process.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
     /// Checks that namespaces can be created.
@@ -37,7 +39,7 @@ pub enum Job {
     ProbeListener,
     /// Runs binaries on a copy of the data, in a sandbox.
     Trial(trial::Trial),
-    /// Removes the scratch copy from this data directory.
+    /// Removes the scratch copy, which a trial runs on, from this data directory.
     RemoveScratch(PathBuf),
     /// Checks that a copy of this data directory would fit.
     #[serde(rename = "CheckRoom")]
@@ -138,6 +140,7 @@ impl Helper {
         Ok(())
     }
 
+    /// Writes a job to a new file, and returns its path.
     async fn write(&self, job: Job) -> Result<PathBuf, String> {
         let helper = self.clone();
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -151,6 +154,7 @@ impl Helper {
         .await
     }
 
+    /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.
     fn launch(&self, wrapper: Vec<OsString>, job: &Path) -> Command {
         let mut words = wrapper.iter().chain(&self.command);
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
@@ -173,6 +177,7 @@ fn owner_prefix() -> String {
     )
 }
 
+/// Reads a job file. A missing file means that the job was cancelled.
 pub fn read(path: &Path) -> Result<Job, String> {
     let document = json_file::read::<JobDocument<Job>>(path).map_err(describe)?;
     document
@@ -217,6 +222,7 @@ pub async fn execute(
             to_json(save.run())
         }
     };
+    // If the job file is gone, the daemon is no longer waiting for the result.
     if path.exists() {
         json_file::write(
             &path.with_extension("result"),

@@ -63,6 +63,7 @@ pub struct Protector {
 }
 
 impl Protector {
+    /// Runs one step of the data checks, and logs its notes for the operator.
     pub async fn run(
         &self,
         effect: &DataEffect,
@@ -89,6 +90,7 @@ impl Protector {
         Ok(outcome)
     }
 
+    /// Returns the data directory of a database that is started with `launch`, if it is known.
     fn data_dir_of(&self, launch: &Launch) -> Option<PathBuf> {
         let named = argument(&launch.arguments, &["--data-dir", "-d"]);
         let named = named.map(|directory| launch.working_dir.join(directory));

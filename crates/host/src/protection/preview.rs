@@ -1,5 +1,5 @@
-//! Produces the warnings in a plan's preview about data checks that are limited or cannot run on
-//! this host.
+//! Warns an operator who previews a rolling update about data checks that are limited or cannot run
+//! on this host.
 //!
 //! The checks count the records around a restart, rehearse the update on a copy of the data, and
 //! store the writes that peers replicate while the database is down.
@@ -13,7 +13,8 @@ use tokio::time::Instant;
 use super::helper::{Helper, Job};
 use crate::adapter::Adapter;
 
-/// Any viewer can request a preview, so the work that it causes is limited by a cache.
+/// How long the warnings are cached. Even a read-only user can request a preview, so the work that
+/// it causes must be limited.
 const CACHE_LIFETIME: Duration = Duration::from_secs(10);
 
 pub struct DataPreview {

@@ -27,7 +27,9 @@ use crate::process::launch::Launch;
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
 
 impl Protector {
-    /// Returns notes for the operator, or the reason to refuse the plan.
+    /// Rehearses the task. Returns notes for the operator, or the reason to refuse the plan.
+    ///
+    /// `live` is the baseline of the running database: its binary, launch settings and inventory.
     pub(super) async fn rehearse(&self, task: &DataTask) -> Result<Vec<String>, String> {
         let Some(live) = self.take_baseline().await? else {
             let is_unhealthy = self.load_state().await?.last_known.is_some();
@@ -38,6 +40,7 @@ impl Protector {
         };
         self.update_state(|state| state.last_known = Some(live.clone()))
             .await?;
+        // Note the models that cannot be counted, and any `--accept-loss` that names no model.
         let unknown = live.inventory.unknown();
         let unknown = unknown.inspect(|(model, why)| tracing::warn!(model, why, "cannot count"));
         let unknown: Vec<&str> = unknown.map(|(model, _)| model.as_str()).collect();
@@ -54,6 +57,8 @@ impl Protector {
                 format!("--accept-loss {model} has no effect: there is no such model")
             }),
         );
+        // Check that the peers' writes can be stored during the restart, and then rehearse. If both
+        // fail, report both.
         let listener = self.check_listener(task, &live).await;
         let rehearsed = if task.policy.skip_rehearsal {
             Ok(vec![
@@ -75,6 +80,8 @@ impl Protector {
         Ok(notes)
     }
 
+    /// Runs the new binary on a copy of the data, and fails if it loses records. Then runs the
+    /// current binary on the result, to warn if a rollback would lose any.
     async fn rehearse_upgrade(
         &self,
         task: &DataTask,
@@ -85,6 +92,7 @@ impl Protector {
             return judged
                 .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
         };
+        // The new binary starts with the configured launch settings, if there are any.
         let read = self.configured_launch.clone();
         let launch = run_blocking(move || read())
             .await
@@ -100,8 +108,8 @@ impl Protector {
         let current = self.build_step(live.binary, &live.launch).await?;
         let mut steps = vec![self.build_step(task.target, &launch).await?];
         steps.extend((task.target != live.binary).then(|| current.clone()));
-        // `None` copies the live data. Step 0 is the new binary. If it failed on files that changed
-        // during the copy, try once more.
+        // `None` copies the live data. Step 0 is the new binary. If it failed and some files were
+        // torn (they changed during the copy), try once more.
         let mut result = self.run_trial(task, live, None, steps.clone()).await?;
         if !result.live.torn.is_empty() && result.inventory(0).is_err() {
             result = self.run_trial(task, live, None, steps.clone()).await?;
@@ -151,6 +159,7 @@ impl Protector {
             return Ok(RollbackDecision::default());
         }
         let state = self.load_state().await?;
+        // Run the current and then the old binary on a copy, to find what the old one cannot read.
         let current = self.build_step(live.binary, &live.launch).await?;
         let old = self.build_rollback_step(&state, task.target, live).await?;
         let result = self
@@ -165,7 +174,9 @@ impl Protector {
             unchanged: BTreeSet::new(),
         };
         if !facts.restorable.is_empty() {
-            // The same binary reads both sides, so equal content gives equal responses.
+            // Find the models whose content has not changed since the saved copy, so that restoring
+            // them loses nothing. The same binary reads the copy and the live data, so equal
+            // content gives equal digests.
             let step = Step {
                 digests: facts.restorable.clone(),
                 ..current
@@ -297,6 +308,7 @@ impl Protector {
             .await
     }
 
+    /// Finds the binary on this host, and returns the trial step that runs it with `launch`.
     async fn build_step(&self, binary: Digest, launch: &Launch) -> Result<Step, String> {
         let name = binary.to_string();
         let mut candidates: Vec<PathBuf> = match self.install.releases_dir() {
@@ -360,12 +372,14 @@ impl Protector {
     }
 }
 
+/// Returns the inventory that the new binary produced in this step.
 fn new_inventory(result: &TrialResult, step: usize) -> Result<&Inventory, String> {
     result.inventory(step).map_err(|why| {
         format!("in the rehearsal, which has no network access to peers, the database {why}")
     })
 }
 
+/// Returns the inventory that the running binary produced, which must be the first step.
 fn control_inventory(result: &TrialResult) -> Result<&Inventory, String> {
     let inventory = result.inventory(0);
     inventory.map_err(|why| {

@@ -26,7 +26,8 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one attempt waits for the replay. The host state machine retries until its own
 /// deadline.
 const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Writes in flight make row counts differ for a moment, so a difference must persist.
+/// How many times row counts are compared. Writes in flight make them differ for a moment, so a
+/// difference must persist.
 const ROW_COMPARISONS: usize = 5;
 const ROW_COMPARISON_PAUSE: Duration = Duration::from_millis(200);
 
@@ -65,6 +66,8 @@ impl Protector {
         baseline: &Baseline,
     ) -> Result<Option<String>, String> {
         let held = async {
+            // Reuse the settings of an earlier attempt. Otherwise save them, together with the row
+            // count differences that exist before the restart.
             let hold = match self.load_state().await?.hold {
                 Some(hold) => hold,
                 None => {
@@ -97,6 +100,8 @@ impl Protector {
         let Some(hold) = self.load_state().await?.hold else {
             return Ok(DataOutcome::default());
         };
+        // The replay changes the data, so the record counts from before the stop are no longer
+        // exact.
         self.update_state(|state| {
             state
                 .restart
@@ -110,6 +115,7 @@ impl Protector {
             .await?;
         let report = control.report()?;
         let mut notes = report.notes(&control.skipped_directory());
+        // Note each table whose difference from a peer has changed since before the restart.
         for (peer, tables) in self.row_gaps(&hold.row_gaps).await {
             let before = hold.row_gaps.get(&peer);
             for (table, gap) in tables {
@@ -135,6 +141,7 @@ impl Protector {
 
     /// Called every second. Renews the listener's lease, and restarts a listener that was killed.
     pub async fn maintain_listener(&self) {
+        // The flag is set again below if writes are still being stored.
         if !self.may_hold_writes.swap(false, Ordering::Relaxed) {
             return;
         }
@@ -168,6 +175,7 @@ impl Protector {
         let mut is_started = false;
         while !is_done(&control) {
             if !is_started && !control.is_running() {
+                // Discard the error of an earlier listener.
                 control.take_error();
                 self.helper.spawn(Job::Listen(settings.clone())).await?;
                 is_started = true;
@@ -186,7 +194,8 @@ impl Protector {
         Ok(())
     }
 
-    /// Returns `None` if no peer replicates to this node.
+    /// Returns the listener's addresses, or `None` if no peer replicates to this node. The peers
+    /// are those in the database's `--peers` argument and the other cluster members.
     async fn listener_settings(&self, baseline: &Baseline) -> Result<Option<Settings>, String> {
         let arguments = &baseline.launch.arguments;
         let named = argument(arguments, &["--peers"]).unwrap_or_default();
@@ -249,6 +258,7 @@ impl Protector {
         gaps
     }
 
+    /// Returns this node's row count minus each peer's, for the tables where they differ.
     async fn compare_rows(&self) -> RowGaps {
         let peers = self.link.peers();
         let theirs = join_all(

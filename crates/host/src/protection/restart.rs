@@ -1,11 +1,12 @@
-//! The data checks around a restart of the live database.
+//! Protects the database's data while it restarts for an update or a rollback.
 //!
 //! Before the stop, this records the baseline: the record counts of each model, such as `sql` or
-//! `documents`. While the database is down, it copies the data directory. In a rollback, it also
-//! restores the models that the old binary cannot read.
+//! `documents`. It also starts storing the writes that peers replicate. While the database is down,
+//! it copies the data directory. In a rollback, it also restores the models that the old binary
+//! cannot read.
 //!
-//! A recovery is a restart that the data checks must not block: an automatic rollback, or a restart
-//! of a database that cannot be counted. Its problems are reported as notes.
+//! A recovery is a restart that these checks must not block: an automatic rollback, or a restart of
+//! a database that cannot be counted. Its problems are reported as notes.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -49,6 +50,8 @@ impl Protector {
         Ok(outcome)
     }
 
+    /// Does the work of `protect`. Sets `is_recovery` if no baseline is taken from the running
+    /// database.
     async fn prepare_restart(
         &self,
         task: &DataTask,
@@ -57,7 +60,8 @@ impl Protector {
     ) -> Result<(), String> {
         let state = self.load_state().await?;
         let has_leftover = state.restart.is_some();
-        // After a failed update, the current binary's counts may already lack data.
+        // Detect the rollback of a failed update. The current binary's counts may already lack
+        // data, so the baseline from before that update is used instead.
         let failed = state
             .restart
             .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
@@ -71,10 +75,12 @@ impl Protector {
             self.take_baseline().await?
         };
         let is_live = live.is_some();
+        // The baseline is exact if no write can have reached the database since it was taken.
         let is_exact = is_live
             || failed
                 .as_ref()
                 .is_some_and(|failed| failed.is_exact && state.hold.is_some() == self.is_holding());
+        // Use the best baseline available. Without any, there is nothing to check.
         let Some(mut baseline) = live
             .or(failed.map(|failed| failed.baseline))
             .or(state.last_known)
@@ -87,6 +93,8 @@ impl Protector {
                 "the database could not be counted, so an earlier inventory was used".to_owned(),
             );
         }
+        // Intercept the peers' writes, and then count again to find the busy models, which clients
+        // are still changing.
         let mut task = task.clone();
         task.policy.recovery = *is_recovery;
         outcome
@@ -134,8 +142,9 @@ impl Protector {
         };
         self.update_state(|state| state.restart = Some(restart.clone()))
             .await?;
-        // If the process manager cannot keep the database stopped, copy the drained node's data
-        // now. A restore cannot be done early, and relies on the start lock instead.
+        // If the process manager cannot keep the database stopped, copy the data now, while the
+        // node is out of rotation. A restore cannot be done early. For that, the binary is
+        // installed without execute permission instead.
         if !can_stay_down && is_live && !restart.files_done && !restart.may_restore() {
             self.copy_and_restore(restart).await?;
         }
@@ -157,6 +166,7 @@ impl Protector {
             restart.files_done = true;
         } else if is_live && task.policy.skip_rehearsal {
             // Without a rehearsal, restore the models that the operator named in `--accept-loss`.
+            // Compared with an empty inventory, every model that has records is a loss.
             let mut accepted = baseline.inventory.losses(&Inventory::default());
             accepted.retain(|loss| task.policy.accepts(&loss.model));
             restart.restore =
@@ -192,6 +202,7 @@ impl Protector {
             return Ok(());
         };
         if binary != restart.task.target {
+            // The only other start that matters is of the old binary after the new one has run.
             if binary != restart.baseline.binary || restart.task.is_rollback || !restart.is_started
             {
                 return Ok(());
@@ -226,10 +237,12 @@ impl Protector {
         }
     }
 
+    /// Saves a copy of the data directory and, in a rollback, restores the chosen models.
     async fn copy_and_restore(&self, mut restart: Restart) -> Result<(), String> {
         let data_dir = self
             .data_dir_of(&restart.baseline.launch)
             .ok_or("the data directory is unknown")?;
+        // Decide what to restore if that was not possible before the stop.
         if restart.restore.is_none() {
             let decided = self
                 .plan_recovery(&restart.task, &restart.baseline, restart.is_exact)
@@ -248,6 +261,7 @@ impl Protector {
         let Restart { task, baseline, .. } = &restart;
         let models = restart.restore.clone().unwrap_or_default();
         let mut retained_copies = self.load_state().await?.copies;
+        // An update adds a copy for the outgoing binary, and drops the oldest ones.
         if !task.is_rollback {
             retained_copies.retain(|copy| copy.binary != baseline.binary);
             retained_copies.push(baseline.clone());
@@ -271,7 +285,8 @@ impl Protector {
             data_dir: data_dir.clone(),
         };
         if !save.restore.files.is_empty() {
-            // Nothing may start the database on half-restored files. The start removes the lock.
+            // Remove the binary's execute permission, so that nothing starts the database on
+            // half-restored files. The start restores it.
             let install = self.install.clone();
             run_blocking(move || start_lock::lock(&install))
                 .await

@@ -1,8 +1,8 @@
-//! The state that the data checks persist across daemon restarts, and the methods that take a
-//! baseline from the running database.
+//! The state that the data checks persist across daemon restarts, and the methods that count the
+//! running database's records.
 //!
 //! The data checks compare the record counts (the inventory) of each model, such as `sql` or
-//! `documents`, before and after a database restart.
+//! `documents`, before and after a database restart. The counts from before are the baseline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -92,6 +92,7 @@ impl Restart {
 }
 
 impl State {
+    /// Returns the baseline of the saved copy that belongs to this binary, if there is one.
     pub fn copy_of(&self, binary: Digest) -> Option<&Baseline> {
         self.copies.iter().find(|copy| copy.binary == binary)
     }
@@ -104,7 +105,8 @@ impl Protector {
         Ok(state.map_err(describe)?.unwrap_or_default())
     }
 
-    /// Applies a change and persists it. Only one effect runs at a time, so no lock is needed.
+    /// Applies a change and persists it. Only one step of the data checks runs at a time, so no
+    /// lock is needed.
     pub(super) async fn update_state(&self, change: impl FnOnce(&mut State)) -> Result<(), String> {
         let mut state = self.load_state().await?;
         change(&mut state);

@@ -24,6 +24,7 @@ use crate::{files, json_file};
 /// How long the lease lasts without renewal. It is longer than a daemon needs to restart.
 const LEASE: Duration = Duration::from_secs(30);
 
+/// The directory that holds these files and the stored writes.
 #[derive(Debug, Clone)]
 pub struct Control {
     directory: PathBuf,
@@ -126,10 +127,12 @@ impl Control {
         self.is_active() && self.is_running()
     }
 
+    /// Whether a listener was killed while it received the peers' writes.
     pub fn was_interrupted(&self) -> bool {
         !self.is_running() && self.is_active()
     }
 
+    /// Whether the listener has replayed every write and exited.
     pub fn is_finished(&self) -> bool {
         !self.is_running() && !self.is_active() && self.pending_count() == 0
     }
@@ -165,6 +168,7 @@ impl Control {
         json_file::write(&self.directory.join("report.json"), report).map_err(describe)
     }
 
+    /// Resets the report for a new restart.
     pub fn clear_report(&self) -> Result<(), String> {
         self.renew_lease()?;
         self.save_report(&Report::default())

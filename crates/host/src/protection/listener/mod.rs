@@ -44,8 +44,9 @@ use self::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, Upstream};
 
 const POLL: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Aegis accepts bodies of up to 10 MB.
+/// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
+/// The most disk space that stored writes may use. Further writes are refused.
 const STORE_BYTES_MAX: u64 = 256 << 20;
 /// How long to keep accepting connections that were redirected just before the rule was removed.
 const LINGER: Duration = Duration::from_millis(200);
@@ -78,6 +79,7 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
     result
 }
 
+/// Installs the redirect, serves the peers until the replay is complete, and removes the redirect.
 async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
     let bound = TcpListener::bind((settings.bind, 0)).await;
@@ -100,6 +102,7 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     ));
     control.set_active(true)?;
     replay(&shared, control).await?;
+    // Stop redirecting new connections, and let the open ones finish before the table is removed.
     redirect.stop_redirecting().await;
     sleep(LINGER).await;
     accepting.abort();
@@ -149,6 +152,7 @@ async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
     }
 }
 
+/// Serves connections from `peers`, and closes all others.
 async fn accept(
     listener: TcpListener,
     peers: BTreeSet<IpAddr>,
@@ -176,6 +180,7 @@ async fn accept(
     }
 }
 
+/// Stores a replicated write while the queue exists. Forwards every other request to the database.
 async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let mut body = Body::new(body);

@@ -18,6 +18,7 @@ use crate::protection::describe;
 
 /// The file extension of a statement that is waiting to be sent.
 const STORED: &str = "json";
+/// The file extension of the statement that is being sent.
 const SENDING: &str = "sending";
 /// A small file still takes a block.
 const BLOCK_BYTES: u64 = 4096;
@@ -36,6 +37,7 @@ pub struct Queue {
 }
 
 impl Queue {
+    /// Opens the queue and recovers the statements that an earlier listener process stored.
     pub fn open(control: Control, bytes_max: u64) -> Result<Self, String> {
         let directory = control.queue_directory();
         for directory in [&directory, &control.skipped_directory()] {
@@ -44,6 +46,7 @@ impl Queue {
                 .map_err(describe)?;
         }
         let mut report = control.report()?;
+        // If the `active` flag is still set, the previous listener was killed.
         report.interrupted |= control.is_active();
         let mut queue = Self {
             control,
@@ -105,6 +108,8 @@ impl Queue {
         Ok(Some(statement))
     }
 
+    /// Records the outcome for the oldest statement. It stays queued only if it is safe to send
+    /// again.
     pub fn finish_delivery(&mut self, delivery: Delivery) -> Result<(), String> {
         let Some(&(sequence, size)) = self.entries.front() else {
             return Ok(());

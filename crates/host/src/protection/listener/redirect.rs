@@ -17,9 +17,11 @@ use super::Settings;
 use super::upstream::BYPASS_MARK;
 use crate::protection::helper::{describe_failure, run_tool, tool_command};
 
+/// The netfilter hooks for connections from other hosts and from this host.
 const CHAINS: [&str; 2] = ["prerouting", "output"];
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// An installed redirect, and the `nft` process that owns its table.
 pub struct Redirect {
     table: String,
     nft: Child,
@@ -88,6 +90,7 @@ impl Redirect {
         let _ = self.commands.write_all(line.as_bytes()).await;
     }
 
+    /// Deletes the table, by closing the input of `nft` so that it exits.
     pub async fn remove(mut self) {
         drop(self.commands);
         let _ = self.nft.wait().await;
@@ -122,6 +125,8 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
             } else {
                 format!("{family} daddr {bind}")
             };
+            // Redirect new connections from the peers to the database's port to the listener's
+            // port. The listener's own connections carry `BYPASS_MARK` and are exempt.
             commands.push(format!(
                 "add rule inet {table} {chain} meta mark != {BYPASS_MARK} {family} saddr {{ {} }} {destination} \
                  tcp dport {} tcp flags & (syn | ack) == syn dnat {family} to {family} daddr : {port}",

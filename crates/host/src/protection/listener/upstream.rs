@@ -19,11 +19,11 @@ use tokio::time::timeout;
 use crate::adapter::aegis::inventory::next_forwarded_for;
 
 pub const QUERY_PATH: &str = "/api/v1/query";
-/// Tells Aegis not to replicate the statement again.
+/// Tells the Aegis database not to replicate the statement again.
 pub const REPLICATED_HEADER: &str = "x-aegis-replicated";
-/// The socket mark (`SO_MARK`) that exempts a connection from the redirect rule. If several nodes
-/// share a machine, the listener has a peer's source address and would otherwise be redirected to
-/// itself.
+/// The socket mark (`SO_MARK`) that exempts a connection from the nftables rule which redirects
+/// peers to the listener. If several nodes share a machine, the listener has a peer's source
+/// address and would otherwise be redirected to itself.
 pub const BYPASS_MARK: u32 = 0xae61;
 
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
