@@ -173,8 +173,7 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     }
     let voters = state.head.membership.voters.len();
     // Subtract from all nodes, not from the voters. In a large cluster most nodes do not vote, and
-    // the
-    // leader checks the voters again before it updates each node.
+    // the leader checks the voters again before it updates each node.
     let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // A hard fork stops every database by design, and the daemons keep running.
     if is_short && !strategy.hard_fork {

@@ -176,8 +176,7 @@ fn revocation_expiry_and_edit_invalidate_approval() {
 }
 
 /// A scope is a named group of nodes. Every approver of an affected scope must approve, and no
-/// other
-/// approver may.
+/// other approver may.
 #[test]
 fn scope_requires_its_own_approvers() {
     let mut log = pending();

@@ -58,8 +58,7 @@ fn grants_wait_for_backups_and_failed_backup_pauses() {
         },
     );
     // Reports a node's database backup for a snapshot, and returns the safety check (gate) that
-    // then
-    // blocks the grant, the leader's decision to update `n2`.
+    // then blocks the grant, the leader's decision to update `n2`.
     let report_backup = |log: &mut TestCluster, snapshot, number, result| {
         let note = RecordBackup {
             snapshot: SnapshotId(snapshot),

@@ -215,8 +215,7 @@ fn journal_prune_requires_exported_snapshot_hash() {
 #[test]
 fn automatic_snapshot_follows_configured_interval() {
     // Returns how many identity epochs (changes to members or administrators) pass before a
-    // snapshot
-    // starts automatically.
+    // snapshot starts automatically.
     let taken = |every| {
         let mut log = TestCluster::with_nodes(3);
         let change = ChangeSettings {

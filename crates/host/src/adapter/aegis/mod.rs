@@ -177,8 +177,7 @@ impl Aegis {
             .as_array()
             .ok_or_else(|| invalid_response("expected a list"))?;
         // Match on the ID or the address, and take the newest row. Without `--node-id`, Aegis gets
-        // a new
-        // ID at each start, and the old row remains.
+        // a new ID at each start, and the old row remains.
         let Settings {
             node_id,
             address,

@@ -13,8 +13,7 @@ use crate::binary::{Client, Error};
 
 const CHECKSUM_FILE: &str = "SHA256SUMS";
 /// The download limits for the checksum file. A line is about 100 bytes and a release has fewer
-/// than
-/// 1,000 files. The timeouts are short because an API client is waiting for the response.
+/// than 1,000 files. The timeouts are short because an API client is waiting for the response.
 const LIMITS: Limits = Limits {
     size_max: 1 << 20,
     slowest_rate: 1 << 10,

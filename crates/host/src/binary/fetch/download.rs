@@ -69,8 +69,7 @@ pub async fn download_binary(
 }
 
 /// Like `download_binary`, but reads from any source: a release server, another cluster member or
-/// an
-/// upload.
+/// an upload.
 pub async fn download_from(
     source: &dyn ArtifactSource,
     directory: &Path,

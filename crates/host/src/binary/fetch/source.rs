@@ -2,8 +2,7 @@
 //!
 //! An artifact (a binary or an archive) comes from an origin (a release server), another cluster
 //! member or an upload. The receiver verifies its digest, so a source need not be trusted. The
-//! worst
-//! that it can do is waste time, and the limits bound that.
+//! worst that it can do is waste time, and the limits bound that.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -275,8 +275,7 @@ impl Prepared {
     }
 
     /// Sets the start lock. If `locked`, the binary is installed without execute permission, so
-    /// that it
-    /// cannot start yet.
+    /// that it cannot start yet.
     ///
     /// # Errors
     ///

@@ -26,8 +26,7 @@ impl Fixture {
     }
 
     /// Creates the release directory `name` and returns its binary's digest. `data` is written to
-    /// the
-    /// data file and appended to the binary, so that each release has a different digest.
+    /// the data file and appended to the binary, so that each release has a different digest.
     fn release(&self, name: &str, data: &str) -> Digest {
         let release = self.directory.path().join(name);
         fs::create_dir_all(release.join("bin")).unwrap();
