@@ -154,6 +154,7 @@ mod tests {
     #[tokio::test]
     async fn child_gets_a_new_session_and_limits() {
         let mut command = Command::new("/bin/sh");
+        // Print the open file limit, the session ID (field 6 of `stat`) and the PID.
         command
             .args(["-c", "ulimit -n; cut -d' ' -f6 /proc/$$/stat; echo $$"])
             .stdout(Stdio::piped());

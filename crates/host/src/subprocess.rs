@@ -44,8 +44,9 @@ pub async fn run(
     run_with(argv, &[("NODE", node)], input, None, time_limit).await
 }
 
-/// Runs a command that shares the executor lock, so that two instances never overlap. If this
-/// daemon dies, the next one kills the command before it acts.
+/// Runs a command that shares the executor lock, the file lock held by whatever is acting on the
+/// database, so that two instances never overlap. The command's PID is recorded with the lock. If
+/// this daemon dies, the next one kills the command before it acts.
 pub async fn run_locked(
     lock: &ExecutorLock,
     argv: &[String],
@@ -53,7 +54,8 @@ pub async fn run_locked(
     time_limit: Duration,
 ) -> Result<(), Error> {
     let ran = run_with(argv, variables, "", Some(lock), time_limit).await;
-    // A stale record of a process that has exited is harmless.
+    // Clear the recorded PID. If that fails, a stale record of a process that has exited is
+    // harmless.
     let _ = lock.record_child(None).await;
     ran
 }
@@ -78,6 +80,7 @@ async fn run_with(
     let output = tempfile::tempfile().or_else(dev_null);
     let output = output.and_then(|output| Ok((output.try_clone()?, output.try_clone()?, output)));
     let (stdout, stderr, mut output) = output.map_err(|error| failed(error.to_string()))?;
+    // A locked command inherits the lock as its standard input.
     let stdin = lock.map_or_else(|| Ok(Stdio::piped()), ExecutorLock::for_child);
     let mut command = Command::new(program);
     command

@@ -39,6 +39,7 @@ const POLL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
 const LOG_LINE_CHARS: usize = 160;
 
+/// The input of a trial: which data to copy, and which binaries to run on it.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Trial {
     pub data_dir: PathBuf,
@@ -73,6 +74,7 @@ pub struct StepOutput {
     pub digests: BTreeMap<String, Digest>,
 }
 
+/// The output of a trial: the live database's record counts, and those found on the copy.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct TrialResult {
     pub live: LiveCounts,
@@ -92,6 +94,7 @@ impl TrialResult {
     }
 }
 
+/// Returns the resident memory of a process.
 pub fn resident_bytes(pid: u32) -> Option<u64> {
     read_proc_bytes(&format!("/proc/{pid}/status"), "VmRSS:")
 }
@@ -106,7 +109,8 @@ pub async fn probe() -> Result<(), String> {
     .await
 }
 
-/// Copies the data, runs this program again inside the namespaces, and removes the copy.
+/// Copies the data, runs this program again inside the namespaces, and removes the copy. Removing
+/// the job file cancels the trial.
 pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialResult, String> {
     let saved = trial.saved.map(|binary| {
         trial
@@ -115,6 +119,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
             .join(binary.to_string())
     });
     let source = saved.as_ref().unwrap_or(&trial.data_dir);
+    // Refuse to run if a second database would not fit in memory.
     let needed = trial
         .memory_bytes
         .unwrap_or_else(|| copies::data_bytes(source));
@@ -127,6 +132,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
             available >> 20
         ));
     }
+    // Count the live records before and after the copy, to tell concurrent writes from data loss.
     let count = async || {
         if saved.is_none() && adapter.health().await.healthy {
             adapter.inventory().await
@@ -137,6 +143,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
     let before = count().await;
     let (_, changing) = copies::copy_to_scratch(source, &trial.data_dir)?;
     let after = count().await;
+    // A model (a kind of data, such as `sql`) is torn if its files kept changing during the copy.
     let is_torn = |model: &&String| {
         let files = adapter.model_files(model);
         changing
@@ -144,6 +151,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
             .any(|path| files.iter().any(|file| path.starts_with(source.join(file))))
     };
     let torn = before.0.keys().filter(is_torn).cloned().collect();
+    // Run the steps, unless the job file is removed or the daemon exits first.
     let cancelled = async {
         while job.exists() && trial.daemon.is_none_or(ProcessIdentity::is_running) {
             sleep(POLL * 5).await;
@@ -168,6 +176,7 @@ pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialRe
     })
 }
 
+/// Builds the `unshare` command that creates the private namespaces.
 fn unshare() -> Command {
     let mut command = tool_command("unshare");
     if !geteuid().is_root() {
@@ -184,6 +193,7 @@ fn unshare() -> Command {
     command
 }
 
+/// Runs this program again in the namespaces, where it calls `run_isolated`, and parses its output.
 async fn enter_namespaces() -> Result<Vec<Result<StepOutput, String>>, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
     let mut command = unshare();
@@ -229,6 +239,7 @@ pub async fn run_isolated(
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut child = start(step, &directory, install).await?;
         let mut result = observe(&mut child, trial, step, adapter).await;
+        // The last binary needs no clean stop, because no later step reads its data.
         if result.is_ok() && index + 1 < trial.steps.len() {
             result = stop(&mut child, trial.stop_timeout).await.and(result);
         }
@@ -242,6 +253,7 @@ pub async fn run_isolated(
     std::io::Write::flush(&mut std::io::stdout()).map_err(|error| error.to_string())
 }
 
+/// Sets up the loopback network, and mounts the copy over the data directory.
 async fn isolate(data_dir: &Path) -> Result<(), String> {
     run_tool(tool_command("ip").args(["link", "set", "lo", "up"])).await?;
     // Makes every address local, so the database can bind the one in its arguments.
@@ -263,6 +275,7 @@ async fn isolate(data_dir: &Path) -> Result<(), String> {
     run_tool(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await
 }
 
+/// Places the step's release in `directory` and starts it, with its output in `directory/log`.
 async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child, String> {
     let failed =
         |error: std::io::Error| format!("cannot start {}: {error}", step.release.display());
@@ -271,6 +284,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
     fs::create_dir(directory)
         .and_then(|()| fs::set_permissions(directory, executable()))
         .map_err(failed)?;
+    // A multi-file release is mounted read-only. A single binary is copied.
     if install.link().is_some() {
         fs::create_dir(&release).map_err(failed)?;
         run_tool(
@@ -298,7 +312,8 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(failed)?)
         .stderr(log);
-    // A user namespace maps a single user, and that user is already the database's.
+    // Switch to the database's user only outside a user namespace. Such a namespace denies
+    // `setgroups` and maps a single user, which is already the database's.
     let has_all_users =
         fs::read_to_string("/proc/self/setgroups").is_ok_and(|mode| mode.trim() == "allow");
     session::set_new_session(
@@ -309,6 +324,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
     session::spawn(&mut command).await.map_err(failed)
 }
 
+/// Waits until the started database is healthy, then counts its records and hashes its content.
 async fn observe(
     child: &mut Child,
     trial: &Trial,
@@ -364,6 +380,7 @@ async fn stop(child: &mut Child, limit: Millis) -> Result<(), String> {
         .map_err(|_| format!("did not exit within {limit} of SIGTERM"))
 }
 
+/// Appends the last lines of the log at `path` to an error message.
 fn with_log(why: String, path: &Path) -> String {
     let printable = |line: &String| {
         // Drops colour codes: an escape character starts one and `m` ends it.

@@ -40,12 +40,13 @@ impl LiveCounts {
         losses
     }
 
-    /// Returns the records that any restart loses. `control` is the inventory that the running
-    /// binary produced on the copy.
+    /// Returns the records that any restart loses. `control` is the inventory that the currently
+    /// installed binary produced on the copy, like the control in an experiment.
     pub fn restart_losses(&self, control: &Inventory) -> Vec<Loss> {
         let busy = self.before.differences(&self.after);
         let mut losses = self.suspected_losses(control);
         losses.retain(|loss| {
+            // Concurrent writes explain a lower count, but not a model that is completely empty.
             let is_explained = busy.contains(&loss.model) && !loss.emptied;
             !is_explained && !self.before.is_approximate(&loss.model)
         });
@@ -105,6 +106,7 @@ pub struct RollbackFacts {
     pub unchanged: BTreeSet<String>,
 }
 
+/// How an allowed rollback proceeds: the models to restore, and notes on the data that it loses.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RollbackDecision {
     pub restore: BTreeSet<String>,
@@ -118,6 +120,7 @@ pub fn judge_rollback(
 ) -> Result<RollbackDecision, String> {
     let mut decision = RollbackDecision::default();
     let mut lost: Vec<(&str, String)> = Vec::new();
+    // An unreadable model is restored from the copy if possible, which loses any later changes.
     for loss in &facts.unreadable {
         let model = loss.model.as_str();
         if !facts.restorable.contains(model) {
@@ -132,6 +135,7 @@ pub fn judge_rollback(
             lost.push((model, what));
         }
     }
+    // Add what the restart itself loses.
     let is_new = |loss: &&Loss| {
         facts
             .unreadable
@@ -140,6 +144,7 @@ pub fn judge_rollback(
     };
     let volatile = facts.volatile.iter().filter(is_new);
     lost.extend(volatile.map(|loss| (loss.model.as_str(), loss.to_string())));
+    // The operator must accept each loss. An automatic rollback (`recovery`) only reports them.
     let (allowed, refused): (Vec<_>, Vec<_>) = lost
         .into_iter()
         .partition(|(model, _)| policy.recovery || policy.accepts(model));
@@ -182,6 +187,8 @@ mod tests {
 
     #[test]
     fn concurrent_writes_and_torn_files_are_not_restart_losses() {
+        // `keys` changed during the copy, `timeseries` has only approximate counts and `graph` is
+        // torn. `vault` changed too, but was emptied.
         let control = inventory("keys=7 vault=0 timeseries=0 graph=0");
         let mut live = live(
             "keys=10 vault=1 timeseries=4 graph=3",
@@ -221,15 +228,18 @@ mod tests {
             restorable: documents.clone(),
             ..RollbackFacts::default()
         };
+        // `documents` changed after the copy was made, so restoring it loses data.
         assert!(judge_rollback(&facts, &DataPolicy::default()).is_err());
         assert!(judge_rollback(&facts, &accepting("vault")).is_err());
         for policy in [accepting("documents"), DataPolicy::recovery()] {
             let decision = judge_rollback(&facts, &policy).unwrap();
             assert_eq!((&decision.restore, decision.notes.len()), (&documents, 1));
         }
+        // Restoring an unchanged model loses nothing.
         facts.unchanged = documents.clone();
         let decision = judge_rollback(&facts, &DataPolicy::default()).unwrap();
         assert_eq!((decision.restore, decision.notes.len()), (documents, 0));
+        // Without a copy to restore, the unreadable records are lost.
         facts.restorable.clear();
         assert!(judge_rollback(&facts, &DataPolicy::default()).is_err());
     }

@@ -27,6 +27,8 @@ impl Backoff {
         if uptime >= HEALTHY_AFTER {
             self.failures = 0;
         }
+        // Double the delay with each failure. The exponent is capped so that the shift cannot
+        // overflow.
         let delay = INITIAL_DELAY
             .saturating_mul(1 << self.failures.min(16))
             .min(MAX_DELAY);

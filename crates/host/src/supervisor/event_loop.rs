@@ -1,5 +1,9 @@
-//! The supervisor's event loop. It handles the daemon's requests, process exits and timers, and
-//! starts or stops the database to match the desired state.
+//! The event loop of the supervisor, the separate process that keeps the database running. It
+//! handles the daemon's requests, process exits and timers, and starts or stops the database to
+//! match the desired state.
+//!
+//! A plan is a rolling update or restart. The daemon writes an allowlist of binary digests, which
+//! limits what the supervisor starts automatically.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -95,6 +99,8 @@ impl SupervisorLoop {
         if let Some(installed) = state.installed {
             digests.insert(installed);
         }
+        // If no database is running, schedule a start. One that was stopped on request gets time
+        // for the daemon's start request to arrive.
         let start_delay = match state.desired {
             DesiredState::Up => Duration::ZERO,
             DesiredState::Down => settings.auto_start_after,
@@ -201,6 +207,8 @@ impl SupervisorLoop {
         }
     }
 
+    /// Compares the running process's launch settings with the configuration file, unless the
+    /// cached result is still fresh.
     async fn refresh_comparison(&mut self) {
         let known = self.config_comparison.as_ref();
         if known.is_some_and(|(at, _)| at.elapsed() < COMPARISON_CACHE_TTL) {
@@ -233,6 +241,7 @@ impl SupervisorLoop {
         self.state_file.write(self.state.clone()).await;
     }
 
+    /// Sends SIGTERM to the database. The reply is sent when it exits or the timeout expires.
     fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
         self.problem = None;
         let Some(database) = &mut self.database else {
@@ -250,6 +259,7 @@ impl SupervisorLoop {
         self.pending_stops.push((end, reply));
     }
 
+    /// Completes the pending stop requests and schedules the next start.
     async fn on_exit(&mut self, exit: ProcessExit) {
         tracing::info!(?exit, "database exited");
         self.database = None;
@@ -340,12 +350,15 @@ impl SupervisorLoop {
                     error.source
                 )
             })?;
+            // Prefer the installed binary. If it may not run, `why` holds the reason.
             let path = settings.install_path.clone();
             let why = match digests.hash_path(&path) {
                 Err(error) => format!("{error}: {}", error.source),
                 Ok(found) => {
                     let may_run = match (requested, &allowed) {
+                        // A requested start must find the binary that the daemon expects.
                         (true, _) if expected.is_some_and(|expected| expected != found) => false,
+                        // Without an allowlist, any binary may run.
                         (_, None) => true,
                         (_, Some(allowed)) => expected == Some(found) || allowed.contains(&found),
                     };
@@ -362,6 +375,7 @@ impl SupervisorLoop {
                     )
                 }
             };
+            // An automatic start falls back to the first allowed backup that is intact.
             let backups = allowed.into_iter().flatten().filter(|_| !requested);
             let mut backups = backups.map(|digest| (settings.backup_path(&digest), digest));
             let good = backups.find(|(path, digest)| digests.hash_path(path).ok() == Some(*digest));
@@ -413,6 +427,8 @@ impl SupervisorLoop {
         launch
     }
 
+    /// Starts the process, verifies that it runs the chosen binary, and records how it was
+    /// launched.
     async fn spawn_database(
         &mut self,
         program: &AllowedBinary,

@@ -53,6 +53,7 @@ pub enum Error {
 ///
 /// Stopping the supervisor must not stop the database, so the database keeps running and the next
 /// supervisor adopts it. The exception is `settings.foreground`, in which a signal stops both.
+///
 /// `load_settings` reloads the configuration for each planned start.
 pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<(), Error> {
     // This fails if a service manager or shell already made this process a group leader, which is

@@ -1,5 +1,5 @@
-//! The protocol between the daemon and the supervisor: one JSON object per line, over a Unix socket
-//! in the data directory.
+//! The protocol between the daemon and the supervisor, the separate process that keeps the database
+//! running. Each message is one line of JSON, sent over a Unix socket in the data directory.
 //!
 //! The two can be of different versions, because the supervisor outlives the daemon. Fields may be
 //! added, but their serialized names must never change.
@@ -77,6 +77,7 @@ pub enum DesiredState {
     Down,
 }
 
+/// The state of the supervisor and its database, included in every reply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
     pub supervisor_pid: u32,

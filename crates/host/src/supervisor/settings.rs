@@ -1,5 +1,5 @@
-//! The supervisor's settings. They come only from the host's configuration file, never from the
-//! network.
+//! The settings of the supervisor, the separate process that keeps the database running. They come
+//! only from the host's configuration file, never from the network.
 
 use std::collections::BTreeMap;
 use std::fmt;

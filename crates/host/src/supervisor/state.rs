@@ -1,9 +1,12 @@
-//! The files from which a new supervisor resumes.
+//! Reads and writes the files from which a new supervisor (the process that keeps the database
+//! running) resumes.
 //!
 //! - `database.json` holds the database's process, the desired state and the settings that recent
 //!   binaries were started with. The supervisor writes it.
 //! - `allowed.json` is the allowlist of binaries that the supervisor may start automatically. The
 //!   daemon writes it.
+//!
+//! A plan is a rolling update or restart. Its rollback needs the settings from before the plan.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -47,6 +50,7 @@ pub struct SupervisorState {
     boot: String,
 }
 
+/// The settings that one binary was last started with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct LaunchRecord {
     /// `None` for a database that was found running.
@@ -75,6 +79,7 @@ impl SupervisorState {
         };
         let mut state = match stored {
             Some(stored) if stored.boot == boot => stored,
+            // First start, or a reboot: keep only what does not refer to a process.
             stored => Self {
                 database: None,
                 started: None,
@@ -93,6 +98,7 @@ impl SupervisorState {
     }
 
     pub fn set_database(&mut self, identity: Option<ProcessIdentity>) {
+        // The database leads its own session, so its PID is also its session ID.
         if let Some(identity) = identity {
             self.sessions.retain(|session| *session != identity.pid);
             self.sessions.push(identity.pid);
@@ -111,6 +117,7 @@ impl SupervisorState {
         Some(replaced.map_or(&launched.launch, |(_, launch)| launch))
     }
 
+    /// Returns this binary's record, or else that of the database that was found running.
     fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
         let newest_for = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
@@ -240,10 +247,12 @@ mod tests {
         let summary =
             |state: &SupervisorState| (state.database, state.desired, state.sessions.len());
         assert_eq!(summary(&state), new);
+        // Within one boot, the state is loaded as it was written.
         state.desired = DesiredState::Down;
         state.set_database(ProcessIdentity::from_pid(std::process::id()));
         state.write(&path).unwrap();
         assert_eq!(SupervisorState::load(&settings).unwrap(), state);
+        // After a reboot, and if the file is corrupt, it is reset.
         state.boot = "an earlier boot".to_owned();
         state.write(&path).unwrap();
         assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
@@ -273,6 +282,7 @@ mod tests {
         state.record_launch(Some(digest), launch("new"), plan);
         assert_eq!(ran(&state, None), Some(launch("new")));
         assert_eq!(ran(&state, plan), Some(launch("found")));
+        // Only the latest plan's earlier settings are kept.
         state.record_launch(Some(digest), launch("newer"), Some(PlanId(8)));
         assert_eq!(ran(&state, Some(PlanId(8))), Some(launch("new")));
         assert_eq!(ran(&state, plan), Some(launch("newer")));

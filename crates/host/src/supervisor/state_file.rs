@@ -21,6 +21,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 pub struct StateFile {
     /// The latest state, with a sequence number that lets a caller wait for its write attempt.
     newest: watch::Sender<(u64, SupervisorState)>,
+    /// The sequence number of the last write attempt, whether or not it succeeded.
     attempted: watch::Receiver<u64>,
 }
 
@@ -69,6 +70,8 @@ async fn write_loop(
             _ => {}
         }
         failed = written.is_err();
+        // Wait for a new state, or after a failure for the retry. An error means that the handle
+        // was dropped.
         let next = if failed {
             timeout(RETRY_INTERVAL, pending.changed())
                 .await

@@ -3,7 +3,8 @@
 //!
 //! The result is a plain directory that any web server can serve. It is standard TUF, so other
 //! tools, such as `tuftool`, can take over. The root is the metadata file that lists the trusted
-//! keys, and a target is a signed release file.
+//! keys of each role (root, targets, snapshot and timestamp). A target is a signed release file,
+//! and its custom metadata holds the release's manifest.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -112,6 +113,7 @@ impl LocalRepository {
             roles: HashMap::new(),
             _extra: HashMap::new(),
         };
+        // The three release roles share `keys`, and each needs one signature (`NonZeroU64::MIN`).
         let entry = [
             (RoleType::Root, root_keys, threshold),
             (RoleType::Snapshot, keys, NonZeroU64::MIN),
@@ -173,6 +175,7 @@ impl LocalRepository {
         for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
             assign_keys(&mut root, role, keys, NonZeroU64::MIN).await?;
         }
+        // Drop the keys that no role uses any more.
         let used: Vec<_> = root
             .roles
             .values()
@@ -198,11 +201,13 @@ impl LocalRepository {
             .map_err(|error| format_chain(&error))?;
         let sha256 = hex::encode(&target.hashes.sha256).parse();
         let sha256: Digest = sha256.map_err(|_| "invalid SHA-256 digest".to_owned())?;
+        // If the file is an archive, the manifest holds the digest of the binary inside it.
         let sha256 = manifest.program.unwrap_or(sha256);
         let name = format!(
             "{}-{}-{}",
             manifest.product, manifest.version, manifest.platform
         );
+        // A release name must always refer to the same binary, and a binary to the same version.
         let (repository, _) = self.load().await?;
         let signed = ExistingRelease::all(&repository);
         let before = signed.iter().find(|signed| signed.name == name);
@@ -219,6 +224,7 @@ impl LocalRepository {
             let version = &other.manifest.version;
             return Err(format!("this binary is already signed as {version}"));
         }
+        // If the release is signed again, merge in its earlier manifest.
         let manifest = &match before {
             Some(before) => manifest.clone().merge_previous(&before.manifest),
             None => manifest.clone(),
@@ -234,6 +240,7 @@ impl LocalRepository {
                 file.display()
             ));
         }
+        // Store the manifest in the target, copy the file and sign.
         let custom = serde_json::to_value(manifest).map_err(|error| error.to_string())?;
         let Value::Object(custom) = custom else {
             return Err("the manifest must be a JSON object".to_owned());
@@ -278,6 +285,7 @@ impl LocalRepository {
         validity: Duration,
     ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
+        // The replacement must exist.
         self.targets_of(&repository, by)?;
         if version == by {
             return Err(format!("{version} cannot supersede itself"));
@@ -342,6 +350,7 @@ impl LocalRepository {
         self.edit(keys, validity, |_| Ok(())).await
     }
 
+    /// Applies `change` to the repository and signs the result as the next metadata version.
     async fn edit(
         &self,
         keys: &[PathBuf],
@@ -356,6 +365,7 @@ impl LocalRepository {
         self.sign(editor, version, keys, validity).await
     }
 
+    /// Loads the repository and returns it with the path of its newest root.
     pub(super) async fn load(&self) -> CommandResult<(tough::Repository, PathBuf)> {
         let root = self.root_path()?;
         let text = fs::read(&root).map_err(|error| format!("{}: {error}", root.display()))?;
@@ -379,6 +389,7 @@ impl LocalRepository {
         Ok((loaded.map_err(|error| format_chain(&error))?, root))
     }
 
+    /// Signs and writes the targets, snapshot and timestamp metadata with this version.
     async fn sign(
         &self,
         mut editor: RepositoryEditor,
@@ -417,6 +428,7 @@ impl LocalRepository {
 pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
     let (mut names, mut newest) = (Vec::new(), BTreeMap::new());
     for name in files {
+        // Versioned files are named `VERSION.ROLE.json`.
         let numbered = name.split_once('.');
         let numbered = numbered.and_then(|(number, role)| {
             let number: u64 = number.parse().ok()?;
@@ -438,6 +450,7 @@ pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
 /// A release that the repository already contains.
 struct ExistingRelease {
     name: String,
+    /// The digest of the binary, even if the published file is an archive.
     program: Digest,
     manifest: Manifest,
 }

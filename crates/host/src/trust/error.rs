@@ -60,6 +60,8 @@ pub enum Error {
     },
     #[error("the publisher has superseded {version} with {by}")]
     Superseded { version: Version, by: Version },
+    /// The release lacks the build certificates or attestations that this host requires. `doubt` is
+    /// the reason.
     #[error("{version}: {doubt}")]
     Uncertified {
         version: Version,
@@ -73,6 +75,7 @@ pub enum Error {
     PlatformMismatch {
         version: Version,
         platform: String,
+        /// This host's platform.
         own: String,
     },
 }

@@ -1,10 +1,10 @@
 //! Decides which releases this host may run, by verifying them against a signed release repository
 //! that follows The Update Framework (TUF).
 //!
-//! The Raft log carries the repository's root and metadata, but each host verifies them itself.
-//! `Keyring` pins the first root in the host's own data directory and accepts only roots that chain
-//! from it. No later log entry can weaken that, so a compromised member cannot make other hosts run
-//! its binary.
+//! The Raft log carries the repository's metadata, including its root, the file that lists the
+//! trusted keys. Each host verifies the metadata itself. `Keyring` pins the first root in the
+//! host's own data directory and accepts only roots that chain from it. No later log entry can
+//! weaken that, so a compromised member cannot make other hosts run its binary.
 //!
 //! The submodules also contain the publisher's tools behind `aegis-updates release`: creating keys,
 //! and editing, publishing and packing a repository.
@@ -135,11 +135,13 @@ impl Keyring {
             return Ok(None);
         }
         let repository = repository.ok_or(Error::NoRepository)?;
+        // Verify the metadata that is stored in the Raft log.
         let stored = MetadataSource::InMemory(repository.metadata.files.clone().into());
         let datastore = self.directory.join(METADATA);
         let policy = self.attestation_policy()?;
         let read = verify::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
         self.pin_newer_root(&root, &read).await?;
+        // Find the binary among the signed releases, and check that it may be installed.
         let is_match = |listed: &&SignedRelease| listed.sha256 == binary.digest;
         let listed = read
             .releases
@@ -207,7 +209,8 @@ impl Keyring {
         policy.err().map(|error| error.to_string())
     }
 
-    /// Loads the attestation policy. Its files are read again on every call.
+    /// Loads the attestation policy: the evidence about a release's build that this host requires.
+    /// Its files are read again on every call.
     fn attestation_policy(&self) -> Result<AttestationPolicy, Error> {
         Ok(AttestationPolicy {
             builders: self.builders()?,
@@ -354,6 +357,8 @@ mod tests {
             window: None,
             cohorts: BTreeSet::new(),
         };
+        // Each case: the root named in the join token, the root offered in the log, and the root
+        // that gets pinned.
         for (expected, root, pinned_root) in [
             ("first", "first", Some("first")),
             ("newer", "first", Some("newer")),

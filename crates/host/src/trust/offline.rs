@@ -48,6 +48,7 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
         if let Some(name) = metadata_file_name(name) {
             files.insert(name, text(bytes)?);
         }
+        // `None` continues with the next file.
         Ok(None::<()>)
     });
     read.map_err(|error| format!("{copy_name}: {error}"))?;

@@ -1,7 +1,7 @@
-//! Copies a release repository to the directory that a web server serves.
+//! Copies a signed release repository to the directory that a web server serves.
 //!
-//! Clients start at `timestamp.json`, so it is written last, after every file that it refers to
-//! (TUF 1.0, section 6.2).
+//! The repository follows The Update Framework (TUF). Clients start at `timestamp.json`, so it is
+//! written last, after every file that it refers to (TUF 1.0, section 6.2).
 
 use std::fs::{self, File, Permissions};
 use std::io;
@@ -101,8 +101,11 @@ mod tests {
             write(source.join(name), "1");
             write(old.join(name), "1");
         }
+        // The first publication skips the private key.
         publish(&source, &web).unwrap();
         assert!(!web.join("metadata/root.key").exists());
+        // Add a second release, and make the copy of its binary fail by putting a directory in its
+        // place.
         let program = format!("targets/{}.aegis", Digest::of(b"2"));
         for name in [TIMESTAMP, "metadata/2.targets.json", &program] {
             write(source.join(name), "2");
@@ -114,6 +117,7 @@ mod tests {
             "1",
             "the timestamp must not advance if a binary was not written"
         );
+        // The retry succeeds. Publishing the outdated copy afterwards is rejected.
         fs::remove_dir(web.join(&program)).unwrap();
         assert!(publish(&source, &web).unwrap().ends_with("new files: 3"));
         assert!(publish(&old, &web).unwrap_err().contains("newer copy"));

@@ -2,9 +2,12 @@
 //! a release may be installed.
 //!
 //! The `tough` crate runs the client workflow of The Update Framework (TUF) 1.0. It follows the
-//! chain of roots from the trusted one, and then checks the signatures and versions of the
-//! timestamp, snapshot and targets metadata. Expiry is checked here instead, against the Raft log's
-//! wall time.
+//! chain of roots (the files that list the trusted keys) from the trusted one, and then checks the
+//! signatures and versions of the timestamp, snapshot and targets metadata. Expiry is checked here
+//! instead, against the Raft log's wall time.
+//!
+//! The attestation policy is the evidence about a build that this host requires, such as
+//! certificates from independent builders.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -95,6 +98,8 @@ pub async fn read(
     let first_root = root;
     let initial_root: Signed<Root> =
         serde_json::from_slice(root).map_err(|error| untrusted(error.to_string()))?;
+    // Verify signatures and versions. `Unsafe` turns off only the expiry check, which follows
+    // below.
     let loaded = RepositoryLoader::new(&root, metadata_url, targets_url.clone())
         .transport(files.clone())
         .datastore(directory)
@@ -112,6 +117,7 @@ pub async fn read(
             at,
         });
     }
+    // Collect the releases, and the summary of them that the cluster replicates.
     let releases = releases(&loaded, &targets_url, &repository.product, policy);
     let revoked = releases
         .iter()
@@ -266,6 +272,8 @@ fn automatic_offers(releases: &[SignedRelease]) -> Vec<Release> {
     for listed in releases {
         let manifest = &listed.manifest;
         let is_prerelease = !manifest.version.pre.is_empty();
+        // `newer` is the last offer that applies to every cluster. An older release is useful only
+        // if it can be installed over older versions than that one.
         let is_useful = match newer {
             Some(newer) => manifest.upgrades_from < newer.upgrades_from,
             None => listed.check_can_start().is_ok(),
@@ -302,6 +310,7 @@ fn listed(
     let url = targets_url.join(&path).ok()?;
     // A target name must not resolve to a URL outside the repository.
     let is_below = url.as_str().starts_with(targets_url.as_str());
+    // `program` is set if the target is an archive, and is the digest of the binary inside it.
     let program = manifest.program;
     is_below.then(|| SignedRelease {
         manifest,

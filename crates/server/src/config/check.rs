@@ -74,6 +74,8 @@ fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
         ("listen.probes", listen.probes),
         ("listen.agent_check", listen.agent_check),
     ];
+    // No two listeners may share an address, except with port 0, for which the kernel picks a free
+    // port.
     for (index, (key, address)) in all.iter().enumerate() {
         let taken = all[..index].iter().find(|(_, other)| other == address);
         if let Some((other, _)) = taken.filter(|_| address.port() != 0) {
@@ -131,6 +133,7 @@ pub(super) fn check_timing(config: &Config, problems: &mut Vec<Problem>) {
     }
 }
 
+/// Checks the `[database]` table, and that the configured paths are absolute.
 fn database(config: &Config, problems: &mut Vec<Problem>) {
     let database = &config.database;
     let address = url::Url::parse(&database.address).ok();

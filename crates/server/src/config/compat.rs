@@ -32,7 +32,8 @@ pub fn inferred_database_address(config: &Config) -> Option<String> {
     Some(format!("{scheme}://{host}:{port}{path}"))
 }
 
-/// Applies the earlier, faster `lan` timing if the file's own timing values are only valid with it.
+/// Earlier releases had faster defaults for the `lan` Raft profile. Returns the configuration with
+/// those defaults if its explicit timing values are valid only with them.
 fn with_earlier_lan_timing(config: &Config) -> Option<Config> {
     if config.raft.profile != Profile::Lan || has_valid_timing(config) {
         return None;

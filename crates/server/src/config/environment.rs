@@ -1,5 +1,6 @@
 //! Parses `database.environment_file` the way systemd parses an `EnvironmentFile=`
-//! (systemd.exec(5)), so that the database gets the same values under either manager.
+//! (systemd.exec(5)), so that the database gets the same values under systemd and the built-in
+//! supervisor.
 //!
 //! A line that systemd would silently ignore is an error here, because the database could otherwise
 //! start without its password.
@@ -16,13 +17,17 @@ pub struct Problem {
 enum State {
     LineStart,
     Name,
+    /// After the `=` or a closing quote, where whitespace is skipped and a quote may open.
     BeforeValue,
     Value,
+    /// After a backslash in an unquoted value.
     Escaped,
     SingleQuoted,
     DoubleQuoted,
+    /// After a backslash inside double quotes.
     DoubleEscaped,
     Comment,
+    /// After a backslash in a comment, which continues the comment on the next line.
     CommentEscaped,
 }
 
@@ -66,6 +71,7 @@ struct Parser {
 }
 
 impl Parser {
+    /// Consumes one character and returns the next state.
     fn feed(&mut self, state: State, char: char) -> Result<State, Problem> {
         let (is_line_end, blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
         Ok(match state {

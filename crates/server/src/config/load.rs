@@ -82,9 +82,12 @@ pub fn parse(
     Ok(fill_defaults(config))
 }
 
+/// Sets the key that `variable` names, creating its parent tables as needed.
 fn override_key(merged: &mut MergedValue, variable: &str, value: &str) -> Result<(), Error> {
     let mut current = merged;
     for key in keys(&variable[PREFIX.len()..]) {
+        // A variable that has keys below it, such as the placeholder inserted below, becomes a
+        // table.
         if let MergedValue::Variable(_) = current {
             *current = MergedValue::Table(BTreeMap::new());
         }
@@ -126,6 +129,7 @@ fn keys(path: &str) -> Vec<String> {
 /// the closest one.
 fn convert_error(source: &str, error: &toml::de::Error) -> Error {
     let message = error.message();
+    // The message quotes the unknown key in backticks, followed by each valid key.
     let mut quoted = message.split('`').skip(1).step_by(2);
     match quoted.next() {
         Some(key) if message.starts_with("unknown field") => {

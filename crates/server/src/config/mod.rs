@@ -72,7 +72,8 @@ pub struct Config {
 pub struct Node {
     pub name: NodeName,
     pub zone: Option<String>,
-    /// Joins the cluster as observe-only until `node arm` is run. `adopt` sets this.
+    /// Joins the cluster as observe-only: the daemon monitors the database, but does not change it
+    /// until `node arm` is run. `adopt` sets this.
     #[serde(default)]
     pub joins_watched: bool,
     /// The daemon's own directory, with mode 0700. It contains `raft`, `ledger`, `artifacts`,

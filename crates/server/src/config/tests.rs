@@ -1,4 +1,5 @@
-//! Tests for loading, overriding, validating and redacting the configuration.
+//! Tests for loading, overriding, validating and redacting the configuration. Each starts from the
+//! annotated example file and overrides keys through simulated environment variables.
 
 use super::check::{check, host_is_local};
 use super::example::EXAMPLE;
@@ -11,7 +12,7 @@ fn read(text: &str, variables: &[(&str, &str)]) -> Result<Config, Error> {
 }
 
 fn problem_keys(text: &str, variables: &[(&str, &str)]) -> Vec<&'static str> {
-    let config = read(text, variables).expect("well-formed");
+    let config = read(text, variables).expect("the configuration should parse");
     check(&config).iter().map(|problem| problem.key).collect()
 }
 
@@ -45,11 +46,12 @@ fn variables_override_the_file() {
             ("AEGIS_UPDATES_CLUSTER__QUORUM_LOSS_GRACE", "30s"),
             ("AEGIS_UPDATES_CLUSTER__MAX_VOTERS", "3"),
             ("AEGIS_UPDATES_DATABASE__ARGUMENTS", "[\"--port\", \"1\"]"),
+            // These two are not overrides: one has no `__`, and the other has another prefix.
             ("AEGIS_UPDATES_CONTROL_SOCKET", "/elsewhere"),
             ("AEGIS_ADMIN_PASSWORD__X", "secret"),
         ],
     )
-    .expect("well-formed");
+    .expect("the configuration should parse");
     assert_eq!(config.listen.api.port(), 9999);
     assert_eq!(config.raft.profile, Profile::Wan);
     assert_eq!(config.cluster.max_voters, 3);
@@ -116,12 +118,13 @@ fn invalid_value_names_its_key() {
 
 #[test]
 fn output_contains_no_secrets() {
+    // `horse` is the secret in every value.
     let text = EXAMPLE.replace(
         "\ninstall_path",
         "\nenvironment = { PASSWORD = \"horse\" }\nhttp = { health = { url = \"http://a:horse@db/?key=horse\" } }\ninstall_path",
     );
     let proxy = [("AEGIS_UPDATES_ORIGINS__PROXY", "http://a:horse@proxy:3128")];
-    let mut config = read(&text, &proxy).expect("well-formed");
+    let mut config = read(&text, &proxy).expect("the configuration should parse");
     assert!(!format!("{config:?}").contains("horse"));
     let http = config.database.http.clone().expect("the table is set");
     assert!(!format!("{http:?}").contains("horse"));
@@ -147,7 +150,7 @@ fn variables_take_the_field_type_and_keep_case() {
             ("AEGIS_UPDATES_DATABASE__ENVIRONMENT__My__Password", "1234"),
         ],
     )
-    .expect("well-formed");
+    .expect("the configuration should parse");
     assert_eq!(config.node.name.to_string(), "10");
     assert_eq!(config.database.node_id.as_deref(), Some("true"));
     assert_eq!(config.database.open_files, Some(4096));
@@ -161,7 +164,7 @@ fn variables_take_the_field_type_and_keep_case() {
 #[test]
 fn advertised_database_address_must_not_be_loopback() {
     let remote_members = ("AEGIS_UPDATES_LISTEN__MEMBERS", "192.0.2.1:7461");
-    let inferred = read(EXAMPLE, &[remote_members]).expect("well-formed");
+    let inferred = read(EXAMPLE, &[remote_members]).expect("the configuration should parse");
     assert_eq!(inferred.database.told_address(), "http://192.0.2.1:9090");
     let loopback = (
         "AEGIS_UPDATES_DATABASE__ADDRESS_ADVERTISED",

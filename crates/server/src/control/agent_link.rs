@@ -1,4 +1,5 @@
-//! Implements `ClusterLink`, the host agent's interface to the cluster, on top of the local member.
+//! Connects the host agent, which manages the local database, to the Raft member in the same
+//! daemon, by implementing `ClusterLink`.
 //!
 //! The agent reads its node's intent (desired state) through it, and fetches releases from other
 //! members. It also sends the leader reports, health samples and requests for permits (short leases
@@ -85,6 +86,7 @@ impl ClusterLink for AgentLink {
 
     fn repository(&self) -> (Option<Repository>, u64) {
         let state = self.member_service.replica().state();
+        // The table holds at most one repository, so its key is `()`.
         let repository = state.repositories.get(&()).cloned();
         (repository, state.head.clock.wall_ms)
     }
@@ -98,6 +100,8 @@ impl ClusterLink for AgentLink {
         let state = self.member_service.replica().state();
         let intent = state.nodes.get(&self.node)?.intent.as_ref();
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
+        // Releases spread along a tree of the active plan's nodes, or of all nodes if there is no
+        // such plan. Each node downloads from its parent.
         let mut nodes: Vec<&NodeName> = match plan.filter(|plan| plan.status.is_active()) {
             Some(plan) => plan.nodes.keys().collect(),
             None => state.nodes.keys().collect(),

@@ -1,8 +1,9 @@
 //! The in-memory LRU cache behind the cache API. Each member has its own, which is lost when the
 //! daemon stops.
 //!
-//! Every value carries a cache epoch. The cluster replicates only each key's minimum valid epoch
-//! (its `floor`), and a value from an earlier epoch is never returned.
+//! Every value carries a cache epoch, a version number used for invalidation. The cluster
+//! replicates only each key's minimum valid epoch, and a value from an earlier epoch is never
+//! returned.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -34,7 +35,8 @@ struct Entry {
 pub type CachedValue = (Vec<u8>, u64);
 
 impl Cache {
-    /// Returns the value for `key`. If its epoch is below `floor`, evicts it and returns `None`.
+    /// Returns the value for `key`. If its epoch is below `min_epoch`, evicts it and returns
+    /// `None`.
     pub fn get(&self, key: &str, floor: u64) -> Option<CachedValue> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.access_counter += 1;
@@ -121,6 +123,7 @@ mod tests {
     #[test]
     fn evicts_least_recently_used_at_capacity() {
         let cache = Cache::default();
+        // Insert 70 MiB into the 64 MiB cache, while reading key "0" to keep it recently used.
         for number in 0..70 {
             cache.set(format!("{number}"), vec![0; 1 << 20], 1);
             cache.get("0", 0);

@@ -1,5 +1,8 @@
-//! An in-memory buffer of the newest journal records. Without it, every client that streams the
-//! journal would read the same rows from disk.
+//! An in-memory buffer of the newest records of the journal, the cluster's audit log. Without it,
+//! every client that streams the journal would read the same rows from disk.
+//!
+//! A `JournalCursor` identifies a record by the index of the Raft log entry that produced it and
+//! its ordinal within that entry.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -90,13 +93,17 @@ mod tests {
             let found = recent.after(cursor, limit)?;
             Some(found.iter().map(|record| record.index).collect::<Vec<_>>())
         };
-        assert_eq!(after(&recent, (10, 0), 9), None, "there may be a (10, 1)");
+        assert_eq!(
+            after(&recent, (10, 0), 9),
+            None,
+            "record (10, 1) may exist outside the buffer"
+        );
         assert_eq!(after(&recent, (10, u32::MAX), 9), Some(vec![12, 15]));
         assert_eq!(after(&recent, (12, 0), 9), Some(vec![15]));
         assert_eq!(after(&recent, (15, 0), 9), Some(Vec::new()));
         let last = 100 + RECORDS_MAX as u64;
         recent.add((100..last).map(record).collect());
-        assert_eq!(after(&recent, (12, 0), 9), None, "evicted");
+        assert_eq!(after(&recent, (12, 0), 9), None, "record 15 was evicted");
         assert_eq!(after(&recent, (15, 0), 2), Some(vec![100, 101]));
     }
 }

@@ -52,6 +52,7 @@ pub struct PublishedState {
     state: RwLock<Arc<State>>,
     last_applied: watch::Sender<LastApplied>,
     index: watch::Sender<u64>,
+    /// The newest records of the journal, the cluster's audit log.
     recent: Mutex<JournalBuffer>,
     /// This member's digest of the operator-managed state, as of the latest state snapshot's write
     /// fence.
@@ -135,6 +136,7 @@ impl PublishedState {
         recent.add(records);
     }
 
+    /// Replaces the whole state, empties the journal buffer and wakes the watchers.
     fn replace(&self, state: State) {
         let index = state.head.applied;
         *self.recent.lock().unwrap_or_else(PoisonError::into_inner) =
@@ -152,6 +154,7 @@ impl PublishedState {
                 index,
                 applied_at: at,
             };
+            // Reporting "not modified" suppresses the notification.
             false
         });
     }
@@ -163,7 +166,7 @@ impl PublishedState {
 }
 
 impl StateMachine {
-    /// Applies the checkpoint that ends a migration.
+    /// Applies a checkpoint, the log entry that ends a migration from an older stored format.
     fn apply_checkpoint(&self, position: Position, payload: &[u8]) -> Applied {
         let mut state = State::clone(&self.published.state());
         match checkpoint::apply(&mut state, position, payload) {
@@ -221,6 +224,7 @@ impl Application for StateMachine {
         let state = Arc::make_mut(&mut published);
         let pruned = state.head.journal.pruned;
         let mut reply = Vec::new();
+        // Apply the entry. `facts` are the journal (audit log) records that it produces.
         let facts = match &entry.kind {
             EntryKind::FirstOfTerm => {
                 apply::apply_first_of_term(state, position);
@@ -250,6 +254,8 @@ impl Application for StateMachine {
         };
         self.capture_snapshot(state, entry.index);
         let rows = facts.iter().map(journal_row).collect();
+        // If the entry pruned the journal, have the store delete the rows before the first retained
+        // index.
         let first = state.head.journal.pruned + 1;
         let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
         // Publish the journal records before the state. A reader that sees a finished plan expects
@@ -301,6 +307,8 @@ impl Application for StateMachine {
     }
 }
 
+/// Decodes and applies a command. Returns its result and its journal records, or an error if this
+/// daemon cannot decode it.
 fn apply_payload(
     state: &mut State,
     position: Position,
@@ -403,6 +411,7 @@ mod tests {
         }
     }
 
+    /// Returns the state of an initialized cluster that member 1 leads in term 1.
     fn formed_state() -> State {
         let mut state = State::default();
         state.head.cluster = Some(Cluster {

@@ -1,9 +1,10 @@
-//! Sends notifications of major events, such as a plan that starts, pauses, rolls back or ends, to
-//! a webhook or a local command.
+//! Sends notifications of major events, such as a plan (a rolling update) that starts, pauses,
+//! rolls back or ends, to a webhook or a local command.
 //!
-//! The leader delivers them in journal order and retries each until it is accepted. It records its
-//! position in the cluster state, so that the next leader resumes there. Delivery is at least once,
-//! and a repeated message has the same ID.
+//! The events come from the journal, the cluster's audit log. The leader delivers them in order and
+//! retries each until it is accepted or a day old. It records its position (the cursor) in the
+//! cluster state, so that the next leader resumes there. A message can be delivered more than once,
+//! and then has the same ID.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -236,6 +237,7 @@ impl NotifyConfig {
         if let Some(file) = &self.url_file {
             self.post(&read_trimmed(file).await?, &body, unix_s).await?;
         }
+        // An empty command succeeds without running anything. The `NODE` variable is left empty.
         let result = subprocess::run(&self.command, "", &body, DELIVERY_TIMEOUT).await;
         result.map_err(|error| error.to_string())
     }

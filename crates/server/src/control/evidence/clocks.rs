@@ -83,14 +83,17 @@ mod tests {
         let reading =
             |term, own_ms, now| evidence.majority_wall_ms_at(term, &three, (ME, own_ms), now);
         let (ahead_ms, behind_ms) = (NOW_MS + TEN_YEARS_MS, NOW_MS - TEN_YEARS_MS);
+        // In term 3, the local clock alone is not a majority of three.
         assert_eq!(reading(3, ahead_ms, start), None);
         evidence.record_clock_at(3, MemberId(2), Some(NOW_MS), start);
         // With two readings, the majority has reached only the earlier one.
         assert_eq!(reading(3, ahead_ms, after(1_000)), Some(NOW_MS + 1_000));
         assert_eq!(reading(3, behind_ms, after(1_000)), Some(behind_ms));
+        // With three readings, the result is the median.
         evidence.record_clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
         assert_eq!(reading(3, ahead_ms, start), Some(NOW_MS + 7));
         assert_eq!(reading(3, behind_ms, start), Some(NOW_MS));
+        // Readings are ignored once they are too old, or in another term.
         assert_eq!(reading(3, ahead_ms, after(3_100)), None);
         assert_eq!(reading(4, ahead_ms, start), None);
         // Learners are ignored, and so is a daemon that does not report its clock.

@@ -98,6 +98,8 @@ impl SampleStore {
         } else {
             known.unhealthy_since.or(Some(now))
         };
+        // The leader probes a database only while its host is unreachable, so a new sample
+        // supersedes those results.
         (known.last_probe, known.last_probe_success) = (None, None);
         known.latest_sample = Some((now, Arc::new(sample)));
         known.supports = supports;
@@ -161,6 +163,7 @@ impl SampleStore {
             .previous_view
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
+        // Reuse the previous view's map of hosts if no reader still holds that view.
         let mut hosts = Arc::get_mut(&mut cached_view)
             .map(|before| take(&mut before.hosts))
             .unwrap_or_default();
@@ -234,7 +237,7 @@ impl TermSamples {
         }
     }
 
-    /// Computes one host's status. `before` is used only to reuse its `Arc` if the sample is
+    /// Computes one host's status. `previous` is used only to reuse its `Arc` if the sample is
     /// unchanged.
     fn host(&self, known: Option<&HostRecord>, before: Liveness, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
@@ -329,6 +332,7 @@ mod tests {
         }
     }
 
+    /// Returns the status of the only host in the store, as of the time `at` in `term`.
     fn host(evidence: &SampleStore, term: u64, at: Instant) -> Host {
         let mut samples = evidence.lock();
         let samples = samples_for_term(&mut samples, term, at);

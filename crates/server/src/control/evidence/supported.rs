@@ -1,4 +1,6 @@
-//! Reports which cluster versions each daemon supports, according to its latest health sample.
+//! Reports which cluster versions each daemon supports, according to the latest health sample that
+//! it sent to the leader. The cluster version determines which log entries and features members may
+//! use.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +51,7 @@ mod tests {
         let reported = Some(Supported::THIS_BUILD);
         evidence.record_sample_at(3, name.clone(), sample(true), reported, start);
         let known = BTreeMap::from([(name.clone(), Supported::THIS_BUILD)]);
+        // A sample counts for three seconds, and only in the Raft term in which it arrived.
         assert_eq!(evidence.supported_at(3, after(2_900)), known);
         assert_eq!(evidence.supported_at(3, after(3_100)), BTreeMap::new());
         assert_eq!(evidence.supported_at(4, start), BTreeMap::new());

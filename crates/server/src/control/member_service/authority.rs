@@ -5,7 +5,7 @@
 //! between members, and is stored in a file that only the daemon's user can read.
 //!
 //! A rotation has three phases. Members first trust both CAs (`Trust`), then present certificates
-//! from the new CA, and finally stop trusting the old one (`Drop`). A `Step` is a phase together
+//! from the new CA, and finally stop trusting the old one (`DropOld`). A `Step` is a phase together
 //! with the new CA's fingerprint. A member derives its next action from the step in the cluster
 //! state and from the keys that it holds, so every action can be repeated. See
 //! `docs/internals/ca-rotation.md`.
@@ -105,6 +105,7 @@ impl MemberService {
     /// Returns the CA that currently signs member certificates, if this member has its key.
     pub(super) fn signer(&self) -> Option<Authority> {
         let step = step(&self.replica.state());
+        // The new CA signs only after the `Trust` phase.
         let new = step.filter(|step| step.phase != Phase::Trust);
         let held = self.key_store.lock();
         let signing_ca = new.map(|step| step.ca_digest).or(held.issuer)?;
@@ -132,6 +133,7 @@ impl MemberService {
         let state = self.replica.state();
         let (node, cluster) = (state.node_of_member(member)?, state.head.cluster.as_ref()?);
         let key = Digest::from_bytes(pki::public_key_hash(&message.csr_pem).ok()?);
+        // The request must be for the key that the cluster has on record for this member.
         if node.key.is_some_and(|known| known != key) {
             return None;
         }
@@ -219,6 +221,7 @@ impl MemberService {
             keys.credentials.authority_pem = format!("{old}{certificate_pem}");
             return Ok(());
         }
+        // In both later phases, this member needs a certificate from the new CA.
         if current_issuer != Some(step.ca_digest) {
             let issued = self
                 .request_certificate(&keys.credentials, step.ca_digest)
@@ -275,7 +278,7 @@ impl MemberService {
             .ok_or_else(|| "failed to reach a voter that has the CA key".to_owned())
     }
 
-    /// Asks the other voters in turn until `wanted` accepts a response.
+    /// Asks the other voters in turn until `accept` returns `Some` for a response.
     async fn ask_voters<A: Serialize, T: DeserializeOwned, W>(
         &self,
         path: &str,
@@ -329,6 +332,7 @@ impl MemberService {
         }
         let _guard = self.keys_lock.lock().await;
         let state = self.replica.state();
+        // A rotation that is past the `Trust` phase cannot be replaced.
         if step(&state).is_some_and(|step| step.phase != Phase::Trust) {
             return LeaderResponse::Known(Ok(Reply::Unchanged));
         }

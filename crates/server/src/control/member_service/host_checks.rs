@@ -1,6 +1,8 @@
-//! The per-host checks of a plan preview, which the leader requests from the hosts in parallel.
+//! The per-host checks of a plan preview, which shows what a rolling update would do. The leader
+//! requests them from the hosts in parallel.
+//!
 //! Each host reports whether it can fetch and install the release. It also reports its data
-//! cautions, which are warnings about what its checks of the database's data cannot verify.
+//! cautions, which are warnings about the kinds of data loss that it cannot detect.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -44,6 +46,7 @@ impl MemberService {
         if spec.kind() == Kind::Drain {
             return Vec::new();
         }
+        // Data checks require cluster version 2, which `cluster finalize` enables.
         if state.head.version < Cluster::SECOND {
             return vec![
                 "data is not checked until you run `aegis-updates cluster finalize`".to_owned(),

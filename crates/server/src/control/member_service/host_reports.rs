@@ -64,8 +64,9 @@ impl MemberService {
         proposed.map(drop)
     }
 
-    /// Waits until the other members' samples show that they have applied the cache invalidations
-    /// so far, so that the node's clients do not read stale values from them.
+    /// Waits until the other members' samples show that they have applied every invalidation of the
+    /// cache API so far. This keeps the restarting node's clients from reading stale values when
+    /// they move to those members.
     ///
     /// Invalidations that arrive during the wait are ignored. Otherwise the wait would never end on
     /// a busy cluster.
@@ -142,8 +143,9 @@ impl MemberService {
             .last_sample
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = latest;
-        // An outdated member never receives its host's intent. If it appeared reachable, the node
-        // could be granted a slot of the disruption budget and never free it.
+        // A member whose store was restored from an older copy is excluded from Raft, so its host
+        // never receives instructions. If it appeared reachable, the leader could select the node
+        // for an update that never finishes, which would block other nodes.
         if self.replica.is_outdated() {
             return;
         }
@@ -176,6 +178,7 @@ impl MemberService {
             is_leader: leads,
             quorum_ack_age_ms,
         } = response;
+        // A leader that a majority acknowledged recently proves that the cluster has a quorum.
         if leads && quorum_ack_age_ms.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.0) {
             self.replica.record_contact(sent);
         }

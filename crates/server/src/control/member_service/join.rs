@@ -1,8 +1,9 @@
 //! Handles a host's request to join the cluster.
 //!
 //! A host with a valid join token gets a member ID from the state machine and a certificate from
-//! the CA. A member without the CA key forwards the request. Once the node is in the cluster state,
-//! the leader adds it to the Raft group automatically (see `membership`).
+//! the cluster's certificate authority (CA). A member without the CA key forwards the request. Once
+//! the node is in the cluster state, the leader adds it to the Raft group automatically (see
+//! `membership`).
 
 use std::time::Duration;
 
@@ -27,7 +28,8 @@ impl MemberService {
     /// Admits the host, or forwards its request if this member cannot sign certificates. A request
     /// is forwarded at most once.
     pub async fn join(&self, from: PeerIdentity, request: JoinRequest) -> JoinResponse {
-        // The joiner's daemon would refuse to start, leaving the cluster with a dead member.
+        // Reject a host whose database another cluster manages. Its daemon would refuse to start,
+        // leaving this cluster with a dead member.
         if request
             .owned_by
             .as_ref()
@@ -38,6 +40,8 @@ impl MemberService {
         if self.signer().is_some() {
             return self.admit(request).await;
         }
+        // A joining host has no certificate yet. A request from a member has already been
+        // forwarded.
         match from {
             PeerIdentity::Anonymous => self.forward_join(request).await,
             PeerIdentity::Member(_) => {
@@ -46,6 +50,7 @@ impl MemberService {
         }
     }
 
+    /// Commits the join and issues the new member's certificate.
     async fn admit(&self, request: JoinRequest) -> JoinResponse {
         let host = host_of(&request.joiner.peer);
         // A daemon that does not support the cluster version would stop at the first entry that it

@@ -140,6 +140,7 @@ impl MemberService {
         })
     }
 
+    /// Promotes, demotes or removes a node, after checking that the cluster keeps its quorum.
     async fn change(
         &self,
         request: &MembershipRequest,
@@ -480,6 +481,7 @@ fn raft_node_of(node: &Node) -> RaftNode {
     }
 }
 
+/// Builds the task that completes an interrupted change from its joint configuration.
 fn finish_joint_change(state: &State) -> MembershipTask {
     let change = state.head.membership.open_change.as_ref();
     let leaves = change.and_then(|change| match change {
@@ -494,6 +496,7 @@ fn finish_joint_change(state: &State) -> MembershipTask {
     }
 }
 
+/// Whether the Raft configuration reflects `change`.
 fn took_effect(state: &State, consensus: &ConsensusView, change: &Change) -> bool {
     let member = |node: &NodeName| state.nodes.get(node).map(|node| node.member.0);
     match change {

@@ -60,7 +60,7 @@ pub trait LocalHost: Send + Sync + 'static {
         origins: Vec<String>,
     ) -> BoxFuture<'_, HostCheck>;
 
-    /// Describes the limits of the data checks on this host.
+    /// Returns warnings about the kinds of data loss that this host's checks cannot detect.
     fn data_cautions(&self) -> BoxFuture<'_, Vec<String>> {
         Box::pin(ready(Vec::new()))
     }
@@ -76,7 +76,8 @@ pub trait LocalHost: Send + Sync + 'static {
         ))
     }
 
-    /// See `ArtifactService::binary_digest_in_archive`.
+    /// Returns the digest of the binary inside the archive at `url`. See
+    /// `ArtifactService::binary_digest_in_archive`.
     fn binary_digest_in_archive(
         &self,
         _url: String,
@@ -185,6 +186,7 @@ impl MemberService {
         })
     }
 
+    /// Whether this member is the leader and has committed the entry that opens its term.
     fn is_leader(&self) -> bool {
         self.replica.opened_term().is_some()
     }
@@ -211,7 +213,7 @@ impl MemberService {
         age.unwrap_or(Duration::MAX)
     }
 
-    /// Sends a request to the leader, or calls `here` if this member is the leader.
+    /// Sends a request to the leader, or calls `handle_locally` if this member is the leader.
     ///
     /// Retries only while it is certain that no leader acted on the request. Gives up after
     /// `within`, or earlier if the quorum is lost.

@@ -1,8 +1,10 @@
-//! Computes a plan preview on the leader, without changing the cluster.
+//! Computes a plan preview on the leader: what a rolling update, restart or drain would do, without
+//! changing the cluster.
 //!
 //! The plan is created and executed on a copy of the state, and the leader's safety checks (gates)
 //! are evaluated for its first node. Each host then checks whether it can fetch and install the
-//! release.
+//! release. The preview lists the nodes in waves, the groups that are updated together, along with
+//! cautions, which are warnings that do not block the plan.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -42,6 +44,7 @@ impl MemberService {
         }
         let (state, view) = self.wait_for_samples().await;
         let mut preview = predict(&state, &view, &request.spec);
+        // Run the release checks and collect the data warnings on the hosts, in parallel.
         let checks = async {
             match &request.spec.release {
                 Some(release) => self.check_release_on_all_hosts(&state, release).await,
@@ -52,6 +55,7 @@ impl MemberService {
             tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
         preview.cautions.extend(data);
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
+        // Report each problem once, with all the nodes that have it.
         let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, check) in &checks {
             for what in &check.problems {
@@ -63,6 +67,7 @@ impl MemberService {
                 .iter()
                 .map(|(what, nodes)| format!("on {}: {what}", format_names(nodes))),
         );
+        // Add each host's result to its node in the preview.
         for node in preview.waves.iter_mut().flatten() {
             if let Some(check) = checks.remove(&node.node) {
                 check.apply_to(stored_bytes, node);
@@ -142,6 +147,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
     }
 }
 
+/// Returns the warnings about the cluster's state, the strategy and the release.
 fn cautions(
     state: &State,
     view: &ClusterView,
@@ -251,6 +257,7 @@ fn try_plan(state: &mut State, view: &ClusterView, spec: &Spec) -> PlanAttempt {
     attempt
 }
 
+/// Applies `command` to `state` as if this member had committed it as the next entry.
 fn apply_to(state: &mut State, view: &ClusterView, command: Command) -> Result<Reply, Refusal> {
     let member = view.local_member.ok_or(Refusal::NotTheLeader)?;
     let position = Position {
@@ -270,14 +277,16 @@ fn apply_to(state: &mut State, view: &ClusterView, command: Command) -> Result<R
     apply(state, position, &submission).result
 }
 
+/// The result of `try_plan`: the created plan, and the rejection if creating or executing it
+/// failed.
 #[derive(Default)]
 struct PlanAttempt {
     plan: Option<PlanId>,
     refused: Option<Refusal>,
 }
 
-/// Groups the nodes into waves, by zone or in batches of `max_unavailable`. Canary nodes get their
-/// own waves.
+/// Groups the nodes into waves, by zone or in batches of `max_unavailable`. Canary nodes, after
+/// which the plan pauses, get their own waves.
 fn waves(
     spec: &Spec,
     strategy: &Strategy,

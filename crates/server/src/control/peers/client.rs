@@ -71,6 +71,7 @@ async fn post<A: Serialize>(
         .request(to.0, request, within)
         .await
         .map_err(|error| match error {
+            // `Unknown` means that the peer is not known, so nothing was sent.
             PeerError::Unknown(_) | PeerError::NotSent { .. } => {
                 PeerCallError::NotProcessed(error.to_string())
             }

@@ -1,5 +1,6 @@
-//! Implements `ArtifactService` for `MemberService`. The local host does the work, and downloads
-//! only from the cluster's allowed origins.
+//! Implements `ArtifactService`, which looks up, stores and serves release files, for
+//! `MemberService`. The local host does the work, and downloads only from the cluster's allowed
+//! origins (URL prefixes).
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;

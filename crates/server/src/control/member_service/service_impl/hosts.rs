@@ -1,5 +1,5 @@
-//! Implements `HostService` for `MemberService`. Host status comes from the leader, or from each
-//! host if there is no leader.
+//! Implements `HostService`, which reports the status of hosts and reads their database logs, for
+//! `MemberService`. Host status comes from the leader, or from each host if there is no leader.
 
 use std::collections::BTreeMap;
 use std::future::ready;

@@ -1,5 +1,6 @@
-//! Implements `MembershipService` for `MemberService`. Every change except
-//! `set_peer_address` is forwarded to the leader.
+//! Implements `MembershipService` for `MemberService`: leadership transfers, membership changes and
+//! rotation of the certificate authority (CA). Each is forwarded to the leader. `set_peer_address`
+//! changes only the address that this member connects to.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::NodeName;

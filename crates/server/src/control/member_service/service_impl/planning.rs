@@ -1,4 +1,6 @@
-//! Implements `PlanningService` for `MemberService`. A follower forwards each call to the leader.
+//! Implements `PlanningService` for `MemberService`: previewing a rolling update, and explaining
+//! what the cluster is waiting for. Both need the hosts' health samples, which only the leader has,
+//! so a follower forwards each call.
 
 use std::future::ready;
 use std::time::Duration;

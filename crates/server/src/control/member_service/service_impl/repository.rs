@@ -1,5 +1,5 @@
-//! Implements `RepositoryService` for `MemberService`. The local host verifies the metadata
-//! against its own root of trust.
+//! Implements `RepositoryService`, which reads a signed release repository, for `MemberService`.
+//! The local host verifies the repository's metadata against its own root of trust.
 
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_host::trust;
@@ -15,9 +15,12 @@ impl RepositoryService for MemberService {
         repository: Repository,
         from: MetadataSource,
     ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
+        // With a list of allowed origins, the host downloads the metadata. With `None`, it uses the
+        // copy in `repository`.
         let origins = (from == MetadataSource::Origin).then(|| self.replica.origins());
         let wall_ms = match from {
-            // At time zero, no metadata has expired.
+            // Only the chain of trusted keys matters here, so skip the expiry check: at time zero,
+            // no metadata has expired.
             MetadataSource::Roots => 0,
             MetadataSource::Origin | MetadataSource::Log => self.replica.state().head.clock.wall_ms,
         };

@@ -1,5 +1,5 @@
-//! Implements `StateService` for `MemberService`. Writes go to the leader, and the journal is read
-//! from the local store.
+//! Implements `StateService`, which reads and writes the cluster state, for `MemberService`. Writes
+//! go to the leader. The journal (the audit log) is read locally.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,8 @@ impl StateService for MemberService {
     ) -> BoxFuture<'_, Result<Vec<Arc<Record>>, Unavailable>> {
         let replica = self.replica.clone();
         Box::pin(async move {
+            // A forward read from a cursor can often be served from memory. Any other read goes to
+            // disk.
             let onwards = after.filter(|_| order == Order::Oldest);
             let recent = onwards.and_then(|after| replica.published().recent(after, limit));
             if let Some(recent) = recent {
@@ -74,6 +76,7 @@ impl StateService for MemberService {
         Watcher::new(self.replica.published().watch_index())
     }
 
+    /// Returns the state as it was when the latest state snapshot blocked writes.
     fn fenced_state(&self) -> Option<FencedState> {
         self.replica.published().fenced()
     }

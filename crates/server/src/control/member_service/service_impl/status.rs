@@ -1,4 +1,5 @@
-//! Implements `StatusService` for `MemberService`. Every value comes from the local member.
+//! Implements `StatusService` for `MemberService`: this member's Raft status, identity, readiness
+//! and clock. Every value is local, so no leader is needed.
 
 use aegis_updates_api::member::{Identity, RaftStatus};
 use aegis_updates_core::base::ids::MemberId;
@@ -32,6 +33,7 @@ impl StatusService for MemberService {
     }
 
     fn identity(&self) -> Identity {
+        // The certificate authority may have been rotated since the daemon started.
         let issuer = self.key_store.issuer();
         Identity {
             ca_fingerprint: issuer.unwrap_or(self.identity.ca_fingerprint),
