@@ -1,4 +1,6 @@
-//! Takes a state snapshot, caches a value and lists the active plans. Run it on a cluster host:
+//! Shows the maintenance API. It takes a state snapshot (a digest of the cluster's state that a
+//! majority of members sign), caches a value and lists the updates in progress. Run it on a cluster
+//! host:
 //!
 //! ```sh
 //! cargo run --no-default-features --example maintenance
@@ -24,6 +26,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         cache: CacheConfig::default(),
     })?;
 
+    // Snapshots are numbered by epoch. Propose the next one for the current state, then capture it.
     let last_epoch = service.snapshot_status().await?.last_snapshot_epoch;
     let epoch = Epoch::new(last_epoch.get() + 1);
     let digest = service.get_current_state().await?.compute_digest();
@@ -36,6 +39,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
         snapshot.epoch, snapshot.state_digest
     );
 
+    // Cache a value and read it back. The cache has its own epochs, which are used for
+    // invalidation.
     let key = "example/greeting";
     service
         .cache_set(key, b"hello".to_vec(), Epoch::new(1))
@@ -44,6 +49,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         println!("cached value: {}", String::from_utf8_lossy(&value));
     }
 
+    // A node has staged an update once it has downloaded and verified the binary.
     for upgrade in service.upgrade_status().await?.active_upgrades {
         println!(
             "{}: {}/{} staged",

@@ -1,4 +1,5 @@
-//! Updates the named nodes and prints the resulting versions. Run it on a cluster host:
+//! Shows the orchestrator API. It runs a rolling update of the named database nodes and prints the
+//! resulting versions. Run it on a cluster host:
 //!
 //! ```sh
 //! cargo run --no-default-features --example orchestrator -- VERSION URL SHA256 NODE...

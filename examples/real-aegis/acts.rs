@@ -42,6 +42,7 @@ pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<Scenari
     results.push(fail_at_staging(cluster, "c", title, &foreign).await?);
     let misnamed = files::padded(new, "0.9.3", &path(cluster, "misnamed"))?;
     results.push(wrong_version(cluster, &misnamed).await?);
+    // Padding changes the digest, so the plan has to install this copy of the running version.
     let repackaged = files::padded(new, &new.version, &path(cluster, "again"))?;
     results.push(control(cluster, "e", None, &repackaged).await?);
     results.push(control(cluster, "f", Some(Millis(1_000)), new).await?);
@@ -58,8 +59,8 @@ async fn roll(cluster: &mut Cluster, new: &Release) -> Result<ScenarioResult, Er
     Ok(result)
 }
 
-/// Returns the expectations for a successful roll: each node is updated once, under substantial
-/// traffic.
+/// Returns the expectations for a successful roll from `before` to `release`: each node is updated
+/// once, under substantial traffic.
 pub fn expected_roll(cluster: &Cluster, release: &Release, before: &Release) -> Expected {
     Expected {
         writes_min: WRITES_MIN,

@@ -1,9 +1,10 @@
-//! Runs rolling updates (rolls) of the real `aegis-server` database, with real daemons behind
-//! HAProxy. Run it with `cargo xtask real-aegis`.
+//! Tests rolling updates of the real `aegis-server` database, with real daemons behind HAProxy. Run
+//! it with `cargo xtask real-aegis`.
 //!
-//! By default it runs the scenarios in the module `acts`. With `--rounds`, it runs the endurance
-//! test in `rounds`. The cluster setup, load generator, observer and report come from the testbed
-//! crate, which the demo also uses.
+//! By default it runs the fixed scenarios in the module `acts`. With `--rounds`, it runs the
+//! endurance test in `rounds`. The cluster setup, load generator, monitoring and report come from
+//! the
+//! testbed crate, which the demo also uses.
 //!
 //! CI does not run this example, because it needs programs from outside this repository.
 
@@ -93,7 +94,7 @@ async fn run(options: Options) -> Result<bool, Error> {
     print_line(&TIMINGS.to_string());
     let tools = Tools {
         updater: options.updater,
-        // Unused, because this example creates no reference node releases.
+        // The path of the stand-in database that other tests use. This example does not need it.
         reference_node: PathBuf::new(),
         timings: TIMINGS,
         clock: Clock::start(),

@@ -2,8 +2,8 @@
 //! configured, every route is open.
 //!
 //! If a user is configured, peers reject each other's heartbeats with 401, because heartbeats carry
-//! no token. The real database does the same. Tests rely on this to make aegis-updates fall back
-//! from the peers' view of a node to its own health check.
+//! no token. The real database does the same. Tests use this to check that aegis-updates falls back
+//! to its own health check when it cannot learn a node's status from the node's peers.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};

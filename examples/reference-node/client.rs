@@ -1,4 +1,5 @@
-//! A minimal HTTP client for requests to peers, with one connection per request and a timeout.
+//! A minimal HTTP client with which the reference node (the stand-in database for tests) calls its
+//! peers. It uses one connection per request.
 
 use std::time::Duration;
 

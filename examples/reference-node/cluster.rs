@@ -69,6 +69,7 @@ pub async fn drain(State(node): State<Node>, Path(node_id): Path<String>) -> Res
     Json(json!({ "success": success, "message": message, "node_id": node_id })).into_response()
 }
 
+/// Backs up the data to a new directory under `backups/`.
 pub async fn backup(State(node): State<Node>) -> Response {
     let id = format!("backup-{}", unix_ms());
     let store = std::sync::Arc::clone(&node.store);

@@ -1,4 +1,6 @@
-//! `GET /health`, where most faults become visible, and `GET` and `POST /fault`, which tests use to
+//! The health and fault injection routes of the reference node, the stand-in database for tests.
+//!
+//! `GET /health` is where most injected faults become visible. Tests use `GET` and `POST /fault` to
 //! read and change the fault of a running node.
 
 use std::time::Duration;
@@ -27,6 +29,7 @@ pub async fn health(State(node): State<Node>) -> Response {
     let unhealthy = match &fault {
         Fault::NeverHealthy => true,
         Fault::UnhealthyAfter { ms } => age >= Duration::from_millis(*ms),
+        // Unhealthy during every second period.
         Fault::Flapping { period_ms } => age.as_millis() / u128::from(*period_ms) % 2 == 1,
         _ => false,
     };
@@ -35,6 +38,7 @@ pub async fn health(State(node): State<Node>) -> Response {
         _ => &node.release.version,
     };
     if fault == Fault::GarbageHealth {
+        // Deliberately truncated JSON.
         return (StatusCode::OK, "{\"status\": \"heal").into_response();
     }
     let (status, status_text) = if unhealthy {
@@ -49,6 +53,7 @@ pub async fn health(State(node): State<Node>) -> Response {
         .into_response()
 }
 
+/// Returns the active fault, how long it has been active, and how often the node has started.
 pub async fn show_fault(State(node): State<Node>) -> Response {
     let (fault, age) = node.faults.read();
     Json(json!({ "fault": fault.to_string(), "on_for_ms": age.as_millis() as u64, "start": node.start }))

@@ -59,6 +59,7 @@ fn main() -> ExitCode {
 }
 
 fn mint_release(mint: Mint) -> Result<(), String> {
+    // Parsed only to reject an invalid fault. The trailer stores the text.
     mint.fault.parse::<fault::Fault>()?;
     let release = Release {
         version: mint.version,

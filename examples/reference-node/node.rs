@@ -1,4 +1,4 @@
-//! The state that the reference node's request handlers share.
+//! The state shared by the request handlers of the reference node, the stand-in database for tests.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use crate::trailer::Release;
 
 #[derive(Clone)]
 pub struct Node {
+    /// The version and the built-in fault of the running binary.
     pub release: Arc<Release>,
     /// The injected fault that is currently active.
     pub faults: Arc<FaultSwitch>,

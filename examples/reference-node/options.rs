@@ -1,5 +1,5 @@
-//! Command-line options and environment variables. Flags that the real `aegis-server` also has use
-//! the same names.
+//! The command-line options and environment variables of the reference node, the stand-in database
+//! for tests. Flags that the real `aegis-server` also has use the same names.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -92,6 +92,7 @@ pub struct Mint {
 pub struct Environment {
     pub fault: Option<String>,
     pub timing: HeartbeatTiming,
+    /// The username and password, if login is required.
     pub user: Option<(String, String)>,
 }
 

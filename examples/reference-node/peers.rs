@@ -1,4 +1,5 @@
-//! The reference node's list of peers, and the joins and heartbeats that keep it current.
+//! The peer list of the reference node (the stand-in database for tests), and the joins and
+//! heartbeats that keep it current.
 //!
 //! It reproduces two quirks of the real `aegis-server`. A node reports its own version for every
 //! peer. Draining a peer only marks it `Offline`, and the peer's next heartbeat clears that mark.
@@ -151,6 +152,7 @@ impl Peers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Returns the `PeerAnnouncement` that describes this node, as JSON.
     fn greeting(&self) -> Value {
         json!({
             "node_id": self.local.id,

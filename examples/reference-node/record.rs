@@ -1,5 +1,6 @@
-//! Encodes and decodes the reference node's data file, a header line followed by records.
-//! `store.rs` does the I/O.
+//! Encodes and decodes the data file of the reference node, the stand-in database for tests. The
+//! file
+//! is a header line followed by records. `store.rs` does the I/O.
 //!
 //! A record consists of the payload length (4 bytes, little-endian), the first 8 bytes of the
 //! payload's SHA-256, and the JSON payload. The file is only appended to, so an incomplete or
@@ -129,6 +130,7 @@ fn decode_record(rest: &[u8]) -> Decoded {
             length: RECORD_HEADER_LEN + length,
         };
     }
+    // The record is invalid. That is a torn write only if nothing follows it.
     if payloads.len() == length {
         Decoded::Torn
     } else {

@@ -1,4 +1,5 @@
-//! Maps the reference node's HTTP paths to their handlers.
+//! The HTTP routes of the reference node, the stand-in database for tests. If a user is configured,
+//! all routes except health, fault injection and login require a token.
 
 use axum::Router;
 use axum::middleware::from_fn_with_state;

@@ -35,6 +35,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often time-based faults are checked.
 const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Runs the node until it is stopped. `release` holds the binary's version and built-in fault.
 pub async fn run(release: Release, options: Serve, environment: Environment) -> Result<(), String> {
     let start = count_start(&options.data_dir)?;
     let fault = match &environment.fault {
@@ -67,6 +68,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     let store = Arc::new(Store::open(&options.data_dir, format)?);
     crate::models::apply_startup_fault(&options.data_dir, &fault)?;
     let sessions = Arc::new(Sessions::new(&options.data_dir));
+    // Start contacting the peers.
     let local = LocalNode {
         id: options.node_id,
         name: options.node_name,
@@ -90,6 +92,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         data_dir: options.data_dir,
         start,
     };
+    // Serve until a stop signal, then compact the data.
     let faults = Arc::clone(&node.faults);
     serve(node, listener, signals, &faults).await?;
     let Some(store) = Arc::into_inner(store) else {
@@ -130,6 +133,7 @@ async fn serve(
     let listener = tokio::net::TcpListener::from_std(listener)
         .map_err(|source| format!("cannot register the listener: {source}"))?;
     let exit_watch = tokio::spawn(exit_when_due(Arc::clone(faults)));
+    // Run the HTTP server until a stop signal arrives.
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut stop_requested = stopped.clone();
     let server = axum::serve(listener, routes::router(node)).with_graceful_shutdown(async move {
@@ -153,6 +157,7 @@ async fn serve(
             None
         }
     };
+    // Shut down gracefully, then apply the faults that affect the exit.
     stop.send_replace(true);
     if tokio::time::timeout(SHUTDOWN_TIMEOUT, &mut server)
         .await

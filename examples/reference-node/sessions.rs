@@ -1,6 +1,6 @@
-//! The reference node's client sessions, each of which holds an arbitrary JSON value as its work in
-//! progress. Sessions are lost when the process exits, unless `POST /sessions` saves them for the
-//! next process.
+//! Client sessions of the reference node, the stand-in database for tests. Each session holds an
+//! arbitrary JSON value as its work in progress. Sessions are lost when the process exits, unless
+//! `POST /sessions` saves them for the next process.
 //!
 //! After the save, this process rejects changes with 503 and the code `session_moves`.
 
@@ -105,6 +105,7 @@ pub async fn work(
     session_response(&node, stored)
 }
 
+/// `GET /sessions/{id}`: returns the value of an open session.
 pub async fn read(State(node): State<Node>, Named(id): Named<String>) -> Response {
     match node.sessions.open().by_id.get(&id) {
         Some(work) => session_response(&node, work),
@@ -112,7 +113,7 @@ pub async fn read(State(node): State<Node>, Named(id): Named<String>) -> Respons
     }
 }
 
-/// Saves the open sessions for the next process, and freezes them in this one.
+/// `POST /sessions`: saves the open sessions for the next process, and freezes them in this one.
 pub async fn save(State(node): State<Node>) -> Response {
     let mut open = node.sessions.open();
     let saved = serde_json::to_vec(&open.by_id).map_err(std::io::Error::from);

@@ -1,5 +1,7 @@
-//! The reference node's storage: an in-memory map backed by an append-only log. The log is synced
-//! before a write is acknowledged, replayed at startup, and compacted on a clean stop.
+//! The storage of the reference node (the stand-in database for tests): an in-memory map backed by
+//! an
+//! append-only log. The log is synced before a write is acknowledged, replayed at startup, and
+//! compacted on a clean stop.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::Write;
@@ -47,6 +49,7 @@ impl Store {
             Err(source) if source.kind() == std::io::ErrorKind::NotFound => Entries::new(),
             Err(source) => return Err(format!("cannot read {}: {source}", path.display())),
         };
+        // Create the data file, or rewrite it in the newer format.
         if !path.exists() || format_on_disk(&path)? != format {
             compact(directory, format, &entries)?;
         }

@@ -1,4 +1,5 @@
-//! Reads and writes the trailer, which turns one build of the reference node into any number of
+//! Reads and writes the trailer, a record at the end of the reference node's binary that sets its
+//! version and injected fault. It turns one build of this stand-in database into any number of test
 //! releases. Appending a trailer to a copy of the binary is called minting.
 //!
 //! From the end of the file backwards, the trailer consists of a magic string (16 bytes), the
@@ -17,6 +18,7 @@ use sha2::{Digest, Sha256};
 
 const MAGIC: &[u8; 16] = b"reference-node/1";
 const DIGEST_LEN: u64 = 32;
+/// The fixed-size end of the trailer: the JSON's length, its digest and the magic string.
 const FOOTER_LEN: u64 = 4 + DIGEST_LEN + 16;
 
 /// A real trailer holds a version, a fault and a few node IDs, and is far smaller than this.
@@ -39,7 +41,7 @@ pub struct Release {
     /// The node IDs on which the fault applies. Empty means all nodes.
     #[serde(default)]
     pub only_nodes: Vec<String>,
-    /// The first start at which the fault applies. Both 0 and 1 mean every start.
+    /// The fault applies from the node's Nth start onward. Both 0 and 1 mean every start.
     #[serde(default)]
     pub from_start: u64,
 }
@@ -114,6 +116,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
             source,
         }
     };
+    // Copy the binary.
     let body_len = body_len(base)?;
     fs::copy(base, out).map_err(io_error("copying the executable to", out))?;
     fs::set_permissions(out, fs::Permissions::from_mode(0o755))
@@ -123,6 +126,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
         .write(true)
         .open(out)
         .map_err(io_error("opening", out))?;
+    // Cut off the debug information and any old trailer, then pad.
     let body_len = strip_sections(&file, body_len).map_err(io_error("shortening", out))?;
     file.set_len(body_len)
         .map_err(io_error("cutting the old trailer off", out))?;
@@ -130,6 +134,7 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
         .map_err(io_error("lengthening", out))?;
     file.seek(SeekFrom::End(0))
         .map_err(io_error("seeking in", out))?;
+    // Append the new trailer.
     let length = u32::try_from(json.len()).map_err(|_| Error::Damaged {
         path: display_path(out),
         reason: "the release is too large".to_owned(),
@@ -217,6 +222,7 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     let Some(footer_offset) = total.checked_sub(FOOTER_LEN) else {
         return Ok(None);
     };
+    // Read the fixed-size footer.
     let mut length = [0; 4];
     let mut digest = [0; DIGEST_LEN as usize];
     let mut magic = [0; MAGIC.len()];
@@ -229,6 +235,7 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
     if &magic != MAGIC {
         return Ok(None);
     }
+    // Read and verify the JSON that precedes it.
     let length = u64::from(u32::from_le_bytes(length));
     if length > RELEASE_LEN_MAX {
         return Err(damaged("its length is impossible"));

@@ -23,8 +23,9 @@ pub trait Application: Send + Sync + 'static {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied;
 
     /// Returns the rows that `apply` deferred because the next entry might change them again. The
-    /// store writes them atomically with `last_applied`, after each batch of entries or, during a
-    /// burst, after several batches.
+    /// store writes them atomically with the last applied log index, after each batch of entries
+    /// or,
+    /// under heavy load, after several batches.
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }
@@ -85,6 +86,7 @@ impl Payload {
         }
     }
 
+    /// Creates the first application payload of a leader's term.
     pub fn opening(bytes: Vec<u8>) -> Self {
         Self {
             opening: true,
@@ -115,8 +117,8 @@ impl fmt::Display for Payload {
 pub struct Applied {
     /// The response returned to the proposer.
     pub reply: Vec<u8>,
-    /// Rows to write before replying. During a burst, journal rows may be stored ahead of
-    /// `last_applied`.
+    /// Rows to write before replying. Under heavy load, journal rows may be stored before the last
+    /// applied log index is.
     pub rows: Vec<Row>,
     /// Prunes the journal: deletes its rows before this key, before `rows` are written.
     pub journal_prune_before: Option<Vec<u8>>,

@@ -4,8 +4,9 @@
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
-/// A latch that trips on the first fatal error and calls a hook. The daemon's hook exits with code
-/// 70 (`EX_SOFTWARE`, an internal error). Between the trip and the exit, every store operation
+/// Records the first fatal error and calls a hook, which is called tripping. The daemon's hook
+/// exits
+/// with code 70 (`EX_SOFTWARE`, an internal error). Until the process exits, every store operation
 /// fails.
 #[derive(Clone)]
 pub struct Fatal(Arc<Inner>);
@@ -33,12 +34,12 @@ impl Fatal {
         }
     }
 
-    /// Returns the reason if the latch has tripped.
+    /// Returns the reason for the fatal error, if one has occurred.
     pub fn reason(&self) -> Option<&str> {
         self.0.reason.get().map(String::as_str)
     }
 
-    /// Returns an error if the latch has tripped.
+    /// Returns an error if a fatal error has occurred.
     pub(crate) fn check(&self) -> io::Result<()> {
         match self.reason() {
             None => Ok(()),

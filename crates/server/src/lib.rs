@@ -1,8 +1,10 @@
-//! The aegis-updates daemon.
+//! The aegis-updates daemon, which runs on every database host and performs rolling updates.
 //!
-//! `daemon` reads the `config`, opens the Raft store and starts everything else. `control` connects the pure state
-//! machines of the core crate to Raft and to the other members. `http` serves the API on top of it, together with
-//! `metrics` and the `dashboard`. `migration` converts data that an earlier release stored.
+//! - `config`: the configuration file.
+//! - `daemon`: opens the Raft store and starts everything else.
+//! - `control`: connects the core crate's state machines to Raft and to the other members.
+//! - `http`, `metrics` and `dashboard`: the HTTP API, the metrics endpoint and the web page.
+//! - `migration`: converts data that an earlier release stored.
 
 pub mod config;
 pub mod control;

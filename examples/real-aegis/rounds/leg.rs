@@ -1,9 +1,9 @@
 //! Runs one leg of an endurance test round. A round has two legs: a rolling update to the new
-//! version, and the return to the old one. A leg runs under traffic behind HAProxy, and may kill
-//! the leader's daemon.
+//! version, and the return to the old one. Each leg runs one update plan under traffic behind
+//! HAProxy, and may kill the leader's daemon.
 //!
-//! The observations are checked twice. The testbed's verdicts compare them with the expected
-//! result, and its rules check the invariants on the trace (the recorded events of the leg).
+//! The outcome is checked twice. `verdict::check_all` compares it with the expected result, and
+//! `rules::violations` checks the safety invariants on the trace (the recorded events of the leg).
 
 use std::time::Duration;
 
@@ -64,6 +64,7 @@ pub struct LegOutcome {
 pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, Error> {
     let before = cluster.installed.clone();
     let clock = cluster.tools.clock;
+    // Watch the installed binaries, then start the traffic and the plan.
     let paths = cluster.hosts.iter();
     let paths = paths.map(|host| (host.name.clone(), host.install_path()));
     let install = InstallWatcher::start(paths.collect(), clock)
@@ -79,6 +80,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
     let (plan, earlier_records) = (run.plan, run.journal.records.len());
     let sampler = Sampler::start(cluster.api.clone(), plan.to_string(), clock);
+    // Kill the leader if requested, then wait for the plan to end and the nodes to become ready.
     let fault = match leg.kill {
         Some(kill) => kill_leader(cluster, &mut run, kill).await?,
         None => None,
@@ -86,6 +88,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     let status = run.wait_for_plan(cluster).await?;
     let (at_ms, ready) = wait_until_settled(cluster, || run.observations(), TIMEOUT).await;
     let view = cluster.api.get(&format!("/plans/{plan}"), TIMEOUT).await?;
+    // Collect the trace events, ending with the plan's final state.
     let mut events = sampler.finish();
     events.push(TraceEvent::Plan(describe_plan(plan, leg.to)));
     events.extend(fault.clone().map(TraceEvent::Fault));
@@ -97,9 +100,11 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
         next_steps: view["plan"]["next"].as_array().map_or(0, Vec::len),
         ready,
     }));
+    // Read the rest of the audit journal, and derive the expected result.
     run.follow().await?;
     let records = run.journal.records.clone();
     let mut expected = acts::expected_roll(cluster, leg.to, &before);
+    // After a leader change, require only that no node was updated while it was the leader.
     if leg.kill.is_some()
         || leader_changed_early(
             records.get(earlier_records..).unwrap_or_default(),
@@ -113,6 +118,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
         cluster.installed = leg.to.clone();
     }
     let result = run.finish(cluster, status, expected).await?;
+    // Assemble the trace and write it to a file.
     let mut trace = Trace {
         header: header(cluster, &before, &result),
         events,
@@ -137,7 +143,9 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
 /// different ways.
 fn violations(result: &ScenarioResult, trace: &Trace) -> Vec<String> {
     let bad = check_all(result).into_iter().filter(|verdict| !verdict.ok);
-    // Ignore the verdict on the observer, because the trace rules allow for gaps between probes.
+    // Ignore the verdict that the process list was scanned often enough, because the trace rules
+    // allow
+    // for gaps between observations.
     let bad = bad.filter(|verdict| verdict.name != "observer");
     let mut messages: Vec<String> = bad
         .map(|verdict| format!("{}: {}", verdict.name, verdict.detail))
@@ -168,6 +176,7 @@ async fn kill_leader(
     kill: Kill,
 ) -> Result<Option<Fault>, Error> {
     let end = Instant::now() + 2 * TIMEOUT;
+    // Poll the audit journal until enough nodes have entered the step.
     loop {
         let facts = run.follow().await?;
         let entered = facts.iter().filter(|fact| fact.step == kill.step.name());
@@ -183,6 +192,7 @@ async fn kill_leader(
     let leader = leader.ok_or_else(|| Error("the journal names no leader".to_owned()))?;
     let from_ms = cluster.tools.clock.now_ms();
     cluster.host_mut(&leader)?.kill().await?;
+    // If requested, keep the daemon down until another member is the leader.
     let end = Instant::now() + TIMEOUT;
     while kill.wait_for_new_leader
         && run

@@ -1,12 +1,14 @@
-//! The `--rounds N` endurance test. Each round has two legs: a rolling update to the new version,
-//! and the return to the old one. Every second round kills the leader's daemon.
+//! The `--rounds N` endurance test of rolling updates on the real `aegis-server` database. Each
+//! round
+//! has two legs: a rolling update to the new version, and the return to the old one. Every second
+//! round kills the leader's daemon. A violation is any failed check.
 //!
 //! Rounds share one cluster until one of them fails. After the last round, a sample of all
 //! acknowledged writes is read back again. The test then measures how many writes the database
 //! loses if it is stopped without first draining its clients.
 //!
-//! It prints one line per round, and a summary line in the format that the test suites use (`net
-//! NAME: runs=…`).
+//! It prints one line per round, and a summary line in the format that all test suites use:
+//! `net NAME: runs=…`.
 
 mod baseline_loss;
 mod leg;
@@ -41,7 +43,9 @@ struct Counters {
     returns: usize,
     requests: usize,
     writes: usize,
+    /// Failed client requests.
     failed: usize,
+    /// Acknowledged writes that could not be read back.
     lost: usize,
 }
 
@@ -50,6 +54,7 @@ struct Counters {
 struct Tally {
     runs: usize,
     violations: usize,
+    /// Rounds in which the leader's daemon was killed.
     killed: usize,
     /// Rounds in which the planned kill did not happen, printed as `not-reached`.
     missed_kills: usize,
@@ -165,7 +170,9 @@ async fn run_round(
 /// The results of one round.
 #[derive(Debug, Default)]
 struct RoundReport {
+    /// One line of summary per leg.
     legs: Vec<String>,
+    /// The leader whose daemon was killed, if any.
     killed: Option<String>,
     violations: Vec<String>,
     counters: Counters,
@@ -179,6 +186,7 @@ async fn roll_forward_and_back(
 ) -> Result<(), Error> {
     let number = script.number;
     let kill = |back: bool| script.kill.filter(|kill| kill.on_return_leg == back);
+    // Forward leg: update to the new version.
     let leg = Leg {
         name: format!("round-{number}-forth"),
         action: prepare_roll(&fixture.cluster, new).await?,
@@ -192,6 +200,7 @@ async fn roll_forward_and_back(
     if !report.violations.is_empty() {
         return Ok(());
     }
+    // Return leg: restore the old version.
     let leg = Leg {
         name: format!("round-{number}-back"),
         action: match script.return_method {

@@ -81,6 +81,7 @@ impl<T> Histogram<T> {
         }
     }
 
+    /// Returns the lower bound of the bucket that contains the given quantile, in thousandths.
     fn percentile(&self, permille: u64) -> u64 {
         let samples: u64 = self.counts.iter().sum();
         let rank = (samples * permille).div_ceil(1_000).max(1);

@@ -8,6 +8,7 @@ use std::fs::File;
 use std::io;
 use std::path::Path;
 
+// Records the syncs, to simulate power loss in tests.
 #[cfg(test)]
 pub(crate) mod power;
 

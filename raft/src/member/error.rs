@@ -1,5 +1,5 @@
-//! The errors of `Member`'s operations. Variants are distinguished by what the caller can safely do
-//! next.
+//! The errors that a Raft `Member` returns from startup, writes, membership changes and leadership
+//! transfers. Variants are distinguished by what the caller can safely do next.
 
 use std::convert::Infallible;
 

@@ -1,5 +1,7 @@
-//! Membership changes. They run one at a time, and each waits until the new membership is
-//! committed. The caller decides which members may join or vote.
+//! The `Member` methods that change the Raft membership. Changes run one at a time, and each waits
+//! until the new membership is committed. The caller decides which members may join or vote.
+//!
+//! `retain` is openraft's flag for a voter that is removed: if true, it stays on as a learner.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -119,6 +121,7 @@ impl Member {
         let Ok(_guard) = self.0.membership_lock.try_lock() else {
             return Err(MembershipError::InProgress);
         };
+        // An empty change makes openraft leave joint consensus for the new voter set.
         let no_op = ChangeMembers::AddVoterIds(BTreeSet::new());
         self.commit(no_op, retain, deadline).await
     }

@@ -57,9 +57,12 @@ struct MemberInner {
     raft: Raft,
     network: Network,
     timing: Timing,
+    /// The current leader, term, role and applied index.
     progress: watch::Receiver<Progress>,
+    /// The index of the last applied entry.
     applied: watch::Receiver<Option<u64>>,
     leader_contact: LeaderContact,
+    /// Whether this member may vote and acknowledge entries. It may not if its store is outdated.
     participation: Arc<watch::Sender<Participation>>,
     /// Held during a membership change, so that this member makes only one at a time.
     membership_lock: tokio::sync::Mutex<()>,
@@ -135,8 +138,10 @@ impl Member {
         self.0.progress.clone()
     }
 
-    /// Returns the last append that shows that the cluster was making progress. The first
-    /// application entry of a term (`Payload::opening`) counts once it is applied. A leader's blank
+    /// Returns the time of the last log append that shows that the cluster was making progress. The
+    /// first
+    /// application entry of a term (`Payload::opening`) counts only once it is applied. A leader's
+    /// blank
     /// entry never counts.
     pub fn idle_since(&self) -> Option<AppendTime> {
         self.disk().and_then(|disk| disk.idle_since())
@@ -150,8 +155,9 @@ impl Member {
         disk.map(|disk| disk.quorum_evidence()).unwrap_or_default()
     }
 
-    /// Returns up to `limit` journal rows with `from <= key < to`, in ascending key order or, if
-    /// `backwards`, descending.
+    /// Returns up to `limit` rows of the journal (the application's audit log) with `from <= key <
+    /// to`, in
+    /// ascending key order or, if `backwards`, descending.
     pub fn journal(
         &self,
         from: &[u8],
@@ -193,8 +199,11 @@ impl Member {
         close(disk).await;
     }
 
-    /// Sends a final progress report (see `reports`). Without it, no peer could detect the loss of
-    /// the entries appended since the previous report.
+    /// Sends the peers this member's final report number, a counter with which they detect a
+    /// restored
+    /// store (see `reports`). Without it, no peer could detect the loss of the entries appended
+    /// since the
+    /// previous report.
     async fn send_final_report(&self, disk: Arc<Disk>) {
         let reporter = Reporter {
             raft: self.0.raft.clone(),

@@ -1,8 +1,9 @@
 //! The background task that watches the Raft core (openraft's main task) and the store.
 //!
-//! It publishes `Progress`, passes membership changes to the network, and flushes the write-ahead
-//! log (WAL) after entries are applied. It also triggers Raft snapshots, and raises a fatal error
-//! if the core dies or the disk stalls.
+//! It publishes `Progress` (the leader, term, role and applied index), passes membership changes to
+//! the network, and flushes the write-ahead log (WAL) after entries are applied. It also triggers
+//! Raft
+//! snapshots, and raises a fatal error if the core dies or the disk stalls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,6 +40,7 @@ pub(super) struct Monitor {
     pub(super) snapshots: RaftSnapshotPolicy,
 }
 
+/// Starts the task, and returns its handle and a receiver for the `Progress` that it publishes.
 pub(super) fn spawn(
     monitor: Monitor,
     stopped: watch::Receiver<bool>,
@@ -94,6 +96,8 @@ impl Monitor {
                 },
                 changed = applied.changed() => if changed.is_err() { break },
             }
+            // After every event, pass on a changed membership and publish the progress if it
+            // changed.
             let now = {
                 let metrics = metrics.borrow_watched();
                 let membership = &metrics.membership_config;
@@ -118,8 +122,9 @@ impl Monitor {
                 "a Raft store operation has been blocked for {busy:?}"
             ));
         }
-        // A snapshot contains the whole journal. With a fixed threshold, each one would cost more
-        // than the last and free the same amount of log.
+        // A snapshot contains the whole audit journal, which keeps growing. With a fixed threshold,
+        // each
+        // snapshot would cost more than the last and free the same amount of log.
         let threshold = self.snapshots.log_bytes.max(
             self.disk
                 .snapshot_bytes()
@@ -186,6 +191,7 @@ mod tests {
 
     fn peers(listener: TcpListener) -> PeerSettings {
         let now = SystemTime::UNIX_EPOCH;
+        // "paper" is an arbitrary cluster name.
         let authority = Authority::create("paper", now).unwrap();
         let request = Request::create().unwrap();
         let hosts = ["127.0.0.1".to_owned()];

@@ -1,5 +1,6 @@
-//! Proposes a payload and waits until it is committed and applied. On failure, the error states
-//! whether the entry may have been written.
+//! The `Member` methods that propose a Raft log entry and wait until it is committed and applied.
+//! On
+//! failure, the error states whether the entry may have been written.
 
 use std::time::Duration;
 
@@ -55,11 +56,14 @@ impl Member {
                 node: self.0.id,
             });
         }
+        // Hand the entry to the Raft core (openraft's main task).
         match timeout_at(deadline, write).await {
             Ok(Ok(())) => {}
             // The core may have written the entry before it stopped or timed out.
             Ok(Err(_)) | Err(_) => return Err(WriteError::OutcomeUnknown),
         }
+        // Wait for the result. The layers are the timeout, the response channel and the write
+        // itself.
         match timeout_at(deadline, response).await {
             Ok(Ok(Ok(written))) => {
                 let (index, term) = (written.log_id.index, written.log_id.leader_id.term);

@@ -31,8 +31,9 @@ use crate::view::Participation;
 
 /// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.
 const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(10);
-/// Campaign slots per heartbeat interval. A campaign slot is the time in which one voter may ask
-/// for votes. It must be long enough for one round trip.
+/// Campaign slots per heartbeat interval. In a fast failover the voters take turns to ask for
+/// votes,
+/// and a slot is one voter's turn. It must be long enough for one round trip.
 const SLOTS_PER_HEARTBEAT: u64 = 4;
 /// Campaign slots per voter. After the last one, only the randomized election timeout applies.
 const ROUNDS: usize = 4;
@@ -53,7 +54,7 @@ pub(super) struct ElectionDriver {
 }
 
 impl ElectionDriver {
-    /// Creates the task for the member that `reporter` belongs to.
+    /// Creates the task. `reporter` only supplies the member's shared handles.
     pub(super) fn new(reporter: &Reporter, leader_contact: &LeaderContact, timing: Timing) -> Self {
         Self {
             raft: reporter.raft.clone(),
@@ -95,13 +96,16 @@ impl ElectionDriver {
         };
         if self.has_exited(leader.node).await && self.leader_contact.mark_exited(leader) {
             tracing::info!(member = leader.node, "the leader's process has exited");
-            // A transfer request that names another member makes openraft drop the local leader lease.
+            // openraft has no call to drop the leader lease. A transfer request that names a member
+            // other than
+            // this one has that effect, so send one from the old leader to itself.
             let transfer = TransferLeaderRequest::new(leader.into(), leader.node, None);
             let _ = self.raft.handle_transfer_leader(transfer).await;
             self.campaign(leader).await;
         }
     }
 
+    /// Returns whether the leader's host refuses connections to its port.
     async fn has_exited(&self, leader: u64) -> bool {
         for pause in PROBE_DELAYS {
             sleep(pause).await;
@@ -127,6 +131,7 @@ impl ElectionDriver {
             if self.wait_for_new_term(old_leader, pause).await {
                 return;
             }
+            // A member does not campaign until its store is confirmed to be up to date.
             let participating = *self.participation.borrow() == Participation::Full;
             if *candidate == me && participating {
                 // `true` starts the election with a pre-vote.

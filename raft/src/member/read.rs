@@ -1,6 +1,7 @@
-//! Linearizable reads on any member, using Raft's read index (§8). The leader confirms its
-//! leadership with a quorum and returns an index. This member then waits until it has applied that
-//! index.
+//! Linearizable reads on any member, using the read index (§8 of the Raft paper). The leader
+//! confirms
+//! its leadership with a quorum and returns an index. This member then waits until it has applied
+//! that index.
 
 use std::time::Duration;
 
@@ -53,6 +54,7 @@ impl Member {
                 Some(ReadIndexResponse::QuorumLost) => return Err(Unavailable::QuorumLost),
                 Some(ReadIndexResponse::NotLeader) => Unavailable::NoLeader,
                 None if leader.is_none() => Unavailable::NoLeader,
+                // A leader is known but did not respond.
                 None => Unavailable::QuorumLost,
             };
             if !self.view().running {

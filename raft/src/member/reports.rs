@@ -61,6 +61,7 @@ impl Reporter {
         while !self.verify_with_peers(&mut record).await? {
             sleep(RETRY_DELAY).await;
         }
+        // Allow full participation, unless the member was marked as outdated in the meantime.
         let mark_full = |now: &mut Participation| {
             let asked = *now == Participation::Verifying;
             *now = if asked { Participation::Full } else { *now };
@@ -74,6 +75,7 @@ impl Reporter {
         loop {
             let all_delivered = self.send_report(&mut delivered).await?;
             sleep(REPORT_INTERVAL).await;
+            // Idle until there is something new to report.
             while all_delivered
                 && !self.disk.has_unreported_entries()
                 && metrics.changed().await.is_ok()
@@ -96,6 +98,7 @@ impl Reporter {
             .filter(|(_, response)| response.store_is_current);
         let mut present: BTreeSet<u64> = trusted.map(|(id, _)| *id).collect();
         present.insert(self.disk.identity().member);
+        // Continue with a peer's membership if it is newer than this member's.
         let term_and_index =
             |record: &MembershipRecord| record.log_id.map(|at| (at.term, at.index));
         let newest = responses.into_values().map(|response| response.membership);
@@ -106,6 +109,7 @@ impl Reporter {
             *record = newer;
             return Ok(false);
         }
+        // During joint consensus there are two voter sets, and both need a majority.
         let mut voters = record.membership.voters.iter();
         Ok(voters.all(|voters| voters.intersection(&present).count() * 2 > voters.len()))
     }
@@ -126,8 +130,9 @@ impl Reporter {
         Ok(!witnesses.iter().any(|id| is_behind(id, delivered)))
     }
 
-    /// Sends `number` to `others` and returns the responses. Marks this member as outdated if a
-    /// peer has a higher number than the local store.
+    /// Sends `number` to `peers` and returns the responses. Marks this member as outdated if a peer
+    /// has a
+    /// higher number than the local store.
     async fn exchange(
         &self,
         number: u64,

@@ -1,5 +1,7 @@
-//! Member startup: validates the settings, restores the application's state, and starts the Raft
-//! core, the listener and the background tasks.
+//! Starts a Raft member: validates the settings, restores the application's state, and starts the
+//! Raft core (openraft's main task), the listener and the background tasks. It also initializes a
+//! new
+//! cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -52,6 +54,7 @@ impl Member {
             addresses,
             faults,
         } = peers;
+        // Start the transport and the Raft core.
         let config = config(&cluster_name, &settings)?;
         let transport = Transport::new(
             &cluster_name,
@@ -71,6 +74,9 @@ impl Member {
             .network
             .enable_quiet_periods(&raft, lease, quiet_period);
 
+        // Start the peer listener. The member stays in `Verifying`, and does not vote, until its
+        // peers
+        // confirm that its store was not restored from an old copy.
         let (stop, stopped) = watch::channel(false);
         let leader_contact = LeaderContact::default();
         let participation = Arc::new(watch::Sender::new(Participation::Verifying));
@@ -84,6 +90,9 @@ impl Member {
         let router = Arc::new(Router::new(&cluster_name, routes, handler, joining));
         let server_task =
             tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
+        // Start the background tasks: heartbeats and elections, the check for a restored store, and
+        // the
+        // monitor of the core and the disk.
         let reporter = Reporter {
             raft: raft.clone(),
             disk: store.disk.clone(),

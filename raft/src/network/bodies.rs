@@ -61,6 +61,7 @@ pub fn samples(payloads: &[Vec<u8>]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     Ok(samples)
 }
 
+/// The log ID that precedes the sample entries.
 const LAST: LogIdRecord = LogIdRecord {
     term: 3,
     leader: 1,
@@ -84,6 +85,7 @@ fn membership() -> Membership {
     }
 }
 
+/// Returns a blank entry, a membership entry and one entry per payload.
 fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
     let mut bodies = vec![
         PayloadRecord::FirstOfTerm,
@@ -107,6 +109,8 @@ fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
     bodies.into_iter().enumerate().map(record).collect()
 }
 
+/// Returns a sample of each request that carries a vote, a snapshot chunk, and each of `records`.
+/// The numbers are indexes into `ROUND_TRIPS`.
 fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, Vec<u8>)>> {
     let last = Some(LAST.into());
     let vote_request = VoteRequest {

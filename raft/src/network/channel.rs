@@ -72,6 +72,7 @@ impl Connector {
 }
 
 impl Acceptor {
+    /// `_me` is unused, as in `Connector::new`.
     pub(super) fn new(_me: &CertIdentity, tls: &TlsConfigs) -> Self {
         Self(watch::Sender::new(ServerTls::new(tls)))
     }

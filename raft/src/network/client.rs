@@ -1,8 +1,11 @@
 //! Implements openraft's network traits, which send Raft RPCs to other members. Every call has a
-//! timeout, because a hung call can block the Raft core.
+//! timeout, because a hung call can block the Raft core (openraft's main task).
 //!
-//! The RPCs also carry *report numbers*, the counters with which members detect that a peer's store
-//! was restored from an old copy (see `store::reports`).
+//! The RPCs also carry *report numbers*. Each member increments its own number as it writes, and
+//! its
+//! peers store the highest that they have seen. A member that learns that a peer has a higher
+//! number
+//! for it knows that its store was restored from an old copy (see `store::reports`).
 
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom};
@@ -55,10 +58,11 @@ type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, RPCErro
 pub(crate) struct Network {
     pub(super) dialer: Arc<Dialer>,
     pub(super) acceptor: Acceptor,
+    /// Whether a host without a certificate may connect in order to join.
     pub(super) anonymous_join: bool,
     /// The address that this member announces to its peers.
     pub(super) advertised: Option<Arc<str>>,
-    /// Tells when a leader without a quorum must pause replication.
+    /// The periods in which a leader without a quorum pauses replication.
     pub(super) quiet: Arc<QuietPeriods>,
     /// The timeout for a replication request.
     ///
@@ -66,6 +70,7 @@ pub(crate) struct Network {
     /// busy disk can never meet. Every attempt would lose its connection and nothing would commit.
     /// A longer timeout is safe because the core does not wait for these calls.
     pub(super) append_timeout: Duration,
+    /// The highest log index that each follower has acknowledged.
     pub(super) matched: Arc<MatchedIndexes>,
     pub(super) reachability: Arc<Reachability>,
     pub(super) clock: Arc<dyn HostClock>,
@@ -302,6 +307,7 @@ impl PeerLink {
             .map(|disk| disk.record_peer_report(self.to, report));
     }
 
+    /// Like `post`, but converts the error to openraft's type.
     async fn call<A: DeserializeOwned>(
         &self,
         kind: MessageKind,
@@ -373,6 +379,7 @@ impl PeerLink {
         within: Duration,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let SnapshotFile { bytes, sha256, .. } = snapshot;
+        // `last_offset` is `None` until the receiver has reported how much it has.
         let mut sent = None;
         let mut received = 0;
         // The first chunk is empty. Its response says where to resume an earlier attempt.
@@ -430,6 +437,7 @@ impl PeerLink {
                 "the member received an incomplete Raft snapshot",
             ))),
             InstallResponse::Damaged => {
+                // Check the local file, to report where the corruption is.
                 let verified = run_blocking(move || verify(&snapshot)).await;
                 let local_is_corrupt = !matches!(verified, Ok(Ok(true)));
                 let what = if local_is_corrupt {
@@ -447,6 +455,7 @@ impl PeerLink {
 /// The state of a replication request at the time that it was sent.
 struct SentAppend {
     term: u64,
+    /// The index of the entry that precedes the request's entries.
     previous: Option<u64>,
     /// The index up to which the follower's log matches if the request succeeds.
     last: Option<u64>,

@@ -37,6 +37,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(100);
 /// application requests) therefore has its own lanes too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Lane {
+    /// Votes, leadership transfers and other small control messages.
     Control,
     Append,
     Heartbeat,
@@ -47,6 +48,7 @@ pub(super) enum Lane {
 
 pub(super) struct Connection {
     pub(super) http: SendRequest<Full<Bytes>>,
+    /// Holds the TLS credentials with which the connection was opened.
     connector: Arc<Connector>,
 }
 
@@ -298,6 +300,7 @@ impl Connections {
         attempt
     }
 
+    /// Adds the new connection to the pool, unless the member's address changed during the attempt.
     fn end_attempt(
         &self,
         to: u64,
@@ -317,6 +320,7 @@ impl Connections {
         Ok(())
     }
 
+    /// Opens a connection, and checks that the peer's certificate is that of member `to`.
     async fn dial(&self, to: u64, address: &str) -> Result<Connection, String> {
         with_connect_timeout(CONNECT_TIMEOUT, address, async {
             let connector = self.connectors().current.clone();
@@ -415,6 +419,7 @@ mod tests {
         assert_eq!(addresses.update_membership(&record(9, "new:1")), [2]);
         assert!(addresses.update_membership(&record(3, "old:1")).is_empty());
         assert_eq!(addresses.get(2).unwrap(), "new:1");
+        // An announced address applies until the membership changes that member's address.
         addresses.announced.insert(2, "newest:1".to_owned());
         assert!(addresses.update_membership(&record(9, "new:1")).is_empty());
         assert_eq!(addresses.get(2).unwrap(), "newest:1");

@@ -23,12 +23,14 @@ use crate::types::MembershipRecord;
 const RESPONSE_MAX: usize = 32 << 20;
 /// The timeout for a delayed or duplicated request under fault injection.
 const DUPLICATE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The timeout for connecting back to a candidate. It is shorter than the candidate's timeout for
-/// the vote.
+/// The timeout for `can_connect`, with which a voter checks that a candidate is reachable. It is
+/// shorter than the candidate's timeout for the vote.
 const CONNECT_BACK_TIMEOUT: Duration = Duration::from_millis(100);
 /// How long to keep waiting for a heartbeat's response after the caller has timed out.
 const LATE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// Sends requests to other members. Credential and address methods delegate to `Connections`, the
+/// connection pool, which keeps separate connections for each `Lane` (class of traffic).
 pub(crate) struct Dialer {
     connections: Arc<Connections>,
     faults: Option<Arc<dyn Faults>>,
@@ -114,6 +116,8 @@ impl Dialer {
         within: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let me = self.member();
+        // Records whether the request may have left this host, which decides how a timeout is
+        // reported.
         let sent = AtomicBool::new(false);
         let called = async {
             self.inject_fault(me, to, kind, &sent, Some((lane, &request)))
@@ -138,7 +142,8 @@ impl Dialer {
             .unwrap_or_else(|_| Err(timed_out()))
     }
 
-    /// Applies the test's fault for one message, if any. `copy` is the request to resend for a
+    /// Applies the test's fault for one message, if any. `resend` is the request to send again for
+    /// a
     /// duplicate or a reordering, and is `None` for a response.
     async fn inject_fault(
         &self,
@@ -219,6 +224,9 @@ async fn exchange_detached(
     exchanged.await.unwrap_or_else(ended)
 }
 
+/// Sends the request on a pooled connection and reads the response. Sets `sent` once the request
+/// may
+/// have reached the peer.
 async fn exchange(
     connections: &Arc<Connections>,
     to: u64,

@@ -19,6 +19,7 @@ pub enum MessageKind {
     Snapshot,
     TransferLeader,
     ReadIndex,
+    /// A progress report, with which peers detect a store that was restored from an old copy.
     Report,
     /// A request to one of the application's routes.
     Application,

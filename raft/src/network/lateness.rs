@@ -1,11 +1,14 @@
-//! Estimates how long a leader's request was delayed, without synchronized clocks.
+//! Estimates how long a Raft leader's request was delayed, without synchronized clocks.
 //!
-//! A member that was frozen reads the requests queued in its sockets when it resumes. Without this
-//! estimate it would treat those old entries as new and underestimate the outage. The store
-//! subtracts the delay from the append time that it records.
+//! The store records when each entry was appended, and a new leader uses those times to measure how
+//! long the cluster was down. A member that was frozen reads the requests queued in its sockets
+//! when
+//! it resumes, so it would record old entries as new and underestimate the outage. The store
+//! therefore
+//! subtracts this delay from the append time.
 //!
-//! The delay is the difference between the two hosts' boot clocks, minus the smallest difference
-//! seen recently.
+//! The delay is the difference between the two hosts' boot clocks (time since boot), minus the
+//! baseline, which is the smallest difference seen recently.
 
 use crate::store::ClockReading;
 
@@ -122,6 +125,7 @@ mod tests {
     #[test]
     fn clock_drift_does_not_accumulate() {
         let mut lateness = DelayEstimator::default();
+        // The clocks drift by 3 ms per window. The baseline is at most two windows old.
         let drifting = (0..10).map(|window| {
             let sent_ms = window * (WINDOW_MS + 1);
             estimate_delay(&mut lateness, sent_ms, 1 + window * 3)

@@ -27,6 +27,7 @@ pub(crate) struct LeaderContact {
 }
 
 struct ContactState {
+    /// The leader's vote, which identifies its member ID and term.
     leader: VoteRecord,
     last_message_at: Instant,
     /// The leader's process has exited: its port refuses connections.
@@ -164,8 +165,9 @@ mod tests {
         assert_eq!(
             receive_messages(&contact, &mut now, 1, 50, 100),
             LEASE,
-            "a quiet host"
+            "regular heartbeats must not extend the timeout"
         );
+        // One gap of 400 ms gives three times that, which is four leases.
         assert_eq!(receive_messages(&contact, &mut now, 1, 400, 1), LEASE * 4);
         assert_eq!(
             receive_messages(&contact, &mut now, 1, 59_000, 1),
@@ -176,7 +178,10 @@ mod tests {
             ELECTION_TIMEOUT_MAX
         );
         let later = receive_messages(&contact, &mut now, 1, 50, 2_500);
-        assert_eq!(later, LEASE, "two minutes later");
+        assert_eq!(
+            later, LEASE,
+            "long gaps must be forgotten after two minutes"
+        );
     }
 
     #[test]

@@ -11,6 +11,7 @@ use std::sync::{Mutex, PoisonError};
 #[derive(Debug, Default)]
 pub(super) struct MatchedIndexes(Mutex<BTreeMap<u64, Acknowledged>>);
 
+/// Ordered by term and then by index, so that a newer term replaces an older one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Acknowledged {
     term: u64,

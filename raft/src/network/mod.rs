@@ -11,6 +11,7 @@
 
 #[doc(hidden)]
 pub mod bodies;
+// Deterministic simulation replaces TLS with a plaintext channel.
 #[cfg_attr(feature = "replay", path = "plain.rs")]
 mod channel;
 mod client;
@@ -96,6 +97,9 @@ pub(crate) struct Transport {
 }
 
 impl Transport {
+    /// Builds the transport. `advertised` is the address that this member announces, and
+    /// `addresses`
+    /// override the peers' addresses in the membership.
     pub(crate) fn new(
         cluster: &str,
         member: u64,
@@ -148,7 +152,9 @@ impl Router {
 }
 
 impl Network {
-    /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. See
+    /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. Once
+    /// `lease` has
+    /// expired, such a leader alternates between pausing and sending, each for `phase`. See
     /// `quiet`.
     pub(crate) fn enable_quiet_periods(&self, raft: &Raft, lease: Duration, phase: Duration) {
         self.quiet.configure(raft.metrics(), lease, phase);
@@ -179,8 +185,9 @@ impl Network {
         self.dialer.update_membership(record);
     }
 
-    /// Records an announced address. `own` is true if member `id` announced it itself, and
-    /// false if another member relayed it.
+    /// Records an announced address. `first_hand` is true if member `id` announced it itself, and
+    /// false
+    /// if another member relayed it.
     pub(crate) fn record_address(&self, id: u64, address: &str, own: bool) {
         self.dialer.record_address(id, address, own);
     }
@@ -214,8 +221,11 @@ impl Network {
         response.await.ok()
     }
 
-    /// Sends this member's report number (see `store::reports`) and known address changes to `to`.
-    /// Returns `None` if the request fails or times out.
+    /// Sends this member's report number and the known address changes to `to`. The report number
+    /// is a
+    /// counter with which peers detect a restored store (see `store::reports`). Returns `None` if
+    /// the
+    /// request fails or times out.
     pub(crate) async fn report(
         &self,
         to: u64,

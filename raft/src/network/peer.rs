@@ -1,5 +1,5 @@
-//! Clients for the application's own routes on the peer listener: one for members, and one for a
-//! host that is joining.
+//! HTTP clients for the non-Raft routes that the application serves on each member's peer listener:
+//! `PeerClient` for members, and `request_join` for a host that is not a member yet.
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,9 +28,9 @@ pub struct PeerClient {
 }
 
 impl PeerClient {
-    /// Sends a request to member `to` and reads the whole response within `deadline`. The URI must
-    /// be a path with an optional query. A non-2xx status is returned as a response, not as an
-    /// error.
+    /// Sends a request to member `to` and reads the whole response within `time_limit`. The URI
+    /// must be a
+    /// path with an optional query. A non-2xx status is returned as a response, not as an error.
     pub async fn request(
         &self,
         to: u64,

@@ -26,6 +26,7 @@ type Request = AppendEntriesRequest<Types>;
 pub(super) fn skip_commit_only_requests(
     requests: impl Stream<Item = Request> + Unpin,
 ) -> impl Stream<Item = Request> {
+    // `streak` counts requests with entries that arrived in quick succession.
     let initial = (requests.fuse(), 0_u32, Instant::now());
     stream::unfold(initial, |(mut requests, mut streak, mut last)| async move {
         let mut request = requests.next().await?;
@@ -61,6 +62,7 @@ mod tests {
             leader_commit: Some(id(committed)),
             entries,
         };
+        // Each of the 100 writes produces a request with the entry and a commit-only request.
         let writes = (1..=100).flat_map(|index| {
             let entry = Entry {
                 log_id: id(index),
@@ -72,6 +74,7 @@ mod tests {
             stream::iter(writes).chain(stream::pending()),
         ));
         let (mut requests, mut entries) = (0, 0);
+        // Read until the final commit arrives. Without skipping, 199 requests would precede it.
         while let Some(request) = sent
             .next()
             .await

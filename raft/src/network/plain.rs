@@ -1,6 +1,8 @@
-//! The plaintext replacement for `channel.rs` under the `replay` feature. TLS keys and record
-//! lengths are random, which would make a simulation irreproducible. Each side sends its identity
-//! instead, and the other side accepts it without verification.
+//! Plaintext connections between members, for deterministic simulation. Under the `replay` feature,
+//! this file replaces `channel.rs` and mirrors its interface.
+//!
+//! TLS keys and record lengths are random, which would make a simulation irreproducible. Each side
+//! sends its identity instead, and the other side accepts it without verification.
 
 use std::future::pending;
 use std::io;
@@ -23,7 +25,9 @@ pub(super) struct Connector(Option<CertIdentity>);
 #[derive(Clone)]
 pub(crate) struct Acceptor(CertIdentity);
 
-/// Never completes, because a plaintext peer has no certificate that could become untrusted.
+/// Stands in for the watch on a client's certificate. `revoked` never completes, because a
+/// plaintext
+/// peer has no certificate that could become untrusted.
 pub(super) struct TrustWatch;
 
 impl Connector {
@@ -52,6 +56,8 @@ impl Acceptor {
 
     pub(super) fn renew(&self, _tls: &TlsConfigs) {}
 
+    /// Exchanges identities with the client. Its identity is `None` if it belongs to another
+    /// cluster.
     pub(super) async fn accept(
         &self,
         mut stream: TcpStream,

@@ -1,8 +1,10 @@
-//! Pauses log replication while the leader has no quorum.
+//! Pauses log replication while the Raft leader has no quorum.
 //!
-//! With `quorum_loss_probe_interval`, such a leader alternates between quiet and sending periods, so that followers
-//! that still receive its messages can elect a new leader. openraft applies the quiet periods only to heartbeats. A
-//! replication request also renews a follower's lease, so this module applies the same periods to replication.
+//! With openraft's `quorum_loss_probe_interval` setting, such a leader alternates between quiet
+//! periods, in which it sends nothing, and sending periods. Followers that it can still reach then
+//! time out and can elect a new leader. openraft applies the quiet periods only to heartbeats. A
+//! replication request also resets a follower's timeout, so this module applies the same periods to
+//! replication.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;

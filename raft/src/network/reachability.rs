@@ -76,9 +76,11 @@ mod tests {
     fn outage_and_recovery_are_each_logged_once() {
         let contacts = Reachability::default();
         let change = |failed: bool| contacts.update(2, failed.then(|| "refused".to_owned()));
+        // Short outages are not reported.
         assert_eq!([true, false].map(change), [None, None]);
         assert_eq!(change(true), None);
         assert_eq!(contacts.reason(), None);
+        // Backdate the outage, so that the next failure crosses the threshold.
         contacts.0.lock().unwrap().get_mut(&2).unwrap().since -= UNREACHABLE_AFTER;
         assert_eq!(change(true), Some(Change::Unreachable));
         assert_eq!(contacts.reason().as_deref(), Some("refused"));

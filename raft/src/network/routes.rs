@@ -1,12 +1,13 @@
 //! Handlers for the Raft requests under `/raft/`. They decode each request and pass it to the Raft
-//! core or the store.
+//! core (openraft's main task) or the store.
 //!
 //! A member may act only on its own behalf: the vote in a request must name the authenticated
 //! sender.
 //!
 //! Requests also carry a *report number*, a counter that each member increments as it writes and
-//! that its peers store. A peer with a higher number than this member's store shows that the store
-//! was restored from an old copy (see `store::reports`).
+//! that its peers store. If a peer has a higher number for this member than the local store does,
+//! the
+//! store was restored from an old copy (see `store::reports`).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -47,6 +48,7 @@ pub(crate) struct Routes {
     snapshot_receiver: SnapshotReceiver,
     disk: Arc<Disk>,
     delay_estimator: Mutex<DelayEstimator>,
+    /// Whether this member may vote and acknowledge entries.
     participation: Arc<watch::Sender<Participation>>,
 }
 
@@ -116,8 +118,9 @@ impl Routes {
             wire::REPORT => self.report(sender, &body).await,
             path => match known_report {
                 Some(known_report) => self.dispatch_rpc(path, known_report, sender, &body).await,
-                // Only builds of stored format 1 omit the header. They compute a different state
-                // from the same entries, so such a member must not lead this one.
+                // Only old releases (on-disk format 1) omit the header. They compute a different
+                // state from the same
+                // entries, so such a member must not lead this one.
                 None => Err(ErrorResponse(
                     StatusCode::UPGRADE_REQUIRED,
                     format!(
@@ -157,11 +160,12 @@ impl Routes {
         }
     }
 
-    /// Rejects Raft RPCs until the startup check has passed, and whenever a peer has a higher
-    /// report number than this store.
+    /// Rejects Raft RPCs until the peers have confirmed at startup that this store is up to date,
+    /// and
+    /// whenever a peer has a higher report number than this store.
     ///
-    /// A member that was restored from an old copy, or whose disk lost writes, could otherwise go
-    /// back on votes and entries that it acknowledged. See `store::reports`.
+    /// A member that was restored from an old copy, or whose disk lost writes, could otherwise
+    /// contradict votes and entries that it acknowledged. See `store::reports`.
     fn check_participation(&self, known_report: u64) -> Result<(), ErrorResponse> {
         if self
             .disk
@@ -177,6 +181,9 @@ impl Routes {
         }
     }
 
+    /// Stores the sender's report number and announced addresses, and responds with the number that
+    /// was
+    /// stored before.
     async fn report(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let wire::ReportRequest { number, addresses } = decode_request(body)?;
         for (id, address) in &addresses {

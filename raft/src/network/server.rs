@@ -1,5 +1,7 @@
-//! The peer listener. It accepts TLS connections, authorizes each request by the sender's identity,
-//! and dispatches it to the Raft handlers in `routes` or to the application's handler.
+//! The listener for connections from other Raft members. It accepts TLS connections, authorizes
+//! each
+//! request by the sender's identity, and dispatches it to the Raft handlers in `routes` or to the
+//! application's handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,6 +87,9 @@ async fn serve_connection(
     permit: OwnedSemaphorePermit,
 ) {
     let accepted = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream, &router.cluster)).await;
+    // Close the connection if the handshake timed out or failed, or if the certificate does not
+    // name a
+    // member of this cluster.
     let Ok(Ok((stream, Some((identity, key)), trust))) = accepted else {
         return;
     };
@@ -109,6 +114,7 @@ async fn serve_connection(
         }
     };
     drop(permit);
+    // If the member is the leader, a closed connection may mean that its process has exited.
     if let PeerIdentity::Member(member) = identity {
         router.routes.connection_closed(member);
     }

@@ -46,6 +46,7 @@ pub(super) fn member_configs(
     let roots = Arc::new(build_root_store(authorities)?);
     let provider = Arc::new(aws_lc_rs::default_provider());
 
+    // The server side, which verifies clients against the trusted CAs.
     let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
     let clients = if anonymous_join {
         clients.allow_unauthenticated()
@@ -60,6 +61,7 @@ pub(super) fn member_configs(
         .with_single_cert(chain.clone(), key()?)
         .map_err(invalid_certificates)?;
 
+    // The client side. rustls calls any custom verifier `dangerous`.
     let servers = Arc::new(MemberCertVerifier {
         trust: TrustAnchor::Roots(roots),
         provider: provider.clone(),

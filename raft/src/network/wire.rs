@@ -43,8 +43,9 @@ pub(super) struct WireVoteRequest {
     pub(super) vote: VoteRecord,
     #[serde(rename = "last")]
     last_log_id: Option<LogIdRecord>,
-    /// The leader authorized this election, so a voter ignores its leader lease. Released daemons cannot decode a vote
-    /// request without this field.
+    /// The leader authorized this election, so a voter ignores its leader lease. Earlier releases
+    /// cannot
+    /// decode a vote request without this field.
     leadership_transfer: bool,
 }
 
@@ -69,13 +70,14 @@ pub(super) struct AppendRequest {
     entries: Vec<EntryRecord>,
     #[serde(rename = "committed")]
     leader_commit: Option<LogIdRecord>,
-    /// The leader's clock when it sent the request. See `lateness`.
+    /// The leader's clock when it sent the request, from which the follower estimates the delay.
     pub(super) sent: SendTime,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum AppendResponse {
     Success,
+    /// Only the entries up to this log ID were accepted.
     Partial(Option<LogIdRecord>),
     Conflict,
     #[serde(rename = "Higher")]
@@ -90,6 +92,7 @@ pub(super) struct TransferRequest {
     last_log_id: Option<LogIdRecord>,
 }
 
+/// The response to a leadership transfer. The failures mirror openraft's `TransferLeaderError`.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum TransferResponse {
     Permitted,
@@ -109,6 +112,7 @@ pub(super) struct ChunkResponse {
     pub(super) bytes: u64,
 }
 
+/// Asks the receiver to install the snapshot whose chunks it has received.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct InstallRequest {
     #[serde(rename = "ballot")]
@@ -365,6 +369,7 @@ mod tests {
 
     #[test]
     fn vote_request_carries_the_released_transfer_flag() {
+        /// The field that earlier releases require in a vote request.
         #[derive(Deserialize)]
         struct Released {
             leadership_transfer: bool,

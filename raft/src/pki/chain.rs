@@ -19,6 +19,8 @@ impl Credentials {
     /// Returns the fingerprint of the trusted CA that signed this member's certificate, if there is
     /// one.
     pub fn issuer(&self) -> Option<[u8; 32]> {
+        // Verify as of the certificate's last valid moment, so that the current time does not
+        // matter.
         let until = expiry(&self.certificate_pem)?;
         let authorities = pem_blocks(&self.authority_pem);
         let signed = |authority: &&String| is_signed_by(&self.certificate_pem, authority, until);

@@ -35,6 +35,7 @@ pub(super) fn write_durably(path: &Path, bytes: &[u8]) -> Result<(), Error> {
             .mode(0o600)
             .open(&temp_path)?;
         file.write_all(bytes)?;
+        // A fail point lets tests crash the process at this step.
         fail_point("pki.written");
         sync_file(&file)?;
         fail_point("pki.synced");

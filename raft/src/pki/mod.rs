@@ -81,6 +81,7 @@ impl Authority {
             DnType::CommonName,
             format!("aegis-updates cluster {cluster}"),
         );
+        // A path length of 0: the CA may sign member certificates, but no intermediate CAs.
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         params.not_before = (now - CLOCK_SKEW_ALLOWANCE).into();
@@ -121,6 +122,7 @@ impl Authority {
             certificate_pem: certificate_pem.clone(),
             key_pem: key.serialize_pem(),
         };
+        // Issue a test certificate, with an arbitrary cluster name and member ID.
         let request = Request::create()?;
         let test_certificate = imported.issue(&request.csr_pem, "given", 1, &[], now)?;
         if !is_signed_by(&test_certificate, certificate_pem, now)
@@ -176,6 +178,7 @@ impl Authority {
     /// Loads the CAs whose keys this host holds. A voter has one, or two during a CA rotation.
     pub fn load(dir: &Path) -> Result<Vec<Self>, Error> {
         let text = files::read(&dir.join(AUTHORITY_KEYS))?.unwrap_or_default();
+        // The file alternates between certificates and their keys.
         let pairs = chain::pem_blocks(&text);
         let pairs = pairs.chunks_exact(2).filter_map(|pair| match pair {
             [certificate_pem, key_pem] => Some(Self {
@@ -187,7 +190,8 @@ impl Authority {
         Ok(pairs.collect())
     }
 
-    /// Durably replaces the stored CAs with `held`. They are written to one file with mode 0600.
+    /// Durably replaces the stored CAs with `authorities`. They are written to one file with mode
+    /// 0600.
     pub fn save(authorities: &[Self], dir: &Path) -> Result<(), Error> {
         let to_pem =
             |authorities: &Self| format!("{}{}", authorities.certificate_pem, authorities.key_pem);

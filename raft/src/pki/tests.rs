@@ -1,5 +1,6 @@
-//! Tests for issuing, saving and loading certificates. `raft/tests/group/network.rs` tests their
-//! use in TLS.
+//! Unit tests for issuing, importing, saving and loading certificates. "paper" is an arbitrary
+//! cluster
+//! name. `raft/tests/group/network.rs` tests the certificates' use in TLS.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -132,6 +133,7 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
     let ca = &authority.certificate_pem;
     assert_eq!(validity(&pem).unwrap(), validity(ca).unwrap());
     assert!(is_signed_by(&pem, ca, fixed_time()));
+    // The CA is backdated by only one hour.
     let before = fixed_time() - Duration::from_secs(7_200);
     assert_eq!(
         (is_valid_at(ca, before), is_valid_at(ca, later)),
@@ -139,7 +141,9 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
     );
 }
 
-/// With such a CA, every member would reject the certificates of all the others.
+/// Covers an expired CA, a mismatched key and two certificates in one file. With an unusable CA,
+/// every
+/// member would reject the certificates of all the others.
 #[test]
 fn import_rejects_an_unusable_ca() {
     let [ca, other] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());

@@ -21,16 +21,18 @@ use crate::control::service::Service;
 pub const BODY_MAX: usize = 1 << 20;
 /// The timeout for reading a JSON request body, so that a slow client cannot tie up a connection.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The maximum number of open event streams. Each holds a connection and reads the journal on every
-/// state change.
+/// The maximum number of open event streams. Each holds a connection and reads the audit journal on
+/// every state change.
 pub const WATCHERS_MAX: usize = 256;
-/// The longest `?wait`. It is this long because a single deadline of a plan can be half an hour.
+/// The maximum for the `?wait` query parameter, with which a request blocks until its operation
+/// ends. It is this long because one step of a rolling update can take half an hour.
 pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
 
 /// The state shared by all requests to one daemon.
 pub struct ApiState {
     /// The interface for reading the cluster state and submitting commands.
     pub core: Arc<dyn Service>,
+    /// This daemon's part of the key-value cache that clients use.
     pub cache: Cache,
     /// One permit per open event stream.
     pub watchers: Arc<Semaphore>,

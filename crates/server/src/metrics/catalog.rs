@@ -1,13 +1,16 @@
 //! The name, labels and description of every metric. `docs/reference/metrics.md` is generated from
-//! it.
+//! this file.
 //!
-//! In the released names, `gate` is a safety check, `needs_person` means that an operator must act,
-//! and `in_balancer` means in rotation.
+//! A plan is one rolling operation on the databases, such as an update. In the metric names, `gate`
+//! is a safety check, `needs_person` means that an operator must act, and `in_balancer` means that
+//! the load balancer may send traffic to the node.
 
 /// A metric family. Its name is a released interface.
 #[derive(Debug)]
 pub struct Metric {
-    /// Without the common prefix. A name that ends in `_total` is a counter, and any other a gauge.
+    /// The name without the `aegis_updates_` prefix. A name that ends in `_total` is a counter, and
+    /// any
+    /// other is a gauge.
     pub name: &'static str,
     pub labels: &'static [&'static str],
     pub help: &'static str,

@@ -1,8 +1,8 @@
-//! Renders the metrics in the OpenMetrics text format.
+//! Renders the daemon's Prometheus metrics in the OpenMetrics text format.
 //!
-//! Each scrape computes them from the current state. A daemon reports only its own database, and
-//! only the leader reports waits, which are the conditions that plans are waiting for. A wait whose
-//! code starts with `gate_` is a safety check that blocks a plan.
+//! Each scrape computes them from the current state. A daemon reports only its own database. Only
+//! the leader reports waits, which are the conditions that keep a plan (a rolling update or similar
+//! operation) from proceeding.
 //!
 //! Step and wait durations come from `run_ms`, the replicated clock that advances only while the
 //! cluster has a quorum.
@@ -43,12 +43,14 @@ pub struct ScrapeInput {
     pub host: HostView,
     /// What the cluster is waiting for. Used only on the leader.
     pub waits: Vec<Wait>,
+    /// The current time in Unix milliseconds.
     pub wall_ms: u64,
     /// When the API certificate expires, in Unix milliseconds.
     pub certificate_expiry_ms: Option<u64>,
     pub cache_hit_ratio: f64,
 }
 
+/// Collects the metrics of one scrape.
 struct Scrape(Registry);
 
 impl Scrape {
@@ -130,6 +132,7 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
     scrape.counters(&catalog::ARTIFACT_BYTES, received);
 }
 
+/// Adds the metrics of the local database, from its latest health sample.
 fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sample) {
     let drifted = state
         .nodes
@@ -155,6 +158,7 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
     }
 }
 
+/// Adds the time that `node` has spent in its current update or rollback step, if it is in one.
 fn add_step(scrape: &mut Scrape, state: &State, node: &NodeName) {
     let progress = state
         .active_plan_of(node)
@@ -190,6 +194,7 @@ fn add_plans(scrape: &mut Scrape, state: &State) {
 }
 
 fn add_waits(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
+    // A code of the form `gate_NAME` means that the safety check NAME blocks the plan.
     let blocked = input.waits.iter().filter_map(|wait| {
         let gate = wait.code.strip_prefix("gate_")?.to_owned();
         Some(([gate], wait_seconds(state, wait)))

@@ -1,5 +1,6 @@
-//! The checkpoint: a Raft log entry that makes all members identical after a migration from stored
-//! format 1.
+//! Proposes and applies the checkpoint, a Raft log entry that makes all members identical after
+//! their
+//! data is migrated from the old on-disk format (format 1).
 //!
 //! Daemons stop at different log indexes. One member may have applied an entry with the old build
 //! that another applies with this one, and the two builds record different audit events and fields
@@ -37,6 +38,7 @@ const JOURNAL_OVERLAP: u64 = 1_000;
 struct Checkpoint {
     /// The index of the last entry that `state` includes.
     index: u64,
+    /// Every row of the leader's state, as key and value.
     state: Vec<(Base64, Base64)>,
     /// The index of the first entry whose records `journal` replaces.
     journal_from: u64,
@@ -54,13 +56,16 @@ pub async fn propose(
     state: &State,
     timeout: Duration,
 ) -> Result<(), String> {
+    // `head` is the cluster metadata. `migrated_at` is the log index at which this member migrated.
     let migrated_at = state.head.migrated_at.unwrap_or_default();
     let journal_from = migrated_at.saturating_sub(JOURNAL_OVERLAP);
     let (from, to) = (Record::key(journal_from, 0), Record::key(u64::MAX, 0));
     // Read the whole range in ascending order.
     let journal = member.journal(&from, &to, usize::MAX, false);
     let journal = journal.map_err(|error| error.to_string())?;
-    // The state is published before its journal rows are written.
+    // The in-memory state is updated before its journal rows reach the store. Fail if the newest
+    // rows
+    // are still missing.
     let last = Record::key(state.head.journal.last_index, 0);
     let is_written = journal.last().is_some_and(|(key, _)| *key >= last);
     if state.head.journal.last_index > migrated_at && !is_written {
@@ -77,6 +82,7 @@ pub async fn propose(
         journal_from,
         journal: encode(journal),
     };
+    // `opening` marks the first application entry of the leader's term.
     let payload = Payload::opening([vec![CHECKPOINT_TAG], table::encode(&checkpoint)?].concat());
     let proposed: Result<_, WriteError> = member.propose_in_term(term, payload, timeout).await;
     proposed.map(drop).map_err(|error| error.to_string())
@@ -87,7 +93,9 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
     let checkpoint: Checkpoint = table::decode("checkpoint", payload.get(1..).unwrap_or_default())?;
     if checkpoint.index.checked_add(1) != Some(position.index) {
         // Other entries were committed after the checkpoint was taken, and adopting it would undo
-        // them. Ignore it, and the leader proposes another.
+        // them. Treat it as an empty entry, which only advances the term and the applied index. The
+        // leader
+        // then proposes another checkpoint.
         apply_first_of_term(state, position);
         return Ok(Applied::default());
     }
@@ -106,10 +114,12 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
         .map(|key| row(Column::Application, key, None))
         .collect();
 
+    // Adopt the leader's state and mark the migration as complete.
     *state = persistence::restore(checkpoint.state.iter().map(decode))?;
     state.head.migrated_at = None;
     apply_first_of_term(state, position);
 
+    // Write the adopted state and the leader's journal rows.
     let adopted = persistence::all_rows(state)?.into_iter();
     rows.extend(adopted.map(|(key, value)| row(Column::Application, key, Some(value))));
     let journal = checkpoint.journal.iter().map(decode);

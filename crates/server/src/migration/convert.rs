@@ -1,12 +1,10 @@
-//! Converts documents in stored format 1 to the current types: state rows, log entries, journal
-//! facts (audit events) and the ledger (the host agent's record of its progress).
+//! Converts data in the old on-disk format (format 1) to the current types: state rows, log
+//! entries,
+//! journal facts (audit events) and the ledger (the host agent's record of its progress).
 //!
 //! Each document is read as a JSON value, edited where the names differ, and then parsed as the
 //! current type. A field that is new in format 2 gets its serde default. The strings in this file
 //! are stored names, which can differ from the Rust names.
-//!
-//! An intent is the leader's instruction to a host, a permit is its short lease to drain or
-//! restart, and an observation is a host's report.
 
 use aegis_updates_core::base::msgpack;
 use aegis_updates_core::base::version::Cluster;
@@ -46,16 +44,17 @@ const ANSWERS: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Reverted")
 
 /// Converts the state rows, or returns `None` if they are already converted.
 ///
-/// The result is at cluster version 2. No older build can read the checkpoint or the format 1
-/// journal, so there is no release to return to and nothing left to finalize.
+/// The result is at cluster version 2 immediately, without the usual separate step that raises the
+/// version. That step exists to allow a downgrade, but no older build can read the migrated data.
 pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     let mut state = State::default();
     for (key, bytes) in rows {
         let key = String::from_utf8_lossy(&key);
         let row: Value = decode(&key, &bytes)?;
         add_row(&mut state, &key, row).map_err(|error| format!("row {key}: {error}"))?;
-        // The `head` row holds the version, and in format 1 it sorts first. A converted store is
-        // therefore detected before any other row is parsed.
+        // The `head` row (cluster metadata) holds the version, and in format 1 it sorts first. A
+        // converted
+        // store is therefore detected before any other row is parsed.
         if state.head.version > Cluster::FIRST {
             return Ok(None);
         }
@@ -65,6 +64,7 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     persistence::all_rows(&state).map(Some)
 }
 
+/// Converts one row and adds it to `state`. The first segment of `key` names its table.
 fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
     match key.split('/').next().unwrap_or_default() {
         "head" => state.head = parse(row)?,
@@ -87,7 +87,9 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
         }
         "request" => {
             let (actor, request): (Value, Value) = parse(row)?;
-            // Format 1 also stored refusals. They changed nothing, so a retry may run again.
+            // These rows hold the replies for idempotency keys. Format 1 also stored rejections.
+            // Those are
+            // dropped, because a rejected request changed nothing and is safe to run again.
             if let Some(reply) = request.pointer("/result/Ok") {
                 state.requests.insert(parse(json!({
                     "actor": actor,
@@ -121,10 +123,12 @@ pub fn parse_submission(body: &[u8]) -> Option<Submission> {
 pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
     let mut fact = stored.clone();
     edit(&mut fact, "/fact", |name| rename_variant(name, FACTS));
+    // A fact that records a permit has the permit's fields at its top level.
     permit(&mut fact);
     serde_json::from_value(fact)
 }
 
+/// Converts a format 1 ledger.
 pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
     edit(&mut ledger, "/work", |work| {
         edit(work, "/intent", intent);
@@ -133,7 +137,9 @@ pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
         edit(work, "/phase/Answered/answer", answer);
     });
     edit_each(&mut ledger, "/outbox", observation);
-    // A restarted daemon never resumes the effect in flight. It reads only which effect that was.
+    // `flight` is the host operation that was running when the daemon stopped. A restarted daemon
+    // reads
+    // only its kind and never resumes it, so the new fields get placeholder values.
     edit(&mut ledger, "/flight/act", |effect| {
         edit(effect, "/Stage", |stage| {
             set(stage, "back_up_data", json!(false))
@@ -145,13 +151,16 @@ pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
             set(start, "with", json!({ "before": { "plan": null } }))
         });
     });
-    // The steps of an isolated restore are in a different order now, so the host starts it again.
+    // `alone` is the recovery that a host performs without a quorum. Its restore steps have a
+    // different
+    // order in format 2, so clear it and let the host start over.
     if ledger.pointer("/alone/Restoring").is_some() {
         set(&mut ledger, "alone", Value::Null);
     }
     parse(ledger)
 }
 
+/// Converts an intent, the leader's instruction to a host.
 fn intent(intent: &mut Value) {
     rename_field(intent, "taken", "granted");
     edit(intent, "/goal", |goal| {
@@ -167,6 +176,7 @@ fn deadlines(deadlines: &mut Value) {
     });
 }
 
+/// Converts a permit, the short lease that allows a host to drain or restart its database.
 fn permit(permit: &mut Value) {
     rename_field(permit, "which", "kind");
     edit(permit, "/kind", |kind| {
@@ -174,6 +184,7 @@ fn permit(permit: &mut Value) {
     });
 }
 
+/// Converts an observation, a host's report to the leader.
 fn observation(observation: &mut Value) {
     edit(observation, "/report/Answered/answer", answer);
     edit(observation, "/report/Noticed", |notice| {
@@ -181,6 +192,7 @@ fn observation(observation: &mut Value) {
     });
 }
 
+/// Converts the final result that a host reports for an intent.
 fn answer(answer: &mut Value) {
     rename_variant(answer, ANSWERS);
 }

@@ -1,19 +1,20 @@
-//! Migration from stored format 1.
+//! Migrates a daemon's data directory from the old on-disk format (format 1) to the current one.
 //!
 //! The operator stops every daemon, installs this build and starts them again. The databases keep
 //! running. Each daemon migrates its own data directory before it opens anything else:
 //!
-//! 1. It converts the state rows and purges the applied log, in one atomic write.
+//! 1. It converts the state rows and purges the applied Raft log, in one atomic write.
 //! 2. It converts the ledger (the host agent's record of its progress) and the CA key file.
-//! 3. It stops the old supervisor and records the database's process for the new one.
-//! 4. It removes `resident/`, the directory that only format 1 has.
+//! 3. It stops the old supervisor (the process that runs the database) and records the database's
+//!    process for the new one.
+//! 4. It removes `resident/`, the old supervisor's directory, which only format 1 has.
 //!
 //! Every step can be repeated, and `resident/` is removed last, so a daemon that is killed at any
 //! point resumes at its next start. The first leader then commits a checkpoint, which makes the
 //! state identical on all members (see `checkpoint`).
 //!
-//! Two kinds of data are never rewritten and are converted when they are read: journal records,
-//! whose hashes cover their stored form, and log entries that were not yet applied.
+//! Two kinds of data are never rewritten and are converted when they are read: audit journal
+//! records, whose hashes cover their stored form, and log entries that were not yet applied.
 
 pub mod checkpoint;
 mod convert;
@@ -42,6 +43,7 @@ pub struct HostPaths<'a> {
     pub ledger: &'a Path,
     pub tls: &'a Path,
     pub supervisor: &'a Path,
+    /// The lock file that a running daemon holds.
     pub executor_lock: &'a Path,
 }
 

@@ -1,4 +1,6 @@
-//! Hands a running database from the supervisor of stored format 1 to the current one.
+//! Hands a running database from the old supervisor to the current one, during the migration from
+//! the
+//! old on-disk format (format 1).
 //!
 //! The supervisor is the process that starts the database and restarts it after a crash. Format 1
 //! calls it the `resident`.
@@ -16,7 +18,9 @@ use rustix::process::Signal;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// How long to wait for a database that is already stopping. This was the default stop timeout.
+/// How long to wait for a database that is already stopping. It is the old supervisor's default
+/// stop
+/// timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -28,6 +32,7 @@ struct Response {
 #[derive(Deserialize)]
 struct Status {
     resident_pid: u32,
+    /// True while the supervisor is stopping the database.
     stopping: bool,
 }
 
@@ -37,6 +42,7 @@ struct ProcessRecord {
     /// The database's process, if one was running.
     #[serde(rename = "life")]
     process: Option<ProcessIdentity>,
+    /// The Unix session IDs of the processes that the supervisor started.
     sessions: Vec<u32>,
     /// Identifies the boot during which the record was written.
     boot: String,
@@ -50,6 +56,7 @@ pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
         fs::rename(&log, new.join("resident.log")).map_err(io_context("move", &log))?;
     }
     let path = new.join("database.json");
+    // An earlier, interrupted migration has already converted the state.
     if path.exists() {
         return Ok(());
     }
@@ -57,6 +64,7 @@ pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
         return Ok(());
     };
     let desired = json_file::read::<Value>(&old.join("desired.json"))?;
+    // A request to keep the database stopped counts only if it is from the same boot as the record.
     let is_stopped =
         desired.is_some_and(|file| file["boot"] == record.boot && file["desired"] == "down");
     let state = json!({

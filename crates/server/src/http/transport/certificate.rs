@@ -54,6 +54,7 @@ impl Certificate {
         self.current.read().ok()?.expires
     }
 
+    /// Returns a TLS acceptor that uses the most recently loaded certificate for each handshake.
     pub fn acceptor(self: &Arc<Self>) -> Result<TlsAcceptor, String> {
         let mut config =
             ServerConfig::builder_with_provider(Arc::new(aws_lc_rs::default_provider()))
@@ -129,10 +130,12 @@ mod tests {
         let now = || served.current.read().unwrap().chain.clone();
         let before = now();
         assert_eq!(served.refresh(), Ok(false));
+        // Only the certificate is replaced, so it does not match the key.
         std::fs::rename(at("new.pem"), at("pem")).unwrap();
         let file_error = served.refresh().unwrap_err();
         assert!(file_error.contains("key"), "{file_error}");
         assert_eq!(now(), before);
+        // Once the key is replaced too, the new pair is loaded.
         std::fs::rename(at("new.key"), at("key")).unwrap();
         assert_eq!(served.refresh(), Ok(true));
         assert_ne!(now(), before);

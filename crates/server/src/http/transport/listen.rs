@@ -67,7 +67,9 @@ pub async fn serve_tcp(
     server.shutdown().await;
 }
 
-/// Like `serve_tcp`, for the control socket. Any process that can open the socket acts as the host.
+/// Like `serve_tcp`, for the local control socket. Requests on it need no token: any process that
+/// can
+/// open the socket is authenticated as this host.
 pub async fn serve_unix(listener: UnixListener, router: Router, stop: CancellationToken) {
     let anonymous = ListenerKind::ControlSocket { login_name: None };
     let server = Server::new(router, anonymous, stop);
@@ -86,6 +88,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: Cancellati
     server.shutdown().await;
 }
 
+/// The state that all connections of one listener share.
 #[derive(Clone)]
 struct Server {
     router: Router,
@@ -129,6 +132,7 @@ impl Server {
         }
     }
 
+    /// Serves one connection. Each request is tagged with the listener kind, for authentication.
     async fn serve(&self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
         let (router, listener_kind) = (self.router.clone(), self.listener_kind.clone());
         let service = service_fn(move |request: hyper::Request<Incoming>| {
