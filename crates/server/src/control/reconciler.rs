@@ -1,5 +1,7 @@
-//! The leader's control loop: read the state and the health samples, call `decide`, and propose the
-//! result.
+//! The leader's control loop, which drives rolling updates (plans) forward.
+//!
+//! Each iteration passes the cluster state and the hosts' health samples to the pure function
+//! `decide`. That returns a command to propose, a member to transfer leadership to, or nothing.
 //!
 //! Applied entries, new samples and a timer wake the loop. It is level-triggered: a wakeup carries
 //! no data, and nothing is kept between iterations. A second task probes the databases of
@@ -62,6 +64,7 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
             () = evidence.wait_for_sample() => {}
             () = sleep(poll_interval) => {}
         }
+        // Keep deciding until an iteration commits nothing.
         let last_duration = loop {
             let started = Instant::now();
             let more = tokio::select! {
@@ -85,6 +88,7 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
 /// Makes one decision. Returns `true` if it was committed, because the new state may need another
 /// immediately.
 async fn reconcile_once(replica: &Replica, evidence: &SampleStore) -> bool {
+    // A new leader must commit its `OpenTerm` entry before it makes decisions.
     if replica.member().progress().role != Role::Leader || !term::open(replica).await {
         return false;
     }
@@ -133,6 +137,8 @@ fn name_of(command: &Command) -> String {
     name.unwrap_or_default().to_owned()
 }
 
+/// Transfers leadership to `target`. A failure is committed, so that later decisions can take it
+/// into account.
 async fn transfer_leadership(replica: &Replica, term: u64, target: MemberId) {
     match replica
         .member()

@@ -1,9 +1,10 @@
 //! `Replica` wraps the local Raft member with typed operations: proposing commands through the
-//! leader, reading the cluster state, and reading the journal.
+//! leader, reading the cluster state, and reading the audit journal.
 //!
-//! On the leader, it also stamps each entry with the two replicated clocks. Run time (`run_ms`)
-//! advances only while the cluster has a quorum, and drives deadlines. Wall time is the time that a
-//! majority's clocks have reached.
+//! A leader accepts writes only after it has opened its term by committing an `OpenTerm` entry. It
+//! stamps each entry with the two replicated clocks. Run time (`run_ms`) advances only while the
+//! cluster has a quorum, and drives deadlines. Wall time is the time that a majority's clocks have
+//! reached.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -68,7 +69,9 @@ pub struct Replica(Arc<Inner>);
 
 struct Inner {
     member: Member,
+    /// The latest applied cluster state, shared with readers.
     published: Arc<PublishedState>,
+    /// The health and clock samples that hosts send while this member is the leader.
     evidence: Arc<SampleStore>,
     clock: Arc<dyn HostClock>,
     timeouts: Timeouts,
@@ -157,6 +160,7 @@ impl Replica {
         self.submit_with_deadline(call, deadline).await
     }
 
+    /// Like `submit`, with an explicit deadline.
     pub async fn submit_with_deadline(
         &self,
         call: WriteRequest,
@@ -177,6 +181,7 @@ impl Replica {
                 Some(leader) => self.forward(MemberId(leader), &call, deadline).await,
                 None => Err(Unavailable::NoLeader.into()),
             };
+            // Any other result is final, including an unknown outcome.
             let unavailable = match attempt {
                 Err(WriteError::NotWritten(unavailable)) => unavailable,
                 // The new leader has not applied `OpenTerm` yet. Retrying is safe, because this
@@ -353,6 +358,7 @@ impl Replica {
         wall_ms
     }
 
+    /// Sends a write to the leader and waits for its result.
     async fn forward(
         &self,
         leader: MemberId,
@@ -415,6 +421,7 @@ impl Replica {
         after: Option<JournalCursor>,
         limit: usize,
     ) -> io::Result<Vec<Record>> {
+        // Convert the cursor to the half-open key range `from..to`. The empty key sorts first.
         let (first, end) = (Vec::new(), Record::key(u64::MAX, u32::MAX));
         let (from, to) = match (order, after) {
             (_, None) => (first, end),
@@ -424,6 +431,9 @@ impl Replica {
         };
         let backwards = order == Order::Newest;
         let rows = self.0.member.journal(&from, &to, limit, backwards)?;
+        // A record's event (its "fact") may be in an older stored format, so fall back to the
+        // migration's
+        // parser.
         let read = rows.into_iter().map(|(_, row)| {
             let stored: Record<Value> = serde_json::from_slice(&row)?;
             stored

@@ -88,8 +88,11 @@ pub trait StateService {
     /// Returns a watcher that wakes when this member applies log entries.
     fn watch_applied(&self) -> Watcher;
 
-    /// Returns the latest state snapshot whose write fence this member applied, with the state as
-    /// of that entry.
+    /// Returns the most recent state snapshot that this member saw start, with the cluster state at
+    /// that
+    /// log entry. A state snapshot is a signed digest of the operator-managed state, which is
+    /// frozen
+    /// ("fenced") while it is taken.
     fn fenced_state(&self) -> Option<FencedState> {
         None
     }
@@ -130,8 +133,11 @@ pub trait MembershipService {
         action: MembershipAction,
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
-    /// Starts a CA rotation, which then continues automatically. `given` is the new CA's
-    /// certificate and key in PEM. If it is `None`, the leader generates a CA.
+    /// Starts replacing the cluster's certificate authority (CA), which then continues
+    /// automatically.
+    /// `imported_ca` is the new CA's certificate and key in PEM. If it is `None`, the leader
+    /// generates a
+    /// CA.
     fn rotate_ca(
         &self,
         actor: Principal,
@@ -198,7 +204,7 @@ pub trait ArtifactService {
     }
 }
 
-/// Verifies the TUF metadata of signed release repositories.
+/// Verifies the metadata of signed release repositories, which follow The Update Framework (TUF).
 pub trait RepositoryService {
     /// Reads a release repository's metadata and verifies it, starting from this host's own root of
     /// trust.
@@ -219,7 +225,7 @@ pub struct WriteRequest {
     pub command: Command,
 }
 
-/// A state snapshot's ID, and the cluster state as of the entry that raised its write fence.
+/// A state snapshot's ID, and the cluster state as of the log entry that started the snapshot.
 pub type FencedState = (SnapshotId, Arc<State>);
 
 /// The position of a journal record: its log index, and its ordinal within that entry.

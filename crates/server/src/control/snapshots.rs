@@ -33,7 +33,8 @@ pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receive
         };
         let is_obsolete = |state: &State| {
             let snapshot_record = state.snapshots.get(&snapshot);
-            // `found` holds the digest that each node has already submitted.
+            // The approval is no longer needed if the snapshot is gone or already has this node's
+            // digest.
             snapshot_record
                 .is_none_or(|snapshot_record| snapshot_record.reported_digests.contains_key(&node))
         };
@@ -43,6 +44,7 @@ pub async fn run_approvals(service: Arc<MemberService>, mut stop: watch::Receive
             digest,
             signed: None,
         };
+        // The statement to sign is derived from the approval, so the signature is added afterwards.
         let statement = approval.statement(&replica.state());
         approval.signed = statement.and_then(|statement| service.sign(&statement));
         submit_with_retry(&service, approval.into(), is_obsolete, &stop).await;
@@ -58,6 +60,7 @@ pub async fn run_backups(
 ) {
     let (replica, node) = (service.replica(), service.identity().node);
     let mut applied = service.watch_applied();
+    // Prevents a second backup while the first one's report is not applied on this member yet.
     let mut last_backed_up = None;
     let pending_backup = |state: &State| {
         let mut open = state.snapshots.open();

@@ -43,6 +43,8 @@ pub async fn open(replica: &Replica) -> bool {
         OpenTermStatus::Done => return true,
         OpenTermStatus::Due => {}
     }
+    // A state that was migrated from an older stored format must first be written to the log as a
+    // checkpoint. The term is opened on a later call.
     if state.head.migrated_at.is_some() {
         let proposed =
             checkpoint::propose(replica.member(), consensus.term, &state, PROPOSAL_TIMEOUT);
@@ -51,6 +53,7 @@ pub async fn open(replica: &Replica) -> bool {
         }
         return false;
     }
+    // Report the longest that the cluster can have been without a quorum before this term.
     let idle = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
     let call = replica.member_request(Command::OpenTerm(OpenTerm { idle_ms: idle }));
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
@@ -95,6 +98,7 @@ const fn open_term_status(applied: &Term, leader_term: u64) -> OpenTermStatus {
 /// `stop` changes. At most one tick is in flight.
 pub async fn run_ticks(replica: Replica, mut stop: watch::Receiver<bool>) {
     let mut previous = TickLatency::default();
+    // When the current tick should have started, on the boot clock.
     let mut due_ms = boot_ms(&replica);
     loop {
         let next_tick = Instant::now() + TICK_INTERVAL.as_duration();
@@ -133,6 +137,7 @@ async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> Tick
     if !replica.state().has_pending_deadline() && !clock_is_stale {
         return TickLatency { term, ms: 0 };
     }
+    // Latency from an earlier term is not reported, so measuring starts afresh in a new term.
     let (reported_ms, due_ms) = if previous.term == term {
         (previous.ms, due_ms)
     } else {
@@ -140,6 +145,7 @@ async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> Tick
     };
     let late_ms = || boot_ms(replica).saturating_sub(due_ms);
     let mut progress = replica.member().watch();
+    // Retry until the tick is committed or this member loses leadership.
     loop {
         let late_before_ms = late_ms();
         let previous_ms = reported_ms.max(late_before_ms);
@@ -177,6 +183,7 @@ const fn unreported_ms(total_ms: u64, reported_ms: u64) -> u64 {
     }
 }
 
+/// Returns the milliseconds since the host booted.
 fn boot_ms(replica: &Replica) -> u64 {
     replica.clock().now().boottime_ms
 }
@@ -208,9 +215,12 @@ mod tests {
 
     #[test]
     fn outage_is_reported_once_in_full() {
+        // The tick was on time, so the next tick reports the whole commit latency.
         assert_eq!(unreported_ms(3, 0), 3);
         assert_eq!(unreported_ms(12_000, 0), 12_000);
+        // The tick already reported nearly all of the outage.
         assert_eq!(unreported_ms(12_040, 12_000), 0);
+        // The outage continued after the tick was proposed, so its full length is reported.
         assert_eq!(unreported_ms(12_000, 6_000), 12_000);
     }
 }

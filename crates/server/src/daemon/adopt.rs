@@ -51,6 +51,7 @@ struct RunningDatabase {
 
 /// Detects the database and generates its configuration. Blocking.
 pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
+    // Derive the node's name and the database's URL from the running process's arguments.
     let database = find_database(options.port)?;
     let argument_value = |names: &[&str]| argument(&database.launch.arguments, names);
     let node_id = argument_value(&["--node-id"]);
@@ -63,7 +64,8 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
 
     let mut node = Table::new();
     put(&mut node, "name", name.clone());
-    // The node joins as observe-only, so plans cannot act on it until `node arm`.
+    // The node joins as observe-only, so updates cannot act on it until an operator runs `node
+    // arm`.
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
     let (mut listen, mut database_table) = (Table::new(), Table::new());
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
@@ -74,7 +76,8 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         .or_else(|| outbound_address(&database.launch))
         .filter(|_| database.is_exposed)
     {
-        // The load balancer uses `probes` and `agent_check`.
+        // `members` is for other daemons, and the other two are for the load balancer's health
+        // checks.
         for (key, port) in [("members", 7461), ("probes", 7462), ("agent_check", 7463)] {
             put(&mut listen, key, SocketAddr::new(ip, port));
         }
@@ -111,6 +114,7 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         );
     }
     let environment = configure_manager(&mut database_table, &database, &options.config)?;
+    // Assemble the file, omitting empty tables.
     let mut all = Table::new();
     for (key, table) in [
         ("node", node),
@@ -156,6 +160,7 @@ fn configure_manager(
         }
         DetectedManager::Builtin | DetectedManager::Unmanaged => {
             let launch = &database.launch;
+            // "own" selects the daemon's built-in supervisor.
             put(database_table, "manager", "own");
             let words = launch.arguments.iter().cloned().map(Value::String);
             database_table.insert("arguments".to_owned(), Value::Array(words.collect()));
@@ -168,6 +173,7 @@ fn configure_manager(
                     user_name(user).unwrap_or(user.to_string()),
                 );
             }
+            // Write each variable as `NAME="value"`, escaped as in a double-quoted shell string.
             let lines = launch.database_variables().map(|(name, value)| {
                 let value = value.replace('\\', "\\\\").replace('"', "\\\"");
                 let value = value.replace('`', "\\`").replace('$', "\\$");
@@ -199,6 +205,7 @@ impl GeneratedConfig {
 }
 
 impl RunningDatabase {
+    /// Describes the process and its manager, as lines to show the user.
     fn describe(&self) -> Vec<String> {
         let manager = match &self.manager {
             DetectedManager::Systemd { unit } => format!("It is managed by systemd ({unit}), which will continue to manage it."),
@@ -282,6 +289,7 @@ fn has_flag(launch: &Launch, flag: &str) -> bool {
     launch.arguments.iter().any(|word| word == flag)
 }
 
+/// Sets `key` to `value` as a TOML string.
 fn put(table: &mut Table, key: &str, value: impl std::fmt::Display) {
     table.insert(key.to_owned(), Value::String(value.to_string()));
 }

@@ -2,8 +2,7 @@
 //! before its daemon first starts.
 //!
 //! Both are safe to run again after an interruption. Neither starts the daemon. A `JoinTicket` is a
-//! parsed join token, an `Authority` is the cluster's CA, and `watched` means that the node starts
-//! as observe-only.
+//! parsed join token, and an `Authority` is the cluster's certificate authority (CA).
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -64,7 +63,7 @@ pub enum Error {
     Former(rejoin::Error),
     Credentials(pki::Error),
     Directories(aegis_updates_host::files::Error),
-    /// The ownership marker shows that another cluster manages this database.
+    /// Another cluster manages this database, according to the marker file next to its binary.
     Owned {
         cluster: String,
         marker: PathBuf,
@@ -90,6 +89,7 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
             marker: marker::path(config.database.install().swap_path()),
         });
     }
+    // Create or import the CA, and use it to issue this member's certificate.
     let cluster = new_cluster_id(&config.cluster.name);
     let now = wall_now();
     let authority = match given {
@@ -158,6 +158,7 @@ fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -
 pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
     let dirs = DataDirectory::of(config);
     dirs.create().map_err(Error::Directories)?;
+    // A host that was a member before keeps its old state until the cluster has admitted it again.
     let former = FormerMember::find(config, ticket, &dirs)?;
     let pending_join = pending_join(&dirs.data_dir)?;
     let join_request = JoinRequest {
@@ -179,6 +180,7 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
             .flatten(),
     };
     let admitted = send_join_request(config, ticket, &join_request).await;
+    // If a former member's name is taken, the cluster has not removed that member yet.
     let admitted = match (admitted, &former) {
         (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
             return Err(former.already_member_error(config));
@@ -189,6 +191,7 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
         let cleared = former.clear_state(admitted.member, &dirs);
         cleared.map_err(Error::Former)?;
     }
+    // Save the result. The identity follows the credentials, because it marks the join as complete.
     let credentials = Credentials {
         authority_pem: admitted.authority_pem,
         certificate_pem: admitted.certificate_pem,

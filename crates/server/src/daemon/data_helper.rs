@@ -1,8 +1,9 @@
-//! Builds the data checks from the configuration, and implements the `data-helper` subcommand,
-//! which runs their jobs in a separate process.
+//! Sets up the checks that guard the database against data loss during an update, and implements
+//! the
+//! `data-helper` subcommand, which runs their jobs in a separate process.
 //!
-//! The checks themselves, which guard the database's data during an update, are in
-//! `aegis_updates_host::protection`.
+//! One such job is a rehearsal (`Job::Trial`): a trial run of the new binary on a copy of the data,
+//! in its own Linux namespaces. The checks themselves are in `aegis_updates_host::protection`.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -45,7 +46,8 @@ pub fn protector(
 ) -> Protector {
     let (dirs, database) = (DataDirectory::of(config), &config.database);
     let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
-    // Returns how the built-in supervisor would start the database according to the current file,
+    // Rereads the configuration file and returns how the built-in supervisor would start the
+    // database,
     // or `None` under another process manager.
     let configured_launch = move || {
         let config = load(&path, std::env::vars())
@@ -65,7 +67,9 @@ pub fn protector(
             .to_owned(),
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
-        // Assume that saved writes exist until the protector has checked.
+        // The checks can save database writes on disk. Assume that some exist until the protector
+        // has
+        // looked.
         may_hold_writes: true.into(),
     }
 }
@@ -82,6 +86,7 @@ pub async fn run(config_path: &Path, job_path: &Path, isolated: bool) -> Result<
     if let Job::Trial(trial) = &job {
         let database = &mut config.database;
         let mut url = url::Url::parse(&database.address).map_err(|error| error.to_string())?;
+        // Keep verifying the certificate against the original hostname once the address is an IP.
         database.tls_name = database.tls_name.take().or(url.domain().map(str::to_owned));
         if url.set_ip_host(trial.address.ip()).is_ok() {
             database.address = format!("{}://{}", url.scheme(), trial.address);

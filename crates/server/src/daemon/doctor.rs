@@ -50,6 +50,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
             problem,
         });
     };
+    // The configuration and the listen addresses.
     let configured = check(config).iter().map(ToString::to_string).collect();
     let configured = [configured, host::problems(config)].concat();
     report(
@@ -64,6 +65,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     ] {
         report(&format!("{name} {address}"), check_port(address, path));
     }
+    // The host and the database's health.
     run_host_checks(config, path, &mut report);
     match host::adapter(config) {
         Ok(adapter) => {
@@ -72,6 +74,8 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         }
         Err(error) => report("database", Some(error.to_string())),
     }
+    // A marker file next to the binary names the cluster that manages the database. It must be
+    // ours.
     let identity = Identity::load(&config.node.data_dir, &config.node.name);
     let cluster = identity.ok().flatten().map(|identity| identity.cluster);
     let is_member = cluster.is_some();
@@ -95,6 +99,7 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     if is_member {
         report("quorum", check_quorum(config).await);
     }
+    // The process manager must be supported, and must report the database as running.
     let port = host::port(config).unwrap_or_default();
     let pid = proc::find_database(&installed, port);
     let manager = match pid.and_then(check_manager_supported) {
@@ -136,6 +141,7 @@ fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Op
     report("clock", check_clock());
 }
 
+/// If releases are installed as directories behind a symlink, checks that link's layout.
 fn check_release_link(installed: &Install) -> Option<String> {
     installed.link()?;
     let root = release_dirs::root(installed);
@@ -228,6 +234,7 @@ fn check_member_address(config: &Config) -> Option<String> {
 /// Checks that `address` can be bound, or is held by this host's own daemon.
 fn check_port(address: SocketAddr, config: &Path) -> Option<String> {
     let error = TcpListener::bind(address).err()?;
+    // The bind failed, so find out which process holds the port.
     let holder = proc::listening(address.port()).ok()?.pid;
     let program = holder.and_then(proc::executable_path);
     let args = holder.and_then(proc::command_line).unwrap_or_default();

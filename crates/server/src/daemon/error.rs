@@ -10,9 +10,11 @@ use aegis_updates_raft::store::OpenError;
 
 use super::{bootstrap, host, identity};
 
-/// The stored data is unusable, so an immediate restart would fail the same way.
+/// The stored data is unusable, so an immediate restart would fail the same way. `EX_SOFTWARE` in
+/// `sysexits.h`.
 pub const EXIT_STORAGE: u8 = 70;
-/// An operator must fix the configuration, or something on this host that it refers to.
+/// An operator must fix the configuration, or something on this host that it refers to. `EX_CONFIG`
+/// in `sysexits.h`.
 pub const EXIT_CONFIGURATION: u8 = 78;
 /// Any other failure. A restart may succeed.
 const EXIT_FAILED: u8 = 1;
@@ -30,7 +32,9 @@ pub enum Error {
     /// The ownership marker, which names the cluster that manages the database, could not be
     /// claimed.
     Marker(marker::Error),
+    /// The configuration refers to something that is invalid or missing on this host.
     Host(host::Error),
+    /// The database's process manager reported an error that retrying cannot fix.
     Process(process::Error),
     /// The ledger, the host agent's record of its progress, could not be loaded.
     Ledger(ledger_file::Error),

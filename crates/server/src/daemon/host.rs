@@ -1,5 +1,7 @@
-//! Builds the host's components from the configuration: the database adapter, the process manager
-//! and the built-in supervisor's settings.
+//! Builds the host's components from the configuration: the database adapter (the client for the
+//! database's health and admin API), the process manager that starts and stops the database, and
+//! the
+//! settings of the built-in supervisor.
 //!
 //! Nothing is started here. If no process manager is configured, the one that already manages the
 //! database is detected and kept. `Manager::Own` is the built-in supervisor.
@@ -134,6 +136,8 @@ pub fn process_manager(
         None => ManagerSelection::detect(database, port, &dirs)?,
     };
     let install = database.install();
+    // External managers store their state in the same directory as the host agent's progress
+    // record.
     let ledger = &dirs.ledger;
     Ok(match selection.manager {
         Manager::Own => {
@@ -179,6 +183,7 @@ pub fn process_manager(
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 struct ManagerSelection {
     manager: Manager,
+    /// The systemd unit or PM2 process name. Empty for other managers.
     unit: String,
     pm2_home: Option<PathBuf>,
 }
@@ -205,7 +210,9 @@ impl ManagerSelection {
         };
         let Some(pid) = proc::find_database(&database.install(), port) else {
             return match json_file::read(&path) {
-                // Only a parse error has this kind. The file is rewritten when the database runs.
+                // `ErrorKind::Other` means that the file could not be parsed. Ignore it unless a
+                // newer release
+                // wrote it, because it is rewritten the next time that the database is detected.
                 Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
                     Ok(builtin)
                 }
@@ -327,6 +334,8 @@ pub fn problems(config: &Config) -> Vec<String> {
     let adapter = adapter(config).map(drop);
     let settings = supervisor_settings(config).map(drop);
     let failed = [adapter, settings].into_iter().filter_map(Result::err);
+    // The download client is built only to validate `[origins]`, so its allowlist and timeout are
+    // unused.
     let origins = Client::new(Origins::default(), &config.origins, Duration::ZERO).err();
     let failed = failed.map(|error| error.to_string());
     failed

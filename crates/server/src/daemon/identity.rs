@@ -38,6 +38,7 @@ pub struct Identity {
 /// the same host. It contains a private key, so it does not implement `Debug`.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingJoin {
+    /// A random value by which the cluster recognizes a retry of the same join.
     pub nonce: Digest,
     pub csr_pem: String,
     pub key_pem: String,

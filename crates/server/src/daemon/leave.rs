@@ -27,14 +27,16 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
             dirs.data_dir.display()
         ));
     };
+    // A running daemon holds this lock, and holding it here keeps one from starting.
     let lock = ExecutorLock::try_acquire(&dirs.executor_lock());
     let _lock = lock.map_err(|error| {
         format!("stop the daemon on this host first; the database will keep running ({error})")
     })?;
+    // Delete the staged release and the unused release directories.
     let install = config.database.install();
     let discarded = binary::discard(&install).await;
     discarded.map_err(|error| error.to_string())?;
-    // No release directory is needed any more, and no spare ones are kept.
+    // The empty set and 0 mean that no directory is protected and no spare ones are kept.
     let pruned = binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0);
     pruned.map_err(|error| error.to_string())?;
     let replaced = install.swap_path();

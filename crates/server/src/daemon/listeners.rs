@@ -1,5 +1,7 @@
-//! Binds and runs the daemon's listeners: the API on TCP and on the control socket, the health
-//! probes, and the load balancer's agent check. Also reloads the API's TLS certificate.
+//! Binds and runs the daemon's listeners: the API on TCP and on a local Unix socket (the control
+//! socket), the HTTP health probes, and the HAProxy-style agent check for load balancers. Also
+//! reloads
+//! the API's TLS certificate.
 //!
 //! The request handlers are in `http` and `aegis_updates_host::readiness`.
 
@@ -103,8 +105,8 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     }
 }
 
-/// Binds the control socket, replacing one that an earlier daemon left. A socket file does not show
-/// whether that daemon is still running. The executor lock, which a running daemon holds, does.
+/// Binds the control socket, replacing any socket file that an earlier daemon left. This does not
+/// check whether that daemon is still running; the executor lock file does that separately.
 fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
     fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
@@ -169,6 +171,7 @@ async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: Cancell
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
         return stop.cancelled().await;
     };
+    // An error is logged only if it differs from the previous one.
     let mut problem = None;
     loop {
         tokio::select! {

@@ -48,6 +48,7 @@ static ARCHIVE_LOCK: Mutex<()> = Mutex::const_new(());
 /// Shorter than the preview's timeout for this host, so that the preview receives the error.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
+/// The daemon's implementation of `LocalHost`.
 pub struct DaemonHost {
     /// The readiness that this host reports to load balancers.
     pub readiness: ReadinessSwitch,
@@ -74,9 +75,12 @@ impl LocalHost for DaemonHost {
         origins: Vec<String>,
     ) -> BoxFuture<'_, HostCheck> {
         Box::pin(async move {
+            // Start the `doctor` checks in the background. Their result is collected at the end.
             let doctor = self.doctor.clone();
             let problems = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
             let install = &self.paths.install;
+            // A host that installs release directories behind a symlink needs an archive, not a
+            // single binary.
             let archive = archive_digest(&request.url).filter(|_| install.link().is_some());
             let unfit = match require_writable(files::parent(install.swap_path())) {
                 Ok(()) if install.link().is_some() && archive.is_none() => {
@@ -94,6 +98,8 @@ impl LocalHost for DaemonHost {
                 .read_chunk(archive.unwrap_or(request.sha256), OFFSET_PAST_END)
                 .await;
             let has_bytes = piece.and_then(|piece| piece.size);
+            // Ask the origin for the size only if the release is installable and has to be
+            // downloaded.
             let artifact = match (&unfit, has_bytes) {
                 (None, None) => Some(self.fetch_size(&request.url, origins).await),
                 _ => None,
@@ -150,7 +156,9 @@ impl LocalHost for DaemonHost {
                     download_binary(&client, &url, &artifacts, &archive, &limits).await?;
                 archive::program(downloaded.path, archive, installed).await
             });
-            // `Ok(None)` tells the caller that the download is still running.
+            // The nested results are the timeout, the task and the download. `Ok(None)` tells the
+            // caller that
+            // the download is still running.
             match timeout(ARCHIVE_WAIT, fetching).await {
                 Ok(Ok(Ok(program))) => Ok(Some(program)),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
@@ -188,6 +196,8 @@ impl LocalHost for DaemonHost {
         wall_ms: u64,
     ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
         Box::pin(async move {
+            // Without an allowlist, verify the stored copy of the metadata instead of downloading
+            // it.
             let files = match origins {
                 Some(origins) => MetadataSource::from_client(
                     self.client(origins).map_err(trust::Error::Unreadable)?,

@@ -42,6 +42,7 @@ fn release_code_pages() -> io::Result<()> {
 fn parse_code_mapping(line: &str) -> Option<(usize, usize)> {
     let mut fields = line.split_whitespace();
     let (range, permissions) = (fields.next()?, fields.next()?);
+    // Skip the offset and the device. Inode 0 means that no file backs the mapping.
     let inode = fields.nth(2)?;
     let (start, end) = range.split_once('-')?;
     let start = usize::from_str_radix(start, 16).ok()?;

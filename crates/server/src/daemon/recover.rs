@@ -1,9 +1,11 @@
 //! Implements `cluster recover`, which makes this host the only voter after a majority of the
 //! members is permanently lost.
 //!
-//! A recovery increments the cluster's incarnation number and issues this member a certificate for
-//! the new incarnation. Every step can be repeated, and `member.json` is written last, so an
-//! interrupted recovery can be run again.
+//! A recovery increments the cluster's incarnation number, which distinguishes the recovered
+//! cluster
+//! from the old one, and issues this member a certificate for the new incarnation. Every step can
+//! be
+//! repeated, and `member.json` is written last, so an interrupted recovery can be run again.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -39,8 +41,9 @@ pub struct Survivor {
 }
 
 impl Survivor {
-    /// Checks that this host can recover the cluster, and opens its store. Changes nothing, apart
-    /// from migrating a data directory in stored format 1. Blocking.
+    /// Checks that this host can recover the cluster, and opens its Raft store. Changes nothing,
+    /// apart
+    /// from migrating a data directory that an older release wrote. Blocking.
     pub fn find(config: &Config) -> Result<Self, String> {
         stored_format::prepare(config).map_err(|error| error.to_string())?;
         let dirs = DataDirectory::of(config);
@@ -74,6 +77,7 @@ impl Survivor {
         };
         let store = match open(&identity) {
             Ok(store) => Some(store),
+            // An interrupted attempt has already moved the store to the next incarnation.
             Err(_) if open(&next).is_ok() => None,
             Err(error) => return Err(error.to_string()),
         };
@@ -115,6 +119,7 @@ impl Survivor {
         };
         let reachable = nodes.filter(|node| is_listening(&node.peer_addr));
         let reachable: Vec<String> = reachable.map(|node| node.name.clone()).collect();
+        // The `+ 1` counts this host.
         if (reachable.len() + 1) * 2 > voters.len() && !reachable.is_empty() {
             reachable
         } else {

@@ -37,7 +37,7 @@ pub struct FormerMember {
 
 #[derive(Debug)]
 pub enum Error {
-    /// The executor lock is held by this host's daemon, or by an action that it started.
+    /// This host's daemon, or an action that it started, still holds the daemon's lock file.
     DaemonRunning(lock::Error),
     Ledger(ledger_file::Error),
     Store(files::Error),
@@ -56,6 +56,7 @@ impl FormerMember {
         let Some(identity) = known.map_err(bootstrap::Error::Identity)? else {
             return Ok(None);
         };
+        // The token is from the same cluster if it names the CA that this host already trusts.
         let credentials = Credentials::load(&dirs.tls).map_err(bootstrap::Error::Credentials)?;
         let authority = credentials.map(|own| bootstrap::fingerprint(&own.authority_pem));
         if authority.transpose()? != Some(ticket.ca_fingerprint) {

@@ -1,11 +1,8 @@
 //! The daemon's lifecycle. It opens the stores and starts the Raft member, the listeners and the
-//! host agent. It also commits a pending `cluster init` or `cluster recover`. It runs until a
-//! signal or a fatal error, and then shuts down.
+//! host agent, which manages the local database. It also commits a pending `cluster init` or
+//! `cluster recover`. It runs until a signal or a fatal error, and then shuts down.
 //!
 //! The database keeps running however the daemon stops.
-//!
-//! The ledger is the host agent's durable record of its progress. The ownership marker is a file
-//! next to the database's binary that names the managing cluster.
 
 use std::future::pending;
 use std::sync::{Arc, OnceLock};
@@ -71,7 +68,7 @@ const DEFAULT_REPOSITORY_POLL_INTERVAL: Millis = Millis::seconds(300);
 /// Startup options that are not part of the configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Passed to `run-database`, which reads the same file.
+    /// Passed to the database supervisor (`run-database`), which reads the same file.
     pub config_path: std::path::PathBuf,
     /// The join token to use if this host is not a member yet. Otherwise it is ignored.
     pub join: Option<JoinTicket>,
@@ -83,6 +80,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     stored_format::prepare(&config).map_err(Error::Format)?;
     dirs.create().map_err(Error::Files)?;
     let mut identity = identity(&config, &options).await?;
+    // Claim the database with a marker file next to its binary, so that no other cluster manages
+    // it.
     match marker::claim(config.database.install().swap_path(), &identity.cluster) {
         // Start anyway, so that the database does not stay down. A plan preview reports the
         // problem.
@@ -92,6 +91,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         claimed => drop(claimed.map_err(Error::Marker)?),
     }
     let adapter = host::adapter(&config).map_err(Error::Host)?;
+    // The ledger is the host agent's durable record of its progress.
     let ledger = ledger_file::LedgerFile::new(&dirs.ledger, &dirs.supervisor);
     let initial_ledger = ledger.load(&config.node.name).map_err(Error::Ledger)?;
     let listeners = Listeners::bind(&config).await?;
@@ -106,6 +106,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         )
     };
 
+    // Start Raft, the background tasks and the listeners.
     let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
     let control = start_control_plane(&config, path, &dirs, &identity, &switch, fatal).await?;
@@ -128,6 +129,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     )?;
     sd_notify::ready();
 
+    // Run the host agent until a signal or a failure.
     let link: Arc<dyn ClusterLink> = Arc::new(AgentLink {
         member_service: control.member_service.clone(),
         node: config.node.name.clone(),
@@ -183,6 +185,7 @@ struct ControlPlane {
     _consensus: RaftRuntime,
 }
 
+/// Starts the Raft member and builds the services on top of it.
 async fn start_control_plane(
     config: &Config,
     config_path: &std::path::Path,
@@ -199,6 +202,9 @@ async fn start_control_plane(
         authorities: Authority::load(&dirs.tls).map_err(Error::Credentials)?,
     };
     let ca_fingerprint = fingerprint(&credentials.authority_pem).map_err(Error::Form)?;
+    // The handler for peer requests needs the member service, which needs the running member. The
+    // cell
+    // breaks that cycle and is filled in below.
     let service_cell: ServiceCell = Arc::new(OnceLock::new());
     let (consensus, member, published) =
         start_member(config, dirs, identity, credentials, fatal, &service_cell).await?;
@@ -249,6 +255,7 @@ async fn start_control_plane(
     })
 }
 
+/// Opens the Raft store and starts the member on its dedicated thread.
 async fn start_member(
     config: &Config,
     dirs: &DataDirectory,
@@ -437,6 +444,7 @@ async fn complete_bootstrap(
         identity.established = true;
         identity.save(data_dir).map_err(Error::Identity)?;
     }
+    // The caller selects on this future, so returning would stop the daemon.
     pending().await
 }
 

@@ -1,5 +1,5 @@
-//! Builds the commands that start the built-in supervisor (`run-database`) so that it outlives the
-//! daemon.
+//! Builds the commands that start the built-in supervisor (`run-database`), the process that runs
+//! and restarts the database, so that it outlives the daemon.
 //!
 //! The supervisor must survive however the daemon is stopped: systemd kills the daemon's control
 //! group, PM2 kills its process tree, or the kernel runs out of memory.
@@ -65,6 +65,7 @@ pub fn transient_unit() -> Option<Vec<OsString>> {
 /// Completes the `systemd-run` command for the supervisor. With `KillMode=process`, stopping the
 /// unit stops only the supervisor and leaves the database running.
 fn unit_command(mut args: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
+    // The daemon's PID and start time make the unit's name unique.
     let pid = std::process::id();
     let started = proc::start_ticks(pid).unwrap_or_default();
     args.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());

@@ -49,6 +49,7 @@ pub struct Worker<'a> {
 impl Worker<'_> {
     /// Runs the agent until `stop` changes or the ledger cannot be written.
     pub async fn run(self, stop: watch::Receiver<bool>) -> Result<(), Error> {
+        // Take the lock, then connect to the process manager.
         let path = self.dirs.executor_lock();
         let lock = ExecutorLock::acquire_or_kill(&path, LOCK_TIMEOUT)
             .await
@@ -58,6 +59,7 @@ impl Worker<'_> {
         let process = process.await.map_err(Error::Host)?;
         match process.ensure_manager_running().await {
             Ok(_) => {}
+            // The running database is not the configured one, which retrying cannot fix.
             Err(error @ process::Error::ForeignDatabase { .. }) => {
                 return Err(Error::Process(error));
             }
@@ -66,6 +68,8 @@ impl Worker<'_> {
                 tracing::error!(%error, "the database's process manager is unavailable; retrying")
             }
         }
+        // Build the executor, which performs the agent's actions, with its data-loss checks and
+        // hooks.
         let paths = executor_paths(self.config, self.dirs);
         let link = self.link.clone();
         let (adapter, manager) = (self.adapter.clone(), process.clone());

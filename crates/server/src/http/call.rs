@@ -41,6 +41,7 @@ pub struct Call {
     pub principal: Principal,
     pub method: Method,
     pub uri: Uri,
+    /// The path parameters, such as `id` in `/plans/{id}`.
     pub params: BTreeMap<String, String>,
     pub headers: HeaderMap,
     pub query: Query,
@@ -53,6 +54,7 @@ pub struct Call {
 /// The query parameters. Each is accepted by the route and appears only once.
 pub struct Query(BTreeMap<String, String>);
 
+/// Builds a JSON response.
 pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
     // Responses are plain data with string keys, so serialization cannot fail.
     let body = serde_json::to_vec(body).unwrap_or_default();
@@ -64,10 +66,12 @@ pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
 }
 
 impl Call {
+    /// Parses the `{id}` path parameter.
     pub fn plan(&self) -> Result<PlanId, Problem> {
         plan_id(self.param("id"))
     }
 
+    /// Parses the `{node}` path parameter.
     pub fn node(&self) -> Result<NodeName, Problem> {
         node_name(self.param("node"))
     }
@@ -220,6 +224,7 @@ impl Query {
         self.0.get(name).map(String::as_str)
     }
 
+    /// Parses the parameter `name`, if present. An invalid value is reported as an error of `kind`.
     pub fn parsed<T: FromStr<Err: Display>>(
         &self,
         name: &str,
@@ -261,9 +266,12 @@ impl Query {
 }
 
 pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
-    // Aegis's built-in updater identifies plans by UUID. None of our plans has that form.
+    // Clients of the Aegis database's own updater send plan IDs as UUIDs. No plan here has that
+    // form,
+    // so report "not found" instead of a syntax error.
     let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
+        // `PlanId(0)` is a placeholder. The message is replaced below.
         let mut unknown = Problem::from(
             aegis_updates_core::state_machine::refusal::Refusal::UnknownPlan { plan: PlanId(0) },
         );

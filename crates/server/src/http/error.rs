@@ -11,7 +11,7 @@ use super::error_kind::Kind;
 use super::{call, rejection_status};
 use crate::control::service::{Unavailable, WriteError};
 
-/// Fields of `details` that are also sent under a deprecated name.
+/// Fields of `details` that are also sent under a deprecated name, as `(name, deprecated name)`.
 const DETAIL_ALIASES: [(&str, &str); 1] = [("blocked", "red")];
 const OUTCOME_UNKNOWN: &str = "outcome_unknown";
 
@@ -86,9 +86,11 @@ pub fn catalog() -> Value {
             .collect();
         catalog[code] = json!({ "status": status.as_u16(), "details": details, "remedy": remedy });
     };
+    // Commands that the state machine rejects.
     for (code, kind, fields, remedy) in Refusal::CODES {
         add(code, rejection_status::status(*kind), fields, remedy);
     }
+    // Errors from the HTTP layer and from an unavailable cluster. These have no `details`.
     let unavailable = [
         Unavailable::QuorumLost,
         Unavailable::NoLeader,

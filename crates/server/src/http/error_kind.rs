@@ -1,10 +1,11 @@
 //! Every error that the HTTP layer itself returns, with its status, stable code and default remedy.
-//! Errors from the state machine are in `machine::refusal`.
+//! Errors from the state machine are in `aegis_updates_core::state_machine::refusal`.
 
 use axum::http::StatusCode;
 
 use super::error::Problem;
 
+/// Defines `Kind` from rows of: variant, HTTP status, error code and default remedy.
 macro_rules! kinds {
     ($($kind:ident $status:ident $code:literal $remedy:literal,)*) => {
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +91,7 @@ kinds! {
         "run `aegis-updates release list` to see the signed releases",
     BeyondTheEnd RANGE_NOT_SATISFIABLE "beyond_the_end"
         "request a range within the file",
+    // The route infers a plan, and there is not exactly one candidate.
     NoPlanMeant CONFLICT "no_plan_meant"
         "specify a plan by its ID, using the routes under /plans; run `aegis-updates plan list` to see the plans",
     NoLog NOT_FOUND "no_log"
@@ -114,6 +116,7 @@ kinds! {
         "use 1 to 63 lowercase letters, digits and hyphens, not starting with a hyphen",
     MalformedRole BAD_REQUEST "malformed_role"
         "use viewer, operator, approver, admin or node",
+    // An invalid position in the journal.
     MalformedPlace BAD_REQUEST "malformed_place"
         "use a cursor or event ID from an earlier response, such as 1234.0",
     MalformedDuration BAD_REQUEST "malformed_duration"

@@ -199,9 +199,11 @@ fn error_statuses(route: &Route) -> &'static [u16] {
         true => &[404, 409, 412, 422, 423],
         // This GET previews the POST on the same path, and is rejected in the same cases.
         false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
+        // A download can request a byte range that is outside the file (416).
         false if route.response.media_type == BYTES => &[404, 416],
         // The repository's metadata may fail verification.
         false if route.path.starts_with("/releases") => &[404, 422],
+        // A path parameter can name an unknown resource.
         false if route.path.contains('{') => &[404],
         false => &[],
     }
@@ -244,6 +246,7 @@ fn text_header(description: &str) -> Header {
         .build()
 }
 
+/// Derives an ID from the method and path, such as `get_plans_id` for `GET /plans/{id}`.
 fn operation_id(route: &Route) -> String {
     let words = route.path.split(['/', '{', '}', '-']);
     let words = words.filter(|word| !word.is_empty());
@@ -284,8 +287,7 @@ fn parameters(route: &Route) -> Vec<Parameter> {
     parameters
 }
 
-/// Describes a parameter. `place` is its location: the path, the query or a header. Only path
-/// parameters are required.
+/// Describes a path, query or header parameter. Only path parameters are required.
 fn parameter(name: &str, place: ParameterIn, schema: RefOr<Schema>) -> Parameter {
     let required = match place {
         ParameterIn::Path => Required::True,

@@ -1,4 +1,7 @@
 //! The query parameters that each route accepts, with their OpenAPI schemas.
+//!
+//! Routes refer to these lists with `query(…)` in the `routes!` macro. A request with any other
+//! parameter is rejected.
 
 use aegis_updates_api::journal::JournalCursor;
 use aegis_updates_api::member::{Consistency, Order};

@@ -21,6 +21,7 @@ const CACHE_TTL: Duration = Duration::from_secs(1);
 /// The routes that the page polls. Their responses must not depend on the caller.
 const PATHS: [&str; 5] = ["/summary", "/journal", "/plans", "/plans/{id}", "/releases"];
 
+/// A response and the time at which it was computed. Empty while it is being computed.
 type CacheEntry = Arc<OnceCell<(Instant, Response<Bytes>)>>;
 
 /// The cached and in-progress responses, by path and query.

@@ -24,7 +24,8 @@ use super::state::{BODY_MAX, BODY_TIMEOUT};
 /// One API endpoint, with its handler and everything that the OpenAPI document says about it.
 pub struct Route {
     pub method: Method,
-    /// The path below `PREFIX`. `{id}` is a plan, `{node}` a node, `{token}` a token, `{release}` a
+    /// The path below the API prefix. `{id}` is a plan, `{node}` a node, `{token}` a token,
+    /// `{release}` a
     /// release's version or digest, and `{sha256}` a binary's digest.
     pub path: &'static str,
     /// The required role. Any role that includes it is also accepted.
@@ -41,6 +42,7 @@ pub struct Route {
     pub handle: Handle,
 }
 
+/// A type-erased handler that parses the body, runs the typed handler and serializes its result.
 type Handle = Box<dyn Fn(Call, Body) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
 
 /// A type-erased OpenAPI schema. `collect` appends the schema and every schema that it refers to.

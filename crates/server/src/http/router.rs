@@ -110,6 +110,7 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     let arrived = Instant::now();
     let (mut parts, body) = request.into_parts();
     let listener_kind = parts.extensions.remove().unwrap_or(ListenerKind::Network);
+    // A cookie means a browser, so guard against DNS rebinding here and against CSRF below.
     let by_cookie = session::authenticating_cookie(&parts.headers).is_some();
     if by_cookie {
         api.allowed_hosts.check(&parts.headers)?;
@@ -117,12 +118,14 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     let reading = api.core.read(Consistency::Local).await?;
     let principal = auth::principal(&api, listener_kind, &parts.headers, &reading.state);
     drop(reading);
+    // Apply the rate limit before returning an authentication error, so that failures count too.
     api.check_rate_limit(principal.as_ref().ok())?;
     let principal = principal?;
     authorize(&principal, route.role)?;
     if route.is_write() && by_cookie {
         session::check_same_origin(&parts.headers)?;
     }
+    // The caller is authorized, so parse the rest of the request.
     let params = RawPathParams::from_request_parts(&mut parts, &()).await;
     let params = params.map_err(|_| Kind::MalformedPath.problem("the path is not valid UTF-8"))?;
     let params: BTreeMap<String, String> = params

@@ -1,7 +1,9 @@
-//! The paths and messages of non-Raft requests between members.
+//! The HTTP paths and message types of the requests that cluster members send to each other, apart
+//! from Raft's own traffic.
 //!
-//! Messages are encoded as MessagePack with field names, so that members of different releases can
-//! communicate.
+//! A message type is named after its path: `SubmitRequest` is sent to `SUBMIT`, and so on. Messages
+//! are encoded as MessagePack with field names, so that members of different releases can
+//! communicate. For the same reason, some paths and serialized names differ from their Rust names.
 
 use std::collections::BTreeMap;
 
@@ -26,15 +28,19 @@ use crate::control::service::{MembershipAction, WriteError};
 pub const SUBMIT: &str = "/peer/submit";
 pub const PERMIT: &str = "/peer/permit";
 pub const SAMPLE: &str = "/peer/sample";
+/// Returns what the cluster is waiting for, as the leader sees it.
 pub const EXPLAIN: &str = "/peer/explain";
 pub const HOSTS: &str = "/peer/hosts";
+/// Returns the receiver's own latest health sample. Used when there is no leader to serve `HOSTS`.
 pub const OWN_HOST: &str = "/peer/own-host";
 pub const PREVIEW: &str = "/peer/preview";
 pub const HOST_CHECK: &str = "/peer/look";
 /// Returns warnings about what the host's data checks cannot verify. Requires cluster version 2.
 pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
+/// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
 pub const MEMBERSHIP: &str = "/peer/steer";
+/// Returns the certificate and key of the cluster's certificate authority (CA).
 pub const AUTHORITY: &str = "/peer/authority";
 pub const CERTIFY: &str = "/peer/certify";
 pub const ROTATE_CA: &str = "/peer/replace-ca";
@@ -48,6 +54,7 @@ pub const SIZE_HEADER: &str = "x-size";
 pub struct SubmitRequest {
     pub actor: Principal,
     pub reason: Option<String>,
+    /// The idempotency key, if the client sent one.
     pub request: Option<RequestKey>,
     pub command: Command,
     /// How long the sender will wait for the result.
@@ -59,6 +66,7 @@ pub type SubmitResponse = Result<CommittedWrite, WriteError>;
 /// A write that was committed, applied and accepted.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CommittedWrite {
+    /// The write's index in the Raft log.
     pub index: u64,
     pub reply: Reply,
 }
@@ -106,6 +114,7 @@ pub struct SampleResponse {
 
 /// The response to a request that only the leader can serve.
 #[derive(Debug, Serialize, Deserialize)]
+/// The receiver is the leader, and this is its result.
 pub enum LeaderResponse<T> {
     Known(T),
     NotLeader,
@@ -115,6 +124,7 @@ pub type ExplainResponse = LeaderResponse<Vec<Wait>>;
 pub type HostsResponse = LeaderResponse<BTreeMap<NodeName, HostView>>;
 pub type PreviewResponse = LeaderResponse<Preview>;
 
+/// Asks the leader what a plan would do, without creating it.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct PreviewRequest {
     pub spec: Spec,
@@ -198,9 +208,12 @@ pub type MembershipResponse = LeaderResponse<Result<Reply, WriteError>>;
 pub struct JoinRequest {
     pub joiner: JoinCluster,
     pub csr_pem: String,
+    /// The cluster versions that the joiner's daemon supports.
     #[serde(default)]
     pub supports: Option<version::Supported>,
-    /// The cluster named in the ownership marker of the joiner's database, if there is one.
+    /// The cluster that already manages the joiner's database, according to the ownership marker
+    /// file
+    /// next to its binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owned_by: Option<String>,
 }
@@ -246,6 +259,7 @@ pub type AuthorityResponse = Option<(String, String)>;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Admitted {
     pub cluster: String,
+    /// Starts at 1 and increases with each `cluster recover`.
     pub incarnation: u64,
     pub member: MemberId,
     pub certificate_pem: String,

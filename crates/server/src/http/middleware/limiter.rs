@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 /// The sustained rate, in requests per second. An operator with several terminals, or a polling
 /// script, stays far below it.
 pub const RATE_PER_S: u64 = 50;
+/// The number of requests that an idle caller can send at once.
 pub const BURST: u64 = 100;
 /// Once there are this many buckets, those that have refilled are dropped.
 const BUCKETS_MAX: usize = 1_000;
@@ -82,10 +83,12 @@ mod tests {
     fn limits_burst_and_rate_per_caller() {
         let mut limiter = Limiter::new(50, 100);
         assert!((0..100).all(|_| limiter.take("a", 1_000).is_ok()));
+        // At 50 requests per second, the next one is allowed after 20 ms.
         assert_eq!(limiter.take("a", 1_000), Err(20));
         assert_eq!(limiter.take("b", 1_000), Ok(()));
         assert_eq!(limiter.take("a", 1_020), Ok(()));
         assert!(limiter.take("a", 1_020).is_err());
+        // One second refills 50 requests.
         let served = (0..200)
             .filter(|_| limiter.take("a", 2_020).is_ok())
             .count();

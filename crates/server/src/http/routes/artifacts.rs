@@ -58,11 +58,14 @@ impl RequestBody for UploadBody {
     }
 }
 
-/// With a `version`, the cluster remembers it as that.
+/// Stores the uploaded file on this member. If the request has a `version` parameter, also records
+/// the file in the cluster state as that release.
 async fn upload_artifact(call: Call, UploadBody(upload): UploadBody) -> Result<Artifact, Problem> {
     let sha256 = digest(&call)?;
     let core = &call.api.core;
     let binary_url = upload_url(&core.identity().node);
+    // Validate before storing anything. On failure, drain the body so that the client gets the
+    // error.
     let allowed = check_url(&call.read().await?.state, &binary_url).map_err(Problem::from);
     let version = call.query.text("version").map(release_version).transpose();
     let version = match allowed.and(version) {
@@ -75,6 +78,7 @@ async fn upload_artifact(call: Call, UploadBody(upload): UploadBody) -> Result<A
     let stored = core.store_artifact(sha256, upload).await;
     let binary_digest = stored.map_err(|why| Kind::ArtifactRefused.problem(why))?;
     if let Some(version) = version {
+        // If the digests differ, the upload is an archive, and its own digest goes in the URL.
         let url = if binary_digest == sha256 {
             binary_url.clone()
         } else {
@@ -136,6 +140,7 @@ impl Respond for Download {
 
 async fn download_artifact(call: Call) -> Result<Download, Problem> {
     let sha256 = digest(&call)?;
+    // A read past the end returns only the file's size.
     let end = call
         .api
         .core
@@ -155,6 +160,7 @@ async fn download_artifact(call: Call) -> Result<Download, Problem> {
             "the requested range is outside the file, which has {size} bytes"
         )));
     }
+    // Stream the range one chunk at a time.
     let pieces = stream::try_unfold(part.clone().unwrap_or(0..size), move |left| {
         let api = Arc::clone(&call.api);
         async move {
@@ -181,6 +187,7 @@ async fn download_artifact(call: Call) -> Result<Download, Problem> {
 fn parse_range(header_value: &str, size: u64) -> Option<Range<u64>> {
     Some(
         match header_value.strip_prefix("bytes=")?.split_once('-')? {
+            // `-N` requests the last N bytes.
             ("", count) => size.saturating_sub(count.parse().ok()?)..size,
             (first, "") => first.parse().ok()?..size,
             (first, last) => {

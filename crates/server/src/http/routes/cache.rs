@@ -1,5 +1,9 @@
-//! Routes for the value cache. Each member stores its own values, and invalidations are replicated
-//! to all members.
+//! Routes for the key-value cache. Each member stores its own values, and invalidations are
+//! replicated to all members.
+//!
+//! The client tags each value with an epoch number. An invalidation raises a key's floor, the
+//! lowest
+//! epoch that is still valid, and values below it are no longer served.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};
@@ -17,8 +21,8 @@ routes! {
     POST "/cache/invalidations" Operator "Invalidate values older than a cache epoch on every member" invalidate;
 }
 
-/// Reads a value. The invalidation floor comes from a linearizable read by default, because a
-/// partitioned member would miss invalidations and serve a stale value.
+/// Reads a value. The key's floor comes from a linearizable read by default, because a partitioned
+/// member would miss invalidations and serve a stale value.
 async fn get(call: Call) -> Result<CachedValue, Problem> {
     let key = key(call.param("key"))?;
     let floor = call.read().await?.state.cache_floor(&key);

@@ -1,5 +1,5 @@
-//! Routes for the cluster as a whole: status, summary, settings, leadership transfer, CA rotation
-//! and raising the cluster version.
+//! Routes for the cluster as a whole: status, summary, settings, leadership transfer, rotating the
+//! certificate authority (CA) and raising the cluster version, which enables newer features.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,10 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let quorum_ack_age = consensus.quorum_ack_age_ms;
     let has_quorum = quorum_ack_age.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
     let identity = core.identity();
+    // A member with an outdated store takes no part in Raft, so it cannot tell that there is no
+    // leader.
     let has_leader = consensus.outdated || consensus.leader.is_some() && has_quorum;
+    // A wait is something that the cluster is waiting for, such as an unreachable host.
     let waits = match has_leader {
         // This member's store was replaced by an older copy. The leader would only report it as
         // unreachable.
@@ -116,6 +119,7 @@ async fn set(call: Call, body: SettingsRequest) -> Result<WriteOutcome, Problem>
 
 async fn replace_ca(call: Call, body: ReplaceCa) -> Result<WriteOutcome, Problem> {
     let (core, actor) = (&call.api.core, call.principal.clone());
+    // `Principal::Host` connected through the local control socket, so nothing crossed the network.
     let in_the_clear =
         !matches!(actor, Principal::Host { .. }) && core.identity().insecure_plaintext;
     if body.ca.is_some() && in_the_clear {

@@ -1,5 +1,5 @@
-//! The five endpoints that are compatible with Aegis's built-in updater. Their responses keep its
-//! fields: `success`, `plan` or `plans`, and `error`.
+//! The five endpoints that are compatible with the updater built into the Aegis database. Their
+//! responses keep its fields: `success`, `plan` or `plans`, and `error`.
 //!
 //! Other plan routes also use the helpers here to create a plan and to read it back after a write.
 
@@ -80,6 +80,9 @@ pub async fn create_plan(
     Ok(id)
 }
 
+/// Starts a plan and, with `?wait`, waits until it has settled (ended or paused). Returns 202 if
+/// this
+/// request started the plan and did not see it settle, and otherwise 200.
 async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteResponse>, Problem> {
     let wait = wait(&call.query)?;
     let plan = plan_id(&body.plan_id)?;

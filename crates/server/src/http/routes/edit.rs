@@ -57,12 +57,14 @@ async fn source(
 ) -> Result<Source, Problem> {
     let old = plan.release.as_ref();
     let old = old.ok_or(Refusal::NothingFetched { plan: plan.id })?;
+    // If the release is an archive, the URL's fragment holds the archive's digest.
     let archive = archive_digest(&old.url);
     let url = match url {
         Some(url) => resolve_release::url(&url)?,
         None => old.url.split('#').next().unwrap_or_default().to_owned(),
     };
     let given = sha256.as_deref().map(resolve_release::sha256).transpose()?;
+    // A digest that matches neither the planned binary nor its archive selects a different file.
     let new = match given.filter(|given| *given != old.sha256 && Some(*given) != archive) {
         Some(other) => resolve_other_file(call, old, url, other.to_string()).await?,
         None => Release {
@@ -93,6 +95,7 @@ async fn resolve_other_file(
         ..CreatePlan::new(spec::Kind::Update)
     };
     let (new, metadata) = resolve_release::release(call, &body).await?;
+    // Only the URL and the digest may differ from the planned release.
     let as_planned = Release {
         url: new.url.clone(),
         sha256: new.sha256,
@@ -128,6 +131,7 @@ async fn check_fetchable(call: &Call, plan: &Plan, release: &Release) -> Result<
     // Ignore unreachable hosts, which reported neither success nor failure.
     let nodes = waves.into_iter().flatten();
     let reachable = nodes.filter(|node| node.disk_free_bytes.is_some());
+    // This is `None` as soon as one host has no error.
     let errors: Option<Vec<String>> = reachable.map(|node| node.artifact_error).collect();
     match errors.as_deref() {
         Some([why, ..]) => Err(Kind::ArtifactRefused

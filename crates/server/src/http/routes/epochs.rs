@@ -1,7 +1,7 @@
-//! Routes for epochs and for replacing an administrator.
+//! Routes that read and advance the cluster's two epoch counters, and replace an administrator.
 //!
-//! The identity epoch ends when a member, an administrator or the trusted root changes. The
-//! snapshot epoch ends with each state snapshot.
+//! The identity epoch advances when a member, an administrator or the trusted release root changes.
+//! The snapshot epoch advances with each state snapshot, a signed digest of the cluster state.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::epochs::{Advance, Epochs, ReplaceAdmin};
@@ -36,6 +36,7 @@ async fn list(call: Call) -> Result<Epochs, Problem> {
     })
 }
 
+/// Returns the IDs of the valid administrator tokens.
 fn administrators(state: &State) -> Vec<String> {
     let now = state.head.clock.wall_ms;
     let is_admin = |token: &&Token| {
@@ -45,6 +46,7 @@ fn administrators(state: &State) -> Vec<String> {
     tokens.map(|token| token.id.clone()).collect()
 }
 
+/// Advances the identity epoch. `from` is the epoch to end, which makes a retry harmless.
 async fn advance(call: Call, body: Advance) -> Result<WriteOutcome, Problem> {
     let Advance { from } = body;
     Ok(call.submit(commands::AdvanceEpoch { from }).await?.into())

@@ -1,10 +1,8 @@
-//! Streams the journal as server-sent events: all records, one family of facts, or those of one
-//! plan.
+//! Streams the audit journal as server-sent events: all records, one category of records (a
+//! `Family`), or those of one plan.
 //!
 //! An event's ID is its journal position, which is the same on every member. A client that loses
 //! its connection can therefore resume on another member with `Last-Event-ID`.
-//!
-//! A fact is the event that a journal record describes, and a family is a category of facts.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -49,6 +47,7 @@ routes! {
     GET "/cache/events" Viewer "Stream cache invalidations" follow_cache, query(&[]);
 }
 
+/// A handler's response that streams events.
 struct Events(EventStream);
 
 /// The state of one open event stream.
@@ -66,12 +65,15 @@ struct EventStream {
     applied: Watcher,
     /// The events that are waiting to be sent.
     pending: VecDeque<Event>,
+    /// Whether the plan's final event has been queued.
     ended: bool,
     /// When anything was last sent to the client.
     last_sent: Instant,
+    /// Counts this stream against `WATCHERS_MAX` until it is dropped.
     _permit: OwnedSemaphorePermit,
 }
 
+/// Streams a plan's events, starting with its creation.
 async fn follow(call: Call) -> Result<Events, Problem> {
     let plan = call.plan()?;
     // A plan that was just created through another member may not be applied here yet. The
@@ -97,7 +99,7 @@ async fn stream_from_now(call: Call, family: Option<Family>) -> Result<Events, P
     events(call, None, family, Some(now))
 }
 
-/// Opens a stream that starts after `Last-Event-ID`, or else after the log index `before`.
+/// Opens a stream that starts after `Last-Event-ID`, or else after the log index `after_index`.
 fn events(
     call: Call,
     plan: Option<PlanId>,
@@ -166,6 +168,8 @@ impl EventStream {
             if self.ended {
                 return None;
             }
+            // If the stream has caught up and has nothing to send, wait for a new entry or the
+            // keep-alive.
             if self.read_page().await? && self.pending.is_empty() {
                 match timeout_at(self.last_sent + KEEP_ALIVE, self.applied.changed()).await {
                     Ok(Ok(())) => {}
@@ -187,6 +191,7 @@ impl EventStream {
     /// next log entry copy it.
     async fn read_page(&mut self) -> Option<bool> {
         let core = Arc::clone(&self.api.core);
+        // Close the stream if the browser session has ended.
         if let Some(cookie) = &self.cookie {
             self.api.sessions.token(cookie, core.wall_ms())?;
         }
@@ -241,6 +246,7 @@ fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
 fn belongs_to_plan(record: &Record, plan: &Plan) -> bool {
     let ended = plan.ended_wall_ms.unwrap_or(u64::MAX);
     let during_plan = (plan.created_wall_ms..=ended).contains(&record.wall_ms);
+    // `about` returns the plan and the node that the record concerns, if any.
     match record.fact.about() {
         (Some(id), _) => id == plan.id,
         (None, Some(node)) => during_plan && plan.nodes.contains_key(node),

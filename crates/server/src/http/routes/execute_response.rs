@@ -1,4 +1,9 @@
-//! The response of `POST /execute`, which scripts for Aegis's built-in updater also read.
+//! The response of `POST /execute`.
+//!
+//! Scripts written for the Aegis database's built-in updater read its `success`, `message` and
+//! `error` fields. So a request that waited reports `success: false` unless the plan completed,
+//! even
+//! though the HTTP status is 200.
 
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
@@ -49,6 +54,7 @@ impl Respond for ExecuteResponse {
                     self.has_waited && plan.status != PlanStatus::Completed,
                 )
             }
+            // The plan was started, but could not be read back.
             PlanRef::Named { id } => (
                 format!("plan {id} was started; its status is unknown"),
                 self.has_waited,

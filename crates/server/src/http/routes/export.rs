@@ -1,5 +1,7 @@
-//! Routes that export this member's whole journal as a stream, and verify its hash chain against
-//! the last hash in the replicated state.
+//! Routes that export this member's whole audit journal as a stream, and verify it.
+//!
+//! Each record's `chain` field is a hash of the record and the previous record's hash. Verification
+//! recomputes these hashes, and compares the last one with the hash in the replicated state.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -28,6 +30,7 @@ routes! {
     GET "/journal/verify" Viewer "Verify the hash chain of this member's journal" verify;
 }
 
+/// A streamed response with one JSON record per line.
 struct Lines(Body);
 
 impl Respond for Lines {
@@ -55,6 +58,8 @@ pub fn pages(
     last: u64,
 ) -> impl Stream<Item = Result<Vec<Arc<Record>>, Unavailable>> + use<> {
     let api = Arc::clone(&call.api);
+    // A cursor is a log index and an ordinal. `u32::MAX` is past every record of the preceding
+    // entry.
     let before = first.checked_sub(1).map(|index| (index, u32::MAX));
     stream::try_unfold(before, move |after| {
         let api = Arc::clone(&api);
@@ -122,12 +127,16 @@ struct ChainVerifier {
 impl ChainVerifier {
     fn add(&mut self, record: Arc<Record>) {
         let first = self.first.get_or_insert_with(|| Arc::clone(&record));
+        // Check what the first record links to. That is the initial hash in an unpruned journal,
+        // and
+        // otherwise the hash that a later `JournalPruned` record saved.
         let before = match &record.fact {
             Fact::JournalPruned { chain, .. } => Some(*chain),
             _ => (self.count == 0).then(|| JournalHead::default().chain),
         };
         self.has_valid_start |=
             before.is_some_and(|before| first.chain_hash(&before) == first.chain);
+        // Every other record must link to its predecessor.
         let last = self.last.as_ref();
         if last.is_some_and(|last| record.chain_hash(&last.chain) != record.chain) {
             self.first_break.get_or_insert(place(&record));
@@ -190,6 +199,8 @@ mod tests {
         (records, head)
     }
 
+    /// Applies `corrupt` to a valid journal and returns the verification error, or "" if there is
+    /// none.
     fn broken(corrupt: impl Fn(&mut Vec<Record>)) -> String {
         let ((mut records, head), mut chain) = (journal(), ChainVerifier::default());
         corrupt(&mut records);
@@ -202,6 +213,7 @@ mod tests {
     #[test]
     fn verify_detects_changed_and_missing_records_but_allows_pruning() {
         assert_eq!(broken(|_| {}), "");
+        // Only the first record was pruned, so only it may be missing.
         assert_eq!(broken(|all| drop(all.remove(0))), "");
         assert!(broken(|all| drop(all.drain(..2))).starts_with("record 3.0"));
         assert!(broken(|all| drop(all.remove(2))).starts_with("record 4.0"));

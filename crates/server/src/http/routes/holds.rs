@@ -1,5 +1,5 @@
-//! Routes for holds. A hold blocks rolls for a limited time, for example during an incident or a
-//! holiday.
+//! Routes for holds. A hold blocks rolling updates ("rolls") for a limited time, for example during
+//! an incident or a holiday.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cluster::{ActiveHold, HoldRequest, Holds, ReleaseHoldRequest};
@@ -43,6 +43,7 @@ async fn hold(call: Call, body: HoldRequest) -> Result<WriteOutcome, Problem> {
     Ok(call.submit(HoldRolls { ttl_ms: ttl.0 }).await?.into())
 }
 
+/// Releases the caller's own hold, or every hold if `all` is set.
 async fn release(call: Call, body: ReleaseHoldRequest) -> Result<WriteOutcome, Problem> {
     let (all, of) = (body.all, None);
     Ok(call.submit(ReleaseHold { all, holder: of }).await?.into())

@@ -38,6 +38,7 @@ async fn prune(call: Call, body: PruneJournal) -> Result<WriteOutcome, Problem> 
 #[derive(Debug, Default, PartialEq, Eq)]
 struct JournalFilter {
     plan: Option<PlanId>,
+    /// The category of event.
     family: Option<Family>,
     node: Option<NodeName>,
     /// The actor: a token ID, or the node whose control socket was used.
@@ -68,11 +69,14 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let may_have_more = found.len() == scan_limit;
     let page = wanted.page(order, &found, limit, may_have_more);
     Ok(Journal {
+        // `seen` is the last position scanned. If this page scanned nothing, it stays at the
+        // cursor.
         seen: page.seen.or(after),
         ..page
     })
 }
 
+/// Parses the `family` query parameter, which is case-sensitive.
 pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
     let read = |text| {
         Family::from_str(text, false).map_err(|_| {
@@ -92,6 +96,7 @@ fn order(text: &str) -> Result<Order, Problem> {
     })
 }
 
+/// Returns true for the events that `overview` omits: a node's update steps and leader changes.
 fn is_step(fact: &Fact) -> bool {
     matches!(
         fact,
@@ -157,8 +162,9 @@ impl JournalFilter {
         }
     }
 
-    /// Builds a page from the scanned records. The last argument is true if the store may have more
-    /// records after them.
+    /// Builds a page from the scanned records. `may_have_more` is true if the store may have more
+    /// records
+    /// after them.
     fn page(
         &self,
         order: Order,

@@ -1,7 +1,7 @@
 //! Routes that list nodes, read a node's database log, and act on a single node.
 //!
-//! A node is observe-only until it is armed. A slot is the permission for one node to be
-//! unavailable during a plan.
+//! A node that joined as observe-only is monitored but not updated until an operator arms it. A
+//! drained node has been taken out of the load balancer's rotation.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::Consistency;

@@ -1,6 +1,7 @@
-//! Routes that control an existing plan: approve, pause, resume, cancel, roll back, override a
-//! safety check (gate), restore database backups, and retry or skip a node. Two GET routes list a
-//! plan's approvals and its database backups.
+//! Routes that control an existing plan (a rolling update, restart or drain): approve, pause,
+//! resume,
+//! cancel, roll back, override a safety check (gate), restore database backups, and retry or skip a
+//! node. Two GET routes list a plan's approvals and its database backups.
 //!
 //! A repeated request that changes nothing also returns 200.
 
@@ -95,10 +96,12 @@ async fn pause(call: Call) -> Result<PlanWriteResponse, Problem> {
 }
 
 async fn override_gate(call: Call) -> Result<PlanWriteResponse, Problem> {
+    // `false`: add the override.
     set_override(call, false).await
 }
 
 async fn remove_override(call: Call) -> Result<PlanWriteResponse, Problem> {
+    // `true`: withdraw the override.
     set_override(call, true).await
 }
 

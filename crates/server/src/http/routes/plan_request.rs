@@ -1,5 +1,5 @@
-//! Validates a `CreatePlan` request and converts it to a plan `Spec`. Plan creation, preview and
-//! dry runs all use it.
+//! Validates a request to create a plan (an update, restart or drain) and converts it to a `Spec`.
+//! Plan creation, preview and dry runs all use it.
 
 use std::collections::BTreeSet;
 
@@ -52,6 +52,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         }
     };
     let drain = drain(&body)?;
+    // A rehearsal is a trial run of the binary on a copy of the data.
     let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
     data.rehearse_only = body.rehearse_only;
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
@@ -67,6 +68,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         let what = "`hard_fork` is only valid for an update";
         return Err(Kind::MalformedBody.problem(what));
     }
+    // The release itself can require a hard fork, which stops every node before starting any.
     strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
     let mut spec = Spec {
         drain_ms: drain.map(|drain| drain.0),
@@ -75,6 +77,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         strategy,
         data,
     };
+    // The update is also irreversible if it repeats an earlier plan's data conversion on more nodes.
     if let Some(release) = &mut spec.release {
         let state = call.read().await?.state;
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
@@ -82,8 +85,9 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     Ok(ValidatedPlan { spec, metadata })
 }
 
-/// Builds the plan's data policy. Before cluster version 2 there are no data checks to accept or
-/// skip, so the default is returned.
+/// Builds the plan's data policy: which kinds of data loss the operator accepts, and whether to
+/// skip
+/// the rehearsal. Before cluster version 2 there are no data checks, so the default is returned.
 pub async fn data_policy(
     call: &Call,
     accept_loss: &[String],
@@ -129,7 +133,9 @@ fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
     }
 }
 
-/// Resolves the request's `scope`, `nodes` and `labels` to node names. `None` means all nodes.
+/// Resolves the request's `scope` (a named group of nodes), `nodes` and `labels` to node names.
+/// `None`
+/// means all nodes.
 async fn select_nodes(
     call: &Call,
     body: &CreatePlan,
@@ -141,6 +147,7 @@ async fn select_nodes(
     if body.labels.is_empty() {
         return Ok(named);
     }
+    // Keep only the nodes that have every requested label.
     let state = call.read().await?.state;
     let (mut labelled, is_all) = (BTreeSet::new(), named.is_none());
     for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {

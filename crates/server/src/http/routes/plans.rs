@@ -1,4 +1,6 @@
-//! Read-only routes for plans: list, show, explain, preview and dry run.
+//! Read-only routes for plans (rolling updates, restarts and drains): list, show, explain what a
+//! plan
+//! is waiting for, preview and dry run.
 
 use aegis_updates_api::member::HostView;
 use aegis_updates_api::plan::{Plan, PlanStatus};
@@ -38,6 +40,7 @@ async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
     let ValidatedPlan { spec, .. } = plan_request::validate(&call, body).await?;
     let release = spec.release.clone();
     let mut preview = call.api.core.preview(spec).await?;
+    // If the plan would be rejected, report that in the API's usual error format.
     let refused = preview.refused.take();
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
     Ok(Preview::new(preview, release.as_ref(), refused))
@@ -151,6 +154,9 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
     })
 }
 
+/// Asks the leader what the cluster is waiting for. `is_local` is set if the client asked for a
+/// local
+/// read.
 async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
     let response = call.before_deadline(call.api.core.explain()).await;
     match response.unwrap_or(Err(Unavailable::QuorumLost)) {

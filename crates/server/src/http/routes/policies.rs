@@ -1,5 +1,5 @@
-//! Routes for the cluster's activation policy, which decides when releases are rolled
-//! automatically. Per-scope settings are in `scopes`.
+//! Routes for the cluster's activation policy, which decides when signed releases are installed
+//! ("rolled") automatically: in which maintenance window, and from which release cohorts.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::policies::{ActivationPolicy, Evaluate, PolicyResponse};
@@ -24,6 +24,7 @@ routes! {
 async fn show(call: Call) -> Result<PolicyResponse, Problem> {
     let reading = call.read().await?;
     let state = &reading.state;
+    // The table has at most one row, so its key is `()`.
     let repository = state.repositories.get(&());
     let activation = repository.map(|repository| ActivationPolicy {
         window: repository.window.clone(),

@@ -1,5 +1,5 @@
-//! Routes for quarantined releases, which no plan may roll. A release is quarantined automatically
-//! or by an operator.
+//! Routes for quarantined releases, which no plan may install ("roll"). A release is quarantined
+//! automatically or by an operator.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::releases::{Quarantine, Quarantined};
@@ -74,6 +74,7 @@ fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
         let database = &node.database;
         Some((database.digest?, database.version.clone()?))
     });
+    // The repository's metadata lists available releases (`offers`) and disputed ones separately.
     let signed = state.repositories.values().flat_map(|repository| {
         let Metadata {
             offers, disputed, ..

@@ -1,4 +1,8 @@
 //! Routes that trust a release repository, import its metadata and list its signed releases.
+//!
+//! A cluster trusts at most one repository, so `state.repositories` has the key `()`. Its metadata
+//! is
+//! signed, and is verified starting from a pinned `root.json`.
 
 use std::collections::BTreeSet;
 
@@ -77,6 +81,7 @@ async fn show(call: Call) -> Result<ReleaseResponse, Problem> {
     })
 }
 
+/// Lists the uploaded releases and, if a repository is trusted, its signed releases.
 pub async fn list(call: Call) -> Result<Releases, Problem> {
     let reading = call.read().await?;
     let uploads = reading.state.uploads.values().rev().map(|upload| Upload {
@@ -95,6 +100,8 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
         metadata: read.metadata.clone(),
         ..repository
     };
+    // Work out why each release would not be installed automatically. Unhealthy nodes block all of
+    // them.
     let (state, hosts) = (&reading.state, call.hosts().await);
     let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
     let health_reasons: Vec<Reason> = automatic::unhealthy_nodes(state, sample).collect();
@@ -123,10 +130,12 @@ fn describe_release(
     state: &State,
     mut reasons: Vec<Reason>,
 ) -> Release {
+    // Check whether this host would accept the release, given the versions that the nodes run.
     let refused = read
         .check_can_start(listed, running(state))
         .and_then(|()| running(state).try_for_each(|running| listed.check_upgrade_from(running)))
         .err();
+    // A rejection goes first, and replaces the reasons that it makes redundant.
     if let Some(error) = &refused {
         let (code, detail) = (error.code(), error.to_string());
         reasons.retain(|reason| reason.code() != code && *reason != Reason::NotNewest);
@@ -202,6 +211,7 @@ async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Proble
         window: None,
         cohorts: BTreeSet::new(),
     };
+    // If the request includes the metadata files, verify those instead of downloading them.
     let from = if repository.metadata.files.is_empty() {
         MetadataSource::Origin
     } else {

@@ -1,9 +1,12 @@
 //! Resolves the version, URL and digest in an update request to a `Release`.
 //!
-//! The release comes from the trusted repository, from a URL, or from an earlier upload or plan.
+//! If the cluster trusts a repository of signed releases, the release is looked up there. Otherwise
+//! it comes from the request's URL, an earlier upload or plan, or the `release_source` URL
+//! template.
 //!
-//! A request without a URL can also use the cluster's `release_source` setting, if no repository is
-//! trusted.
+//! A release's `sha256` is always the digest of its binary. If the file is an archive, the
+//! archive's
+//! own digest is stored in the URL's fragment.
 
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::address::redact_url;
@@ -121,6 +124,8 @@ async fn resolve_signed(
         };
         return Ok((release, metadata));
     }
+    // The release is not signed. Use the request's URL or an earlier upload, if this host allows
+    // that.
     let uploaded =
         known(state, &version, explicit_digest).filter(|known| known.url.starts_with("upload:"));
     match (explicit_url, uploaded) {

@@ -86,6 +86,8 @@ async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
     .await
 }
 
+/// Lists the journal records in which a host became unreachable (`CutOff`) or reachable again
+/// (`HeardAgain`) during the scope's latest update, newest first.
 async fn partitions(call: Call) -> Result<Partitions, Problem> {
     // `begun` is the scope's most recently executed update.
     let (Scope { begun: plan, .. }, StateRead { state, .. }) = found(&call).await?;

@@ -103,6 +103,7 @@ async fn sign_in(call: Call) -> Result<SetCookie, Problem> {
 
 async fn sign_out(call: Call) -> Result<SetCookie, Problem> {
     call.api.sessions.end(cookie_hash(&call.headers));
+    // An empty value with a lifetime of zero deletes the cookie.
     let cookie = cookie(&call.headers, "", 0);
     Ok(SetCookie { cookie })
 }
@@ -182,6 +183,8 @@ mod tests {
         let (ours, theirs) = (Digest::of(b"ours"), Digest::of(b"theirs"));
         let cookie = |number: usize| Digest::of(&number.to_be_bytes());
         sessions.open(cookie(0), ours, 0);
+        // Exceed the second token's limit by one. That evicts its oldest session, cookie 1, and no
+        // other.
         for number in 1..=SESSIONS_PER_TOKEN_MAX + 1 {
             sessions.open(cookie(number), theirs, 0);
         }

@@ -34,7 +34,9 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         snapshots: rows.map(|row| Snapshot::from_state(row, state)).collect(),
         last_epoch: state.head.snapshot_epoch,
         pending: state.snapshots.open().count(),
+        // Whether a snapshot in progress is blocking writes to the operator-managed state.
         fenced: snapshots::fence(state).is_some(),
+        // The current digest of that state.
         records: managed_state::digest(state).ok(),
         stale_ms: reading.stale_ms,
     })
@@ -53,6 +55,7 @@ async fn propose(
     let command = commands::ProposeSnapshot {
         epoch: body.epoch,
         expected: body.digest,
+        // The nodes that must also back up their database: all or none.
         databases: if body.databases {
             call.read().await?.state.nodes.keys().cloned().collect()
         } else {

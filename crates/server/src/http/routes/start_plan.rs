@@ -1,5 +1,6 @@
-//! Routes that create and execute a plan in one request: drain, continue, supersede and scope
-//! cutover.
+//! Routes that create and execute a plan in one request: drain a node, continue an ended update on
+//! the remaining nodes, supersede a plan with another, and update one scope (a named group of
+//! nodes).
 //!
 //! The plan is previewed first, so a request that would be rejected fails before anything is
 //! written.
@@ -160,6 +161,7 @@ async fn execute(call: &Call, plan: PlanId, superseded: Option<PlanId>) -> Resul
         "plan_live" if superseded.is_some() => Ok(()),
         // The error is temporary, so keep the plan for the client's retry.
         _ if problem.retry_after_s.is_some() => Err(problem),
+        // The rejection is permanent, so cancel the new plan and report the rejection.
         _ => call
             .submit_unkeyed(CancelPlan { plan })
             .await
@@ -176,6 +178,7 @@ fn is_repeated(call: &Call, state: &State) -> bool {
     key.is_some_and(|key| state.requests.contains_key(&(call.principal.clone(), key)))
 }
 
+/// Builds the error for an `event` that the plan's current status does not allow.
 fn wrong_status(plan: &plan::Plan, event: &str) -> Problem {
     aegis_updates_core::state_machine::transitions::wrong_status(plan.id, &plan.status, event)
         .into()

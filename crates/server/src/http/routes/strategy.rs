@@ -1,4 +1,9 @@
-//! Parses the `strategy` and `deadlines` objects of plan requests.
+//! Parses the `strategy` object of a plan request, which controls how nodes are updated, and its
+//! nested `deadlines` object, which holds the timeouts.
+//!
+//! Both arrive as raw JSON, so that shorthand and deprecated fields can be rewritten before they
+//! are
+//! deserialized.
 
 use aegis_updates_core::plans::deadlines::{Deadlines, InFlight};
 use aegis_updates_core::plans::max_unavailable::{AtOnce, Share};
@@ -30,9 +35,12 @@ pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem
     serde_json::from_value(given).map_err(|error| malformed_body(&error))
 }
 
-/// Replaces the deprecated `drain_then` with the equivalent `in_flight`.
+/// Replaces the deprecated `drain_then` with the equivalent `in_flight`, which decides what happens
+/// if
+/// requests are still in flight when the drain times out.
 ///
-/// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's strategy.
+/// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's
+/// strategy.
 fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Problem> {
     let Some(drain_then) = deadlines.remove("drain_then") else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! Routes for API tokens and join tokens.
+//! Routes for API tokens and for join tokens, with which a new host joins the cluster.
 //!
 //! A secret is generated here and returned once, in the response to the request that generated it.
 //! A repeated request gets `replayed: true` and no secret.
@@ -82,6 +82,7 @@ async fn rotate(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
 
 async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
     let identity = call.api.core.identity();
+    // If a release repository is trusted, the token also pins its root for the new host.
     let known = call.read().await?.state.repositories.get(&()).cloned();
     let releases = match known {
         Some(known) => {
@@ -106,6 +107,7 @@ async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Proble
     register(&call, command, ticket.reveal()).await
 }
 
+/// Commits a new token and builds the response.
 async fn register(
     call: &Call,
     command: commands::CreateToken,
@@ -130,6 +132,7 @@ async fn token_response(
     let (reading, confirmed) = call.read_back().await?;
     let token = reading.state.tokens.get(&id);
     let is_new = token.is_some_and(|token| token.hash == hash);
+    // Without a confirmed read, this member may simply not have applied the token yet.
     if !is_new && !confirmed {
         return Err(WriteError::OutcomeUnknown.into());
     }
