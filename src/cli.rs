@@ -1,6 +1,8 @@
-//! The command line, for programs that embed it.
+//! Re-exports the command-line interface from `aegis_updates_cli`, for programs that embed it.
+//! `Cli` holds the parsed arguments, the `Verb` types are its subcommands, and `Exit` is its exit
+//! status.
 
-// Internals that an earlier release exposed.
+// Internals that an earlier release exposed, kept so that existing callers still compile.
 #[doc(hidden)]
 pub use aegis_updates_cli::commands::{roll, rollback, status, watch};
 #[doc(hidden)]

@@ -1,4 +1,5 @@
-//! The one binary: reads the command line and hands it to the floor that can carry it out.
+//! The `aegis-updates` binary, which is both the daemon and its CLI. It parses the command line,
+//! starts the Tokio runtime and runs the subcommand.
 
 use std::process::ExitCode;
 

@@ -1,4 +1,5 @@
-//! Creates, executes and reads update plans.
+//! Creates, executes and reads update plans. A plan is one rolling update of a set of database
+//! nodes.
 //!
 //! [`UpdateOrchestrator`] is a client of the local daemon's control socket. The daemons run the
 //! plan, so it continues if the calling program exits.
@@ -29,7 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 #[derive(Debug, Clone)]
 pub struct UpdateOrchestrator {
     socket: PathBuf,
+    /// The database's data models whose loss the caller accepts.
     accept_loss: Vec<String>,
+    /// Whether to skip the trial run of the binary on a copy of the data.
     skip_rehearsal: bool,
 }
 
@@ -92,8 +95,8 @@ impl UpdateOrchestrator {
         }
     }
 
-    /// Lets plans and rollbacks proceed even if data in this model, such as `"vault"`, would be
-    /// lost.
+    /// Lets plans and rollbacks proceed even if they would lose the data of one of the database's
+    /// data models, such as `"vault"`.
     #[must_use]
     pub fn accept_loss(mut self, model: impl Into<String>) -> Self {
         self.accept_loss.push(model.into());
@@ -123,6 +126,7 @@ impl UpdateOrchestrator {
         sha256: &str,
         nodes: Vec<ClusterNode>,
     ) -> Result<UpdatePlan, Error> {
+        // `pasted` also accepts a whole line of `sha256sum` output.
         Digest::pasted(sha256)
             .map_err(|error| Error::new("malformed_sha256", error.to_string()))?;
         version::parse_requested(version)
@@ -145,6 +149,7 @@ impl UpdateOrchestrator {
         };
         let response: PlanWriteResponse =
             self.call_blocking(|client| async move { client.post("/plan", &body).await })?;
+        // The response contains either the whole plan or only its ID.
         match response.plan {
             PlanRef::Whole(plan) => Ok((*plan).into()),
             PlanRef::Named { id } => self.get_plan(&id.to_string()),

@@ -1,4 +1,4 @@
-//! Rolls back nodes of a finished plan, or restores a single binary.
+//! Rolls back nodes of a finished plan (a rolling update), or restores a single binary.
 //!
 //! [`rollback_node`] and [`rollback_nodes`] ask the daemons to run a rollback plan, which drains
 //! and restarts each database. [`restore_backup`] only replaces a local file, and needs no daemon.
@@ -91,6 +91,7 @@ mod tests {
         assert_eq!(mode & 0o777, 0o750);
         let again = restore_backup(&backup, &install_path, &old).await;
         assert_eq!(again.unwrap(), Applied::AlreadyInstalled);
+        // No temporary file is left behind.
         assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 2);
     }
 }

@@ -278,6 +278,7 @@ impl TryFrom<SnapshotMetaRecord> for SnapshotMeta {
     }
 }
 
+/// Converts openraft's membership to this crate's serializable one.
 pub(crate) fn from_raft(membership: &RaftMembership) -> Membership {
     Membership {
         voters: membership.get_joint_config().clone(),
@@ -288,8 +289,8 @@ pub(crate) fn from_raft(membership: &RaftMembership) -> Membership {
     }
 }
 
-/// Fails if a voter set is empty or contains an ID without a node. A working cluster never writes
-/// either.
+/// Converts a membership to openraft's type. Fails if a voter set is empty or contains an ID
+/// without a node. A working cluster never writes either.
 fn to_raft(membership: Membership) -> io::Result<RaftMembership> {
     RaftMembership::new(membership.voters, membership.nodes).map_err(|error| {
         io::Error::new(

@@ -36,8 +36,8 @@ pub struct ConsensusView {
     pub quorum_ack_age: Option<Duration>,
     /// The replication progress of every other member. Empty unless this member is the leader.
     pub replication: BTreeMap<u64, Replication>,
-    /// False once the Raft core has stopped. Unless that was a requested shutdown, the fatal hook
-    /// has been called.
+    /// False once the Raft core has stopped. Unless that was a requested shutdown, the process's
+    /// fatal-error hook has been called.
     pub running: bool,
 }
 
@@ -185,6 +185,8 @@ mod tests {
     use super::*;
     use crate::types::{RaftMembership, StoredMembership};
 
+    /// Returns the view of member 1 as a leader that no peer has acknowledged. The cluster has
+    /// members 1 and 2, of which `voters` may vote.
     fn leader_view(voters: BTreeSet<u64>) -> ConsensusView {
         let mut metrics = RaftMetrics::<Types>::new_initial(1);
         metrics.state = ServerState::Leader;

@@ -1,4 +1,8 @@
-//! Implements `config check`, `config example` and `config show`.
+//! Implements `config check`, `config example` and `config show`, which validate and print the
+//! daemon's configuration file.
+//!
+//! `term::data` prints to standard output and `note!` to standard error. `Exit::Reached` means
+//! success.
 
 use std::path::Path;
 
@@ -64,6 +68,8 @@ fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -
 /// Prints notes about loopback addresses. They are valid on a single machine, but are the most
 /// common mistake in a multi-host cluster.
 pub fn note_loopback(config: &Config) {
+    // Mention the database's address only if it was inferred, and is the one advertised to other
+    // hosts.
     if let Some(address) = inferred_database_address(config)
         && address == config.database.told_address()
     {

@@ -1,4 +1,7 @@
-//! Evaluates whether a release may be activated, either offline or against the live cluster.
+//! Evaluates whether a release may be activated (rolled out to the nodes), either offline against a
+//! given policy or by asking the local daemon.
+//!
+//! A *plan* is one rolling update, and a *scope* is the group of nodes that it updates.
 
 use aegis_updates_api::client;
 use aegis_updates_api::plans::Preview;
@@ -41,12 +44,14 @@ impl OtaPolicyEvaluator {
 
     /// Evaluates `candidate` against `policy`, using only the values passed in.
     ///
-    /// This checks the update window, the cohort, the "not before" time, the number of approvals,
-    /// and whether the release is a hard fork or irreversible.
+    /// This checks the update window, the rollout cohort, the "not before" time, the number of
+    /// approvals, and whether the release is irreversible or a hard fork (it cannot run alongside
+    /// the previous version).
     ///
     /// It does not contact the daemon, so it does not check signatures, upgrade paths, artifacts,
-    /// node health, holds, active plans or fences. [`Decision::Allow`] therefore does not mean that
-    /// the cluster would roll the release. For that, use [`Self::evaluate_in_cluster`].
+    /// node health, active plans, or operator holds and write fences that block updates.
+    /// [`Decision::Allow`] therefore does not mean that the cluster would roll the release. For
+    /// that, use [`Self::evaluate_in_cluster`].
     pub fn evaluate_activation(
         &self,
         policy: &ActivationPolicy,
@@ -116,8 +121,8 @@ fn into_rejection(error: client::Error) -> Result<Problem, Error> {
     }
 }
 
-/// Converts a rejection to a decision. Only an active plan or a blocking check can clear without
-/// an operator.
+/// Converts a rejection to a decision. It is `Defer` for an active plan or a cluster that is not
+/// ready, which can clear without an operator, and otherwise `Deny`.
 fn rejection(problem: Problem) -> Activation {
     let decision = match problem.code.as_str() {
         "plan_live" | "cluster_not_ready" => ActivationDecision::Defer,
@@ -133,6 +138,8 @@ fn rejection(problem: Problem) -> Activation {
     }
 }
 
+/// Converts a plan preview to a decision: `Deny` if a node cannot fetch or install the release, and
+/// otherwise `Defer` if a safety check currently blocks the plan.
 fn evaluate_preview(preview: Preview) -> Activation {
     if let Some(problem) = preview.refused {
         return rejection(problem);

@@ -1,8 +1,13 @@
-//! State snapshots, the cache, update progress and scoped activation of releases.
+//! The library API for state snapshots, the daemon's key-value cache, the progress of updates, and
+//! rolling a release out to a group of nodes.
 //!
-//! [`MaintenanceService`] and [`OtaManager`] are clients of the local daemon's control socket. A
-//! state snapshot records a digest of the cluster state that a majority of the members agree on. It
-//! is not a database backup.
+//! [`MaintenanceService`] and [`OtaManager`] (over-the-air updates) are clients of the local
+//! daemon's control socket.
+//!
+//! A *state snapshot* records a digest of the cluster state that a majority of the members agree
+//! on. It is not a database backup. While it is taken, the *writer fence* blocks changes to that
+//! state. A *plan* is one rolling update, in which each node first *stages* (downloads and
+//! verifies) the release.
 
 mod evaluator;
 mod ota;
@@ -41,12 +46,13 @@ use crate::orchestrator::{connect, control_socket};
 /// How often to poll a state snapshot. The members usually finish one within milliseconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A snapshot epoch or a cache epoch. The two are independent, and both only increase.
+/// A sequence number: either a snapshot epoch, which orders state snapshots, or a cache epoch,
+/// which versions a cached value. The two are independent, and both only increase.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(u64);
 
-/// The name on whose behalf a state snapshot is proposed. It is recorded in the journal as the
-/// reason, and is not authenticated.
+/// The name on whose behalf a state snapshot is proposed. It is recorded in the journal (the audit
+/// log) as the reason, and is not authenticated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuthorityId(String);
 
@@ -447,6 +453,8 @@ impl MaintenanceService {
             if !found.status.is_open() {
                 return Ok(found);
             }
+            // When the writer fence becomes active, the approval timeout replaces the proposal
+            // timeout.
             if found.status == SnapshotStatus::Fenced && !is_fenced {
                 (is_fenced, deadline) = (true, Instant::now() + approval_timeout);
             }
@@ -479,6 +487,7 @@ fn staging_progress(statuses: impl IntoIterator<Item = NodeStatus>) -> (usize, u
     (ready, ready + waiting)
 }
 
+/// Returns the digest of the current cluster state, which the API calls `records`.
 fn current_digest(response: &Snapshots) -> Result<Hash32, Error> {
     let unreadable = || {
         Error::new(

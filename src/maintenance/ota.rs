@@ -1,4 +1,5 @@
-//! Rolls a release one scope at a time.
+//! `OtaManager` (over-the-air updates) rolls a release out to one *scope*, or group of nodes, at a
+//! time. For each scope it asks the local daemon to create a *plan*, which is one rolling update.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -126,6 +127,7 @@ impl OtaManager {
             ));
         }
         let created: PlanWriteResponse = client.post("/plan", &request).await?;
+        // The response contains either the whole plan or only its ID.
         let plan = match created.plan {
             PlanRef::Whole(plan) => *plan,
             PlanRef::Named { id } => {

@@ -1,5 +1,6 @@
-//! Runs the CLI binary against a real member (`Rig`). Covers token selection, exit codes, closed
-//! output pipes, detaching from `watch`, the journal and cache commands, and rejected rolls.
+//! Runs the CLI binary against a real, in-process cluster member (`Rig`). Covers token selection,
+//! exit codes, closed output pipes, detaching from `watch`, the journal (audit log) and cache
+//! commands, and rejected rolling updates. `Rig::running` starts with an active update plan, `p-1`.
 //!
 //! The exit codes that appear here are 2 (invalid usage), 3 (rejected), 4 (missing token or role),
 //! 5 (no daemon reachable) and 6 (the plan is still running).
@@ -84,6 +85,7 @@ async fn token_sources_follow_precedence_order() {
         anonymous.stderr
     );
 
+    // The token file of the current context has the lowest precedence.
     let context = operator.file("context.token", &secret_of(Role::Viewer));
     let contexts = format!(
         "current = \"here\"\n[contexts.here]\nendpoints = []\ntoken_file = \"{context}\"\n"
@@ -91,6 +93,7 @@ async fn token_sources_follow_precedence_order() {
     operator.file(".config/aegis-updates/cli.toml", &contexts);
     assert_eq!(operator.run(&whoami, &[]).await.stdout, "token viewer-1\n");
 
+    // The token variable overrides it, unless the variable is empty.
     let secret = secret_of(Role::Operator);
     let token_env = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     assert_eq!(
@@ -103,6 +106,7 @@ async fn token_sources_follow_precedence_order() {
         "token viewer-1\n"
     );
 
+    // A token file from the environment or the command line overrides both.
     let file = operator.file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
     let both = [token_env[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
     assert_eq!(operator.run(&whoami, &both).await.stdout, "token admin-1\n");
@@ -228,6 +232,7 @@ async fn closed_output_pipe_is_not_an_error() {
                 (child.wait().unwrap(), stderr)
             });
             let (status, stderr) = result.await.unwrap();
+            // `plan show` still fails, because plan `p-9` does not exist.
             let expected = if arguments[0] == "plan" { 3 } else { 0 };
             assert_eq!(status.code(), Some(expected), "{arguments:?}: {stderr}");
             assert!(!stderr.contains("panicked"), "{arguments:?}: {stderr}");
@@ -252,6 +257,7 @@ async fn journal_list_sorts_filters_and_paginates() {
         assert_eq!(result.status, 0, "{}", result.stderr);
         result
     };
+    // By default the list has a header line, then the newest records first.
     let listed = list(&[]).await;
     let lines: Vec<_> = listed.stdout.lines().collect();
     assert!(lines[0].starts_with("TIME (UTC)"), "{}", listed.stdout);
@@ -272,6 +278,7 @@ async fn journal_list_sorts_filters_and_paginates() {
         listed.stdout
     );
 
+    // Filter by actor, node and plan. The line counts include the header.
     let by_actor = list(&["--by", "admin-1", "--since", "1h"]).await;
     assert_eq!(by_actor.stdout.lines().count(), 2, "{}", by_actor.stdout);
     let node = list(&["--node", "node-2"]).await;
@@ -284,6 +291,7 @@ async fn journal_list_sorts_filters_and_paginates() {
     assert_eq!(first.stdout.lines().count(), 3, "{}", first.stdout);
     // The hint on stderr contains a ready-to-run command for the next page.
     let next_page_args = first.stderr.split('`').nth(1).unwrap();
+    // Skip the leading `aegis-updates journal list`.
     let next_page_args: Vec<_> = next_page_args.split(' ').skip(3).collect();
     let older = list(&next_page_args).await;
     assert!(
@@ -296,6 +304,7 @@ async fn journal_list_sorts_filters_and_paginates() {
         (2, "")
     );
 
+    // `--all` prints the records' raw fields.
     let whole = list(&["--all", "--limit", "1"]).await;
     let words: Vec<_> = whole.stdout.split_whitespace().collect();
     assert!(
@@ -317,6 +326,7 @@ async fn journal_verify_detects_modified_export() {
     let records = rig.journal().await.len();
     assert_eq!(export.stdout.lines().count(), records);
 
+    // Both the export and the stored journal verify, and end in the cluster's hash-chain head.
     let verify = async |name: &str, text: &str| {
         let file = operator.file(name, text);
         operator.run(&["journal", "verify", &file], &[]).await
@@ -332,6 +342,7 @@ async fn journal_verify_detects_modified_export() {
         stored.stderr
     );
 
+    // Changing or removing a record breaks the chain.
     let changed = export.stdout.replacen("\"operator\"", "\"viewer\"", 1);
     let second = export.stdout.lines().nth(1).unwrap();
     let missing = export.stdout.replacen(&format!("{second}\n"), "", 1);
@@ -380,6 +391,8 @@ async fn journal_and_cache_follow_print_new_events() {
 async fn unauthorized_upload_reports_forbidden() {
     let rig = Rig::with_nodes(1).await;
     let operator = Operator::new(&rig);
+    // The file is large, so the server rejects the request while the CLI is still sending. Repeat,
+    // because the timing varies.
     let file = operator.file("program", &"x".repeat(12 << 20));
     let secret = secret_of(Role::Viewer);
     let environment = [("AEGIS_UPDATES_TOKEN", secret.as_str())];

@@ -1,12 +1,14 @@
-//! Rejection cases for client requests, and the request builder that the API tests share.
+//! Builds API requests that the cluster must reject, and defines `ApiRequest`, the request builder
+//! that the API tests share.
 //!
-//! Each case returns a prepared cluster and a request. The table in `main.rs` pairs it with the
-//! `Refusal` that it triggers, and sends the request over HTTP, by default with the administrator's
-//! token. Cases from other files are re-exported here for that table.
+//! Each case returns a prepared in-process cluster (`Rig`) and a request. The table in `main.rs`
+//! pairs it with the `Refusal` that it triggers, and sends the request over HTTP, by default with
+//! the administrator's token. Cases from other files are re-exported here for that table.
 //!
-//! `Rig::pending`, `running`, `granted` and `permitted` start a three-node cluster with plan `p-1`
-//! at that stage. In the last two, `node-2` holds a slot: one unit of the budget of nodes that may
-//! be down at once.
+//! Four constructors start a three-node cluster with the update plan `p-1`: `Rig::pending`
+//! (created), `running` (started), `granted` (the leader has selected `node-2` for its update) and
+//! `permitted` (its host has also been allowed to act). In the last two, `node-2` holds a *slot*:
+//! one unit of the budget of nodes that may be down at once. `ME` is the leader's member ID.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -177,6 +179,7 @@ pub async fn not_in_plan() -> Case {
     (rig, plan_action("nodes/node-3/skip"))
 }
 
+/// The URL's host only starts with the name of the allowed one.
 pub async fn url_not_allowed() -> Case {
     let url = "https://ok.example.evil.com/aegis-1.1.0";
     (
@@ -185,6 +188,7 @@ pub async fn url_not_allowed() -> Case {
     )
 }
 
+/// The plan is for 1.1.0, but one node already runs 2.0.0.
 pub async fn downgrade() -> Case {
     let rig = Rig::with_nodes(3).await;
     let newer = Database {
@@ -240,6 +244,7 @@ pub async fn not_approved() -> Case {
     )
 }
 
+/// Approvals cannot be required while no token can give them.
 pub async fn too_few_approvers() -> Case {
     let body = json!({ "approvals": 1 });
     (
@@ -257,6 +262,7 @@ pub async fn not_an_approver() -> Case {
     (Rig::pending().await, approve)
 }
 
+/// A node cannot be removed while an active plan includes it.
 pub async fn node_busy() -> Case {
     let rig = Rig::running().await;
     rig.send_health_samples();
@@ -271,11 +277,12 @@ pub async fn quorum_unsafe() -> Case {
     )
 }
 
+/// Updating the only node would cause downtime, which the request does not allow.
 pub async fn no_second_node() -> Case {
     (Rig::with_nodes(1).await, plan_request(json!({})))
 }
 
-/// The third node joins as observe-only (`watched`), so a plan may not update it.
+/// The third node joins as observe-only, so a plan may not update it until an operator arms it.
 pub async fn not_armed() -> Case {
     let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"adopted");
@@ -310,14 +317,17 @@ pub async fn plan_live() -> Case {
     )
 }
 
+/// A plan that has not started cannot be rolled back.
 pub async fn wrong_status() -> Case {
     (Rig::pending().await, plan_action("rollback"))
 }
 
+/// A node that has not failed cannot be retried.
 pub async fn wrong_node_status() -> Case {
     (Rig::running().await, plan_action("nodes/node-2/retry"))
 }
 
+/// A plan cannot start during a membership change.
 pub async fn not_ready() -> Case {
     let rig = Rig::pending().await;
     open_membership_change(&rig).await;
@@ -383,6 +393,7 @@ pub async fn no_slot() -> Case {
     (Rig::with_nodes(3).await, release_slot())
 }
 
+/// An idempotency key is reused with a different body.
 pub async fn key_reused() -> Case {
     let rig = Rig::with_nodes(1).await;
     let request =
@@ -392,6 +403,7 @@ pub async fn key_reused() -> Case {
     (rig, request("operator"))
 }
 
+/// The table of idempotency keys is full.
 pub async fn request_table_full() -> Case {
     let rig = Rig::with_nodes(1).await;
     let clear = || Command::ClearDrift(ClearDrift { node: node_name(1) });
@@ -443,6 +455,7 @@ pub async fn membership_changing() -> Case {
     (rig, promote())
 }
 
+/// The membership cannot change while a node is being updated.
 pub async fn slot_held() -> Case {
     let request = ApiRequest::post("/cluster/members/node-3/promote", json!({}));
     (Rig::granted().await, request)
@@ -469,12 +482,14 @@ pub async fn cluster_version() -> Case {
     (Rig::with_nodes(1).await, finalize(0))
 }
 
+/// The members' builds do not support cluster version 2.
 pub async fn version_unsupported() -> Case {
     let rig = Rig::with_nodes(3).await;
     rig.send_health_samples();
     (rig, finalize(2))
 }
 
+/// The replacement certificate authority is invalid.
 pub async fn ca_not_replaced() -> Case {
     let custom_ca = json!({ "certificate": "none", "key": "none" });
     (
@@ -483,6 +498,7 @@ pub async fn ca_not_replaced() -> Case {
     )
 }
 
+/// An activation policy requires a trusted release repository.
 pub async fn no_repository() -> Case {
     (
         Rig::with_nodes(1).await,
@@ -496,7 +512,8 @@ pub async fn metadata_too_large() -> Case {
     (Rig::with_nodes(1).await, ApiRequest::post("/roots", body))
 }
 
-/// A cluster in which the test release is revoked or, if `revoked` is false, quarantined.
+/// Returns a cluster in which the test release is revoked by its repository or, if `revoked` is
+/// false, quarantined by the cluster. Either blocks plans for that release.
 async fn with_blocked_release(revoked: bool) -> Rig {
     let rig = Rig::with_nodes(3).await;
     let Release {
@@ -526,6 +543,7 @@ pub async fn quarantined() -> Case {
     )
 }
 
+/// Unlike a quarantine, a revocation cannot be lifted.
 pub async fn revoked() -> Case {
     let path = "/quarantine/1.1.0";
     let lift = ApiRequest::delete(path).header("x-reason", "please");

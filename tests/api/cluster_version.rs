@@ -1,5 +1,6 @@
-//! Tests the cluster version, which every member's build must support. Covers joining with a build
-//! that does not support it, and finalizing (raising the version) when it is already current.
+//! Tests the cluster version, the protocol version that every member's build must support. Covers
+//! joining with a build that does not support it, and finalizing (raising the version) when it is
+//! already current. The tests run against a real, in-process member (`Rig`).
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::version::{Cluster, Supported};
@@ -22,7 +23,7 @@ async fn join_with_unsupported_version_does_not_consume_token() {
     let rig = Rig::with_nodes(1).await;
     let secret = Digest::of(b"join");
     rig.must_apply(ME, join_token("join", secret)).await;
-    // The fingerprint covers the cluster state and the journal.
+    // This fingerprint is a digest of the cluster state and the audit log.
     let before = rig.fingerprint();
     let newer = Supported {
         oldest: Cluster(2),
@@ -41,6 +42,7 @@ async fn join_with_unsupported_version_does_not_consume_token() {
         "{refused:?}"
     );
     assert_eq!(rig.fingerprint(), before);
+    // The same token still works for a compatible build.
     let admitted = join(&rig, secret, Supported::FIRST).await;
     assert!(
         matches!(admitted, JoinResponse::Admitted(_)),
@@ -53,6 +55,7 @@ async fn join_with_unsupported_version_does_not_consume_token() {
 async fn finalize_at_current_version_is_a_no_op() {
     let rig = Rig::with_nodes(3).await;
     let before = rig.fingerprint();
+    // Health samples tell the leader which versions each member supports.
     rig.send_health_samples();
     for body in [json!({}), json!({ "version": 1 })] {
         let payload = ApiRequest::post("/cluster/finalize", body);
@@ -66,6 +69,7 @@ async fn finalize_at_current_version_is_a_no_op() {
     rig.shutdown().await;
 }
 
+/// Sends a join request for `node-2` from a build that supports the given cluster versions.
 async fn join(rig: &Rig, token: Digest, supports: Supported) -> JoinResponse {
     let payload = JoinRequest {
         owned_by: None,

@@ -1,4 +1,6 @@
-//! Applies many variants of every command to cluster states at many stages.
+//! Tests that a rejected command never changes the replicated cluster state. It applies many
+//! variants of every Raft log command directly to copies of the state, taken at each stage of a
+//! plan (a rolling update).
 //!
 //! Whichever code path rejects a command, the state must be unchanged, and the rejection must not
 //! be `Refusal::Internal`, which signals a broken invariant.
@@ -78,7 +80,7 @@ fn reports() -> Vec<Report> {
         IntentResult::Failed {
             step: Step::Verifying,
             class: Class::HealthGateFailed,
-            detail: "sick".to_owned(),
+            detail: "unhealthy".to_owned(),
         },
     ];
     let result_reports = results.into_iter().flat_map(|answer| {
@@ -87,7 +89,7 @@ fn reports() -> Vec<Report> {
             used_restart_permit: acted,
         })
     });
-    let detail = || "somebody".to_owned();
+    let detail = || "test detail".to_owned();
     let others = [
         Report::Preflight {
             rollback_target: old_binary(),
@@ -132,6 +134,7 @@ fn host_commands(state: &State) -> Vec<Command> {
                 peer: format!("{node}:8"),
             }));
             for report in reports() {
+                // Try both a repeated and a new report sequence number.
                 for sequence in [sequence, sequence + 1] {
                     for database in [healthy_database(), Database::default()] {
                         commands.push(Command::Observe(Observation {
@@ -164,6 +167,7 @@ fn leader_commands(state: &State) -> Vec<Command> {
     let sha256 = Digest::of(b"new");
     commands.push(Command::RollNewest(RollNewest { sha256 }));
     commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
+    // An arbitrary position in the audit log.
     let place = (1, 0);
     commands.push(Command::RecordNotified(RecordNotified { position: place }));
     let (authority, phase) = (sha256, Phase::Trust);
@@ -175,7 +179,7 @@ fn leader_commands(state: &State) -> Vec<Command> {
         ready: BTreeSet::new(),
     }));
     for target in [None, Some(MemberId(2))] {
-        let reason = "it lags".to_owned();
+        let reason = "the target is lagging".to_owned();
         commands.push(Command::RecordHandoffFailure(RecordHandoffFailure {
             target,
             reason,
@@ -209,7 +213,7 @@ fn leader_commands(state: &State) -> Vec<Command> {
                     node: node.clone(),
                     expected_generation: after,
                     class: Class::Unreachable,
-                    detail: "silent".to_owned(),
+                    detail: "unreachable".to_owned(),
                     last_progress_run_ms: None,
                 }));
                 commands.push(Command::HandleUnreachable(HandleUnreachable {
@@ -234,7 +238,8 @@ fn leader_commands(state: &State) -> Vec<Command> {
 }
 
 /// Returns variants of a grant, the leader's decision to disrupt a node: for each purpose, with
-/// missing, healthy or unhealthy evidence, and with the right or a wrong plan revision.
+/// missing, healthy or unhealthy health samples (`Evidence`), and with the right or a wrong plan
+/// revision.
 fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
     let purposes = [
         Purpose::Update,
@@ -279,7 +284,7 @@ async fn stages() -> Vec<(&'static str, State)> {
         ("pending", Rig::pending().await),
         ("running", Rig::running().await),
         ("staged", Rig::staged().await),
-        ("taken", Rig::granted().await),
+        ("granted", Rig::granted().await),
         ("permitted", Rig::permitted().await),
     ] {
         stages.push((stage, (*rig.state()).clone()));
@@ -290,11 +295,11 @@ async fn stages() -> Vec<(&'static str, State)> {
         unreachable!("the list starts with the trust and quarantine commands");
     };
     let extra_commands = [
-        ("trusting", trust.clone()),
-        ("condemned", quarantine.clone()),
+        ("repository trusted", trust.clone()),
+        ("release quarantined", quarantine.clone()),
         ("paused", Command::PausePlan(PausePlan { plan: PLAN })),
         (
-            "turned",
+            "rolling back",
             Command::RollBackPlan(RollBackPlan {
                 plan: PLAN,
                 nodes: None,
@@ -303,7 +308,7 @@ async fn stages() -> Vec<(&'static str, State)> {
         ),
         ("cancelled", Command::CancelPlan(CancelPlan { plan: PLAN })),
         (
-            "changing",
+            "membership changing",
             Command::OpenMembership(OpenMembership {
                 change: Change::Add {
                     member: MemberId(9),
@@ -323,6 +328,7 @@ async fn stages() -> Vec<(&'static str, State)> {
     stages
 }
 
+/// Applies `command` as the next log entry, proposed by `member`.
 fn try_apply(state: &mut State, member: MemberId, command: &Command) -> Result<(), Refusal> {
     let position = Position {
         index: state.head.applied + 1,
@@ -336,6 +342,7 @@ fn try_apply(state: &mut State, member: MemberId, command: &Command) -> Result<(
 /// Compares two states, ignoring what even a rejected command advances: the clock, the applied
 /// index and the term. Idempotency keys are compared, because these commands carry none.
 fn is_unchanged(one: &State, other: &State) -> bool {
+    // Destructure the state, so that a new field causes a compile error here.
     let State {
         head,
         nodes,
@@ -386,6 +393,7 @@ async fn rejected_commands_leave_state_unchanged() {
         for command in commands.iter().flatten() {
             tried.insert(Command::name(command));
             for member in MEMBERS {
+                // An accepted command may change the state, so start again from a fresh copy.
                 let Err(refusal) = try_apply(&mut scratch, member, command) else {
                     scratch = state.clone();
                     continue;

@@ -1,4 +1,6 @@
-//! Rejection cases and HTTP tests for editing plans, labelling nodes and rotating tokens.
+//! Tests editing update plans, labelling nodes and rotating tokens, over HTTP against a real,
+//! in-process member (`Rig`). `Rig::pending` and `Rig::running` start with plan `p-1` in that
+//! state.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
 //! runs it.
@@ -80,8 +82,11 @@ pub async fn token_of_another() -> Case {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plan_edit_checks_revision_and_is_recorded() {
     let rig = Rig::pending().await;
+    // Edit the soak time, for which a node is monitored after its update.
     let soak = |time: &str| edit(json!({ "deadlines": { "soak": time } }));
     send_expecting(&rig, soak("1s").header("if-match", "\"1\""), 200).await;
+    // The plan is now at revision 2, so a different edit of revision 1 is rejected. Repeating the
+    // first edit changes nothing and succeeds.
     send_expecting(&rig, soak("2s").header("if-match", "\"1\""), 412).await;
     send_expecting(&rig, soak("1s").header("if-match", "\"1\""), 200).await;
     let revisions = send_expecting(&rig, ApiRequest::get("/plans/p-1/revisions"), 200).await;
@@ -128,6 +133,7 @@ async fn rotated_token_accepts_only_new_secret() {
     let rotate =
         ApiRequest::post("/tokens/dora/rotate", json!({})).header("idempotency-key", "once");
     let new = send_expecting(&rig, rotate.clone(), 201).await;
+    // A replay with the same idempotency key does not reveal the secret again.
     assert_eq!(
         send_expecting(&rig, rotate, 200).await["secret"],
         Value::Null

@@ -1,5 +1,8 @@
-//! Tests that a failed write has no side effects, both when pending plans have expired and when the
-//! member is unavailable.
+//! Tests that a failed write has no side effects: a rejected command does not cancel expired update
+//! plans, and an unavailable member writes nothing.
+//!
+//! The tests run a real, in-process member (`Rig`), whose ID is `ME`. `Rig::fingerprint` is a
+//! digest of its cluster state and audit log.
 
 use aegis_updates_core::base::limits::{PENDING_EXPIRY, PENDING_PLANS_MAX};
 use aegis_updates_core::plans::plan::{Plan, Status};
@@ -21,12 +24,14 @@ async fn only_accepted_commands_cancel_expired_plans() {
     for _ in 0..PENDING_PLANS_MAX {
         rig.create_plan(spec(None, Strategy::default())).await;
     }
-    // Advance the replicated wall clock past the expiry of the pending plans.
+    // Advance the replicated wall clock past the expiry of the pending plans. `ClearDrift` serves
+    // only to carry the timestamp.
     let later = Submission {
         wall_ms: rig.state().head.clock.wall_ms + PENDING_EXPIRY.0 + 1_000,
         ..submission(ME, Command::ClearDrift(ClearDrift { node: node_name(1) }))
     };
     rig.append(&later).await.unwrap();
+    // Rejected commands leave the expired plans as they are.
     let before = rig.fingerprint();
     let execute = Command::ExecutePlan(ExecutePlan {
         plan: PLAN,
@@ -42,6 +47,7 @@ async fn only_accepted_commands_cancel_expired_plans() {
     let refused = rig.try_apply(ME, Command::CreatePlan(empty_spec)).await;
     assert_eq!(refused, Err(Refusal::EmptyNodes));
     assert_eq!(rig.fingerprint(), before);
+    // Creating a plan successfully cancels them.
     rig.create_plan(spec(None, Strategy::default())).await;
     let cancelled = |plan: &&Plan| plan.status == Status::Cancelled;
     let state = rig.state();
@@ -57,7 +63,8 @@ async fn unavailable_member_returns_503_and_writes_nothing() {
     let rig = Rig::with_nodes(1).await.restart().await;
     let before = rig.fingerprint();
     let request = ApiRequest::post("/tokens", json!({ "role": "viewer" }));
-    // The member is the leader, but must not accept writes before its term is open.
+    // The restarted member is the leader, but must not accept writes before it has committed the
+    // `OpenTerm` entry that starts its term.
     let response = request.send(&rig.api).await;
     assert_unavailable(&response, Unavailable::NoLeader);
     rig.member().shutdown().await;

@@ -1,9 +1,9 @@
-//! Measures how costs grow with cluster size (10 and 1,000 nodes) and with a long plan history.
-//! `cargo xtask bench` runs both measurements. A third test runs a slow roll (rolling update) for
-//! manual inspection.
+//! Measures how the cost of rolling updates grows with cluster size (10 and 1,000 nodes) and with a
+//! long history of update plans. `cargo xtask bench` runs both measurements. A third test runs a
+//! slow roll (rolling update) for manual inspection.
 //!
-//! One real member runs the real `decide`, the function with which the leader selects the next node
-//! to update. The hosts are simulated.
+//! One real, in-process member (`Rig`) runs the real `decide`, the function with which the leader
+//! selects the next node to update. The hosts are simulated.
 
 use std::time::Duration;
 
@@ -52,7 +52,7 @@ pub struct SimulatedRoll {
     /// The total size of the entries that `append` has written.
     log_bytes: usize,
     last_sampled: Instant,
-    /// The duration of each step.
+    /// How long a simulated host spends in each of `STEPS`.
     pub step_duration: Duration,
 }
 
@@ -92,6 +92,7 @@ async fn nodes() {
 #[ignore = "an hour: `cargo xtask measure crowd`"]
 async fn an_hour_with_a_thousand_nodes() {
     let minutes = std::env::var("MINUTES").map_or(60, |minutes| minutes.parse().unwrap());
+    // Spread the duration evenly over all steps of the 1,000 nodes.
     let mut roll =
         SimulatedRoll::new(1_000, SECOND * 60 * minutes / 1_000 / STEPS.len() as u32).await;
     println!(
@@ -108,6 +109,7 @@ async fn an_hour_with_a_thousand_nodes() {
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn history() {
     let rig = Rig::with_nodes(3).await;
+    // Run the task that approves state snapshots, as a daemon would.
     let (stop, stopped) = watch::channel(false);
     let approval_task = tokio::spawn(snapshots::run_approvals(
         rig.member_service.clone(),
@@ -126,7 +128,8 @@ async fn history() {
         )
         .await;
         rig.must_apply(ME, CancelPlan { plan }.into()).await;
-        // The write fence blocks new plans until an automatic state snapshot is approved.
+        // The cluster periodically takes a state snapshot. Its write fence blocks new plans until
+        // the snapshot is approved.
         while fence(&rig.state()).is_some() {
             tokio::task::yield_now().await;
         }
@@ -176,7 +179,7 @@ impl SimulatedRoll {
         assert_eq!(self.rig.state().plans[&plan].status, Status::Completed);
     }
 
-    /// Starts a plan and stages its release on every node.
+    /// Starts a plan, and reports that every node has staged (downloaded and verified) its release.
     pub async fn stage(&mut self) -> PlanId {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create_plan(spec(None, Strategy::default())).await;
@@ -260,6 +263,8 @@ impl SimulatedRoll {
                 )
                 .await;
             }
+            // The database is out of rotation from draining until soaking, the monitoring period
+            // after the update. It runs the new binary from verification on.
             database.drained = !matches!(step, Step::BackingUp | Step::Soaking);
             if step == Step::Verifying {
                 (database.digest, database.installed) = (Some(new.digest), Some(new.digest));
@@ -298,7 +303,7 @@ impl SimulatedRoll {
     }
 
     /// Appends a command and counts its bytes. Once per second it also sends health samples and
-    /// commits a tick.
+    /// commits a `Tick`, which advances the replicated clock.
     async fn append(&mut self, member: MemberId, command: Command) {
         let mut entries = vec![submission(member, command)];
         if self.last_sampled.elapsed() >= SECOND {
@@ -316,6 +321,7 @@ impl SimulatedRoll {
     }
 }
 
+/// Returns the CPU time that this process has used.
 fn cpu_ms() -> f64 {
     let used = clock_gettime(ClockId::ProcessCPUTime);
     used.tv_sec as f64 * 1e3 + used.tv_nsec as f64 / 1e6

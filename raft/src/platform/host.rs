@@ -35,6 +35,7 @@ pub(crate) fn spawn_background(name: &str, work: impl FnOnce() + Send + 'static)
 /// everything that was queued since the previous one.
 pub(crate) struct Worker(JoinHandle<()>);
 
+/// Starts a thread that calls `work` with each batch of messages. Returns its queue and its handle.
 pub(crate) fn worker<T: Send + 'static>(
     name: &str,
     work: impl Fn(Vec<T>) + Send + 'static,

@@ -21,9 +21,12 @@ thread_local! {
     static DISKS: RefCell<BTreeMap<PathBuf, Arc<Mutex<Disk>>>> = const { RefCell::new(BTreeMap::new()) };
 }
 
+/// The contents of one simulated database.
 #[derive(Default)]
 struct Disk {
+    /// What reads return: all writes, synced or not.
     written: Columns,
+    /// What is guaranteed to survive a power cut.
     synced: Columns,
     /// The batches that are in `written` but not yet in `synced`.
     unsynced: Vec<WriteBatch>,
@@ -57,6 +60,7 @@ pub fn power_cut(dir: &Path) -> bool {
 /// A copy of all disks under one directory.
 pub struct DiskCopy(Vec<(PathBuf, Columns)>);
 
+/// Copies every disk under `dir`, including its unsynced writes.
 pub fn copy(dir: &Path) -> DiskCopy {
     DISKS.with_borrow(|disks| {
         let disks = disks.iter().filter(|(path, _)| path.starts_with(dir));
@@ -114,6 +118,7 @@ enum Change {
     DeleteRange(Vec<u8>, Vec<u8>),
 }
 
+/// The key range to iterate over. The start is inclusive and the end is exclusive.
 #[derive(Default)]
 pub(crate) struct ReadOptions(Option<(Vec<u8>, Vec<u8>)>);
 

@@ -20,7 +20,9 @@ pub(crate) type Runtime = DeterministicRng<TokioRuntime>;
 
 /// The percentage of disk operations that are slow.
 const SLOW_PERCENT: u64 = 2;
+/// The maximum delay of a slow disk operation.
 const SLOW_MS: u64 = 150;
+/// The maximum delay of any other disk operation.
 const TYPICAL_MS: u64 = 3;
 
 thread_local! {
@@ -73,8 +75,11 @@ pub(crate) fn spawn_background(_: &str, work: impl FnOnce() + Send + 'static) ->
     Ok(())
 }
 
+/// A task that stands in for the production worker thread, which syncs the write-ahead log.
 pub(crate) struct Worker(JoinHandle<()>);
 
+/// Starts a task that calls `work` with each batch of messages, after a random delay that simulates
+/// disk latency. Returns its queue and its handle.
 pub(crate) fn worker<T: Send + 'static>(
     _: &str,
     work: impl Fn(Vec<T>) + Send + 'static,

@@ -14,8 +14,11 @@ pub trait HostClock: Send + Sync + 'static {
 /// `boot_id` is equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClockReading {
+    /// The kernel's boot ID, which changes at every reboot.
     pub boot_id: String,
+    /// The time since boot (`CLOCK_BOOTTIME`), which is monotonic.
     pub boottime_ms: u64,
+    /// The time since the Unix epoch, which can jump.
     pub wall_ms: i64,
 }
 

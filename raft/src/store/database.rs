@@ -1,6 +1,6 @@
-//! A RocksDB wrapper that makes every storage error fatal. Each operation fails if the `Fatal`
-//! latch has tripped, and trips it if RocksDB fails. The wrapper also times writes, so that a
-//! stalled disk can be detected.
+//! A RocksDB wrapper that makes every storage error fatal. The first error trips `Fatal`, a one-way
+//! flag that calls the process's fatal-error hook, and every later operation then fails. The
+//! wrapper also times writes, so that a stalled disk can be detected.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -41,6 +41,7 @@ impl Database {
         &self.fatal
     }
 
+    /// Returns the underlying database, whose errors do not trip `Fatal`.
     pub(super) fn raw(&self) -> &DB {
         &self.db
     }
@@ -95,7 +96,7 @@ impl Database {
         self.track_busy(|| self.check_rocksdb("write to", self.db.write(batch)))
     }
 
-    /// Writes the buffered WAL to its file without an fsync.
+    /// Writes the buffered write-ahead log to its file without an fsync.
     pub(super) fn flush(&self) -> io::Result<()> {
         self.fatal.check()?;
         self.track_busy(|| self.check_rocksdb("write to", self.db.flush_wal(false)))
@@ -133,6 +134,7 @@ impl Database {
         self.rows(column, &[], AFTER_ALL, false)
     }
 
+    /// Runs `work` and records its start time for `busy_for`.
     fn track_busy<T>(&self, work: impl FnOnce() -> T) -> T {
         let now_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
         // If calls overlap, keep the older start time, so that a stall is not hidden.

@@ -1,5 +1,9 @@
-//! The state shared by the log store, the state machine and the snapshot code: the database, the
-//! thread that syncs its write-ahead log (WAL), and in-memory copies of frequently read values.
+//! Defines `Disk`, the state shared by the Raft log store, the state machine and the snapshot code:
+//! the database, the thread that syncs its write-ahead log (WAL), and in-memory copies of
+//! frequently read values.
+//!
+//! It also reports when entries were last appended, from which a new leader measures how long the
+//! cluster was unavailable.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -46,7 +50,8 @@ pub(crate) struct Disk {
     /// The index of the last applied entry whose batch has been written.
     applied: watch::Sender<Option<u64>>,
     append_times: Mutex<AppendTimes>,
-    /// The estimated delay of the leader's latest request. See `network::lateness`.
+    /// The estimated time that the leader's latest request spent in transit. See
+    /// `network::lateness`.
     request_delay_ms: AtomicU64,
 }
 
@@ -65,6 +70,7 @@ pub(super) struct LogBounds {
 }
 
 impl Disk {
+    /// Reads the cached values from `database` and starts the WAL thread.
     pub(super) fn load(
         database: Database,
         clock: Arc<dyn HostClock>,
@@ -176,11 +182,12 @@ impl Disk {
         self.member_id_max.load(Ordering::Acquire)
     }
 
-    /// Returns the append since which the log has been idle. A new leader measures an outage from
-    /// it.
+    /// Returns the last append that shows that the cluster was making progress. A new leader
+    /// measures an outage from it.
     ///
-    /// The entries that start a term do not reset the idle time: the blank entry never counts, and
-    /// the first application entry counts only once it is applied.
+    /// The entries that start a term do not reset the idle time: the blank entry that openraft
+    /// appends for a new leader never counts, and the application's first entry counts only once it
+    /// is applied.
     pub(crate) fn idle_since(&self) -> Option<AppendTime> {
         let applied = *self.applied.borrow();
         self.append_times().idle_since(applied).cloned()

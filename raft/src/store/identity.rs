@@ -1,4 +1,5 @@
-//! The identity of a store's owner, and the errors that prevent a store from opening.
+//! Identifies the member that owns a Raft store, and defines the errors that prevent a store from
+//! opening.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ impl Identity {
     /// different incarnations reject each other.
     pub fn certificate_cluster_name(&self) -> String {
         match self.incarnation {
+            // A cluster that has never been recovered uses its plain name.
             0 | 1 => self.cluster.clone(),
             later => format!("{}.{later}", self.cluster),
         }

@@ -59,6 +59,8 @@ impl RaftLogStorage<Types> for LogStore {
             .database
             .put_meta(&mut batch, key::VOTE, &VoteRecord::from(*vote))?;
         fail_point("vote.before");
+        // The report number is a counter that lets peers detect a store restored from an old copy.
+        // It may be sent to them only after it is synced.
         let number = self.0.write_with_report(batch)?;
         fail_point("vote.written");
         self.0.wal.sync().await?;
@@ -73,6 +75,7 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
+        // Encode the entries into one batch, and record their append times.
         let mut batch = WriteBatch::default();
         let mut last = None;
         let mut times = self.0.append_times();
@@ -87,6 +90,7 @@ impl RaftLogStorage<Types> for LogStore {
             last = Some(LogId::from(record.log_id));
             batch.put_cf(column, index_key(record.log_id.index), &stored);
         }
+        // Write the batch, then update the in-memory cache and the log bounds.
         if let Some(last) = last {
             times.put(&self.0.database, &mut batch)?;
             let bytes = u64::try_from(batch.size_in_bytes()).unwrap_or(u64::MAX);
@@ -106,6 +110,7 @@ impl RaftLogStorage<Types> for LogStore {
                 .last = Some(last);
             self.0.set_append_times(times);
         }
+        // Acknowledge the entries only after they are synced.
         self.0
             .wal
             .sync_then(Box::new(move |result| callback.io_completed(result)));
@@ -191,9 +196,11 @@ impl LogStore {
         if start >= end {
             return Ok(Vec::new());
         }
+        // The newest entries are usually cached.
         if let Some(entries) = self.0.tail().get(start..end) {
             return Ok(entries);
         }
+        // Otherwise read them from the database, and check that their indexes are consecutive.
         let mut entries = Vec::new();
         let mut bytes = 0;
         let mut expected = None;
@@ -230,11 +237,12 @@ pub(super) struct AppendTimes {
     /// The last entry that is neither a leader's blank entry nor a term's opening entry.
     #[serde(rename = "later")]
     last_regular: Option<AppendTime>,
-    /// The last entry with `Payload::opening` set.
+    /// The last opening entry, which the application proposes at the start of a term.
     opening: Option<AppendTime>,
-    /// The blank entries of the latest term and of the term before it.
+    /// The blank entry of the latest term.
     #[serde(rename = "elected")]
     last_election: Option<AppendTime>,
+    /// The blank entry of the term before that.
     #[serde(rename = "elected_before")]
     previous_election: Option<AppendTime>,
 }
@@ -254,6 +262,7 @@ impl AppendTimes {
         }
     }
 
+    /// Records `now` as the time of the last entry, and of the last entry of this kind.
     fn record(&mut self, record: &EntryRecord, now: &ClockReading) {
         let kind = match &record.payload {
             PayloadRecord::FirstOfTerm => {
@@ -264,6 +273,7 @@ impl AppendTimes {
             PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.last_regular,
         };
         for known in [kind, &mut self.last_entry] {
+            // Reuse the old string's allocation.
             let mut boot_id = known.take().map(|known| known.boot_id).unwrap_or_default();
             boot_id.clone_from(&now.boot_id);
             *known = Some(AppendTime {
@@ -348,7 +358,7 @@ mod tests {
     }
 
     /// Appends an entry from `leader` on member 1 at `now_ms`, and returns the recorded append
-    /// time.
+    /// time. The leader's ID is also used as the term.
     async fn append(store: &Store, clock: &AtomicU64, leader: u64, index: u64, now_ms: u64) -> u64 {
         clock.store(now_ms, Ordering::Relaxed);
         let elected = CommittedLeaderId {
@@ -385,6 +395,7 @@ mod tests {
         let fatal = Fatal::new(|reason| panic!("{reason}"));
         let store =
             Store::open_with_clock(dir.path(), identity, Presence::MayBeNew, fatal, set).unwrap();
+        // Member 2 leads, so member 1 subtracts the request delay from the append time.
         assert_eq!(append(&store, &clock, 2, 0, 10_000).await, 10_000);
         store.disk.set_request_delay(8_000);
         assert_eq!(append(&store, &clock, 2, 1, 18_500).await, 10_500);
@@ -393,6 +404,7 @@ mod tests {
             10_500,
             "append times must not go backwards"
         );
+        // Member 1 leads, so the delay does not apply.
         assert_eq!(append(&store, &clock, 1, 3, 19_000).await, 19_000);
         store.disk.set_request_delay(0);
         assert_eq!(append(&store, &clock, 2, 4, 20_000).await, 20_000);

@@ -1,5 +1,5 @@
-//! Opens or creates a store: checks its format and owner, and finishes any work that a crash
-//! interrupted.
+//! Opens or creates a member's Raft store: checks its format and owner, and finishes any work that
+//! a crash interrupted.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write};
@@ -26,9 +26,9 @@ use crate::types::LogIdRecord;
 
 /// The newest stored format that this build reads.
 const FORMAT: u32 = 2;
-/// The format number that a new store gets. Daemons of cluster version 1 already write the layout
-/// of format 2, but label it 1 and reject any higher number. A store therefore keeps this number
-/// until `raise_format` is called.
+/// The format number that a new store gets. Older daemons (cluster version 1) use the same layout
+/// as format 2, but label it 1 and reject any higher number. A store keeps this number until
+/// `raise_format` is called, so that those daemons can still open it.
 const INITIAL_FORMAT: u32 = 1;
 /// The format number is also kept in a plain file, because an older version may be unable to open a
 /// newer database at all.

@@ -29,6 +29,8 @@ impl Store {
             ));
         }
         membership.voters = vec![[next.member].into()];
+        // Append the new membership in a term above every term that this member has seen, and vote
+        // for this member in that term.
         let last = disk.last_log_id().map(LogIdRecord::from);
         let vote = disk.database.meta::<VoteRecord>(key::VOTE)?;
         let terms = (vote.map(|vote| vote.term), last.map(|last| last.term));
@@ -47,6 +49,7 @@ impl Store {
             node: next.member,
             committed: false,
         };
+        // Write the entry, the vote and the new identity in one batch.
         let mut batch = WriteBatch::default();
         let log = disk.database.column(LOG)?;
         batch.put_cf(log, index_key(log_id.index), encode(&record)?);
@@ -70,6 +73,7 @@ impl Store {
                 return Ok(membership);
             }
         }
+        // The log has no membership entry left, so use the last applied one.
         let applied = disk.database.meta::<AppliedRow>(key::APPLIED)?;
         Ok(applied.unwrap_or_default().meta.last_membership.membership)
     }

@@ -1,16 +1,17 @@
-//! Report numbers, which let peers detect that a member's store was restored from an old copy.
+//! Stores report numbers: counters that let peers detect that a member's store was restored from an
+//! old copy.
 //!
 //! A restored store looks valid to its own member. That member could vote twice in one term, or
 //! elect a leader that lacks acknowledged entries. The result would be two leaders or lost writes.
 //! Each member therefore sends an increasing number to its peers, the *witnesses*, which store it.
-//! A member whose store has a lower number than a witness has received does not participate in
-//! Raft. `member::reports` runs the protocol.
+//! If a witness holds a higher number than the member's own store, the store is *outdated* and the
+//! member does not participate in Raft. `member::reports` runs the protocol.
 //!
 //! - A counter is used instead of the last log ID, because a truncation can legitimately move the
 //!   end of the log backwards.
-//! - A number is written to the WAL after all the data that it covers, and is synced before it is
-//!   sent. A store that has the number also has that data, and a store without it has lost
-//!   something.
+//! - A number is written to the write-ahead log (WAL) after all the data that it covers, and is
+//!   synced before it is sent. A store that has the number also has that data, and a store without
+//!   it has lost something.
 //! - A vote is written atomically with a new number, which the candidate receives with the vote.
 //!   The candidate writes that number to its WAL before the first entry of its term, so no entry of
 //!   the term is on its disk without the number. The other witnesses receive it with the next
@@ -33,8 +34,9 @@ use crate::types::LogId;
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    /// The highest number in this store, and the last log ID that has been reported.
+    /// This member's highest report number.
     number: u64,
+    /// The last log ID that has been reported.
     last: Option<LogId>,
     has_witnesses: bool,
     /// The highest number that is known to be synced, and can therefore be sent.
@@ -66,7 +68,8 @@ impl Disk {
     }
 
     /// Writes `batch` atomically with the next report number, and returns that number. It may be
-    /// sent only after a later sync has completed.
+    /// sent only after a later sync has completed. The number stays the same if there are no
+    /// witnesses.
     pub(super) fn write_with_report(&self, mut batch: WriteBatch) -> io::Result<u64> {
         // Hold the lock during the write, so that a lower number is never written after a higher
         // one.

@@ -1,4 +1,5 @@
-//! Replaces the state rows of a closed store, for migrations between stored formats.
+//! Replaces the application's state in a Raft store that no member has open, for migrations between
+//! stored formats.
 
 use std::io;
 use std::path::Path;

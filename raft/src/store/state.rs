@@ -60,6 +60,7 @@ pub(crate) struct AppliedRow {
 }
 
 impl AppliedRow {
+    /// Returns this row with the new `meta`, raising `member_id_max` if a member was added.
     pub(super) fn advanced_to(self, covered: SnapshotMetaRecord) -> Self {
         let newest = covered
             .last_membership
@@ -77,7 +78,7 @@ impl AppliedRow {
 }
 
 impl AppliedRow {
-    /// Returns the row to store when a snapshot with this row replaces `before`. It keeps the
+    /// Returns the row to store when a snapshot with this row replaces `previous`. It keeps the
     /// higher `member_id_max`.
     pub(super) fn installed_over(self, before: &Self) -> Self {
         let member_id_max = self.member_id_max.max(before.member_id_max);
@@ -109,6 +110,7 @@ impl StateMachine {
         })
     }
 
+    /// Applies one entry to the application, adds its changes to `batch` and returns the reply.
     fn apply_one(&mut self, record: EntryRecord, batch: &mut WriteBatch) -> io::Result<Vec<u8>> {
         let (kind, payload) = match record.payload {
             PayloadRecord::FirstOfTerm => (EntryKind::FirstOfTerm, Bytes::new()),
@@ -137,7 +139,8 @@ impl StateMachine {
             leader: record.log_id.leader,
             kind,
         };
-        // An uncaught panic would leave a core that looks alive but never applies another entry.
+        // An uncaught panic would leave a Raft member that looks alive but never applies another
+        // entry.
         let applied = catch_unwind(AssertUnwindSafe(|| {
             self.application.apply(&entry, &payload)
         }));
@@ -151,6 +154,8 @@ impl StateMachine {
                 .corruption_error(format!("applying entry {} panicked", entry.index))
         })?;
         self.unwritten += 1;
+        // Only an ordinary entry that just adds journal rows lets the state write be deferred.
+        // `opening` marks the application's first entry of a term.
         self.must_write_state |= !matches!(entry.kind, EntryKind::Normal { opening: false })
             || prune_before.is_some()
             || journal_truncate.is_some()
@@ -188,6 +193,7 @@ impl StateMachine {
         !self.must_write_state && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
     }
 
+    /// Adds the application's deferred state rows and the `AppliedRow` to `batch`.
     fn put_state(&mut self, batch: &mut WriteBatch) -> io::Result<()> {
         let rows = catch_unwind(AssertUnwindSafe(|| self.application.take_rows()));
         let rows = rows.map_err(|_| {
@@ -374,20 +380,24 @@ mod tests {
             .await
             .unwrap();
         let opened = || store.state_machine(Count(0)).unwrap();
+        // Opening a new state machine shows what has been written to the store.
         let stored = || opened().applied.meta.last_log_id.map(|last| last.index);
         let counts = || {
             let rows = store.disk.journal(&[], &[0xff], 99, false).unwrap();
             rows.into_iter().map(|(_, value)| value[0])
         };
 
+        // With 30 entries in the log, this is a burst: only the journal is written.
         apply(&mut opened(), 0..10).await;
         assert_eq!((stored(), counts().count()), (None, 10));
         // Simulate a crash: reopen the state machine and apply the entries again.
         let mut machine = opened();
         apply(&mut machine, 0..15).await;
+        // Building a snapshot forces the state to be written.
         let snapshot = machine.get_snapshot_builder().await.build_snapshot().await;
         let covered = snapshot.unwrap().meta.last_log_id;
         assert_eq!(covered.map(|last| last.index), Some(14));
+        // The next burst defers the state again, until the backlog is gone.
         let mut machine = opened();
         apply(&mut machine, 15..20).await;
         assert_eq!(stored(), Some(14));

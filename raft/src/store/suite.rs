@@ -26,6 +26,7 @@ impl Application for NoopApplication {
     }
 }
 
+/// Creates a new store in its own subdirectory for each test of the suite.
 struct FreshStoreBuilder {
     dir: TempDir,
     next_id: AtomicU64,
@@ -55,7 +56,7 @@ impl StoreBuilder<Types, LogStore, StateMachine, Store> for FreshStoreBuilder {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn store_passes_the_openraft_suite() {
-    let dir = TempDir::new().expect("a directory");
+    let dir = TempDir::new().expect("failed to create a temporary directory");
     Suite::test_all(FreshStoreBuilder {
         dir,
         next_id: AtomicU64::new(0),

@@ -18,6 +18,8 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// Adds an entry and evicts the oldest ones beyond `BYTES_MAX`. If the entry does not follow
+    /// the last one, the cache is cleared first.
     pub(super) fn push(&mut self, entry: Entry, bytes: usize) {
         if self
             .entries
@@ -57,6 +59,8 @@ mod tests {
 
     #[test]
     fn get_returns_the_whole_range_or_none() {
+        // Pushes entries with the given indexes into a cache that has room for three, then reads
+        // `range`.
         let after = |pushed: &[u64], range| {
             let mut tail = Tail::default();
             for index in pushed {

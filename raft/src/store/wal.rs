@@ -22,6 +22,7 @@ pub(super) struct Wal {
 impl Wal {
     pub(super) fn start(database: Arc<Database>) -> io::Result<Self> {
         let (sender, worker) = worker("raft-wal", move |group: Vec<Option<SyncCallback>>| {
+            // If the batch contains only flush requests, skip the fsync.
             let waiting: Vec<SyncCallback> = group.into_iter().flatten().collect();
             if waiting.is_empty() {
                 // A failed flush is already handled as a fatal error.
@@ -145,6 +146,7 @@ mod tests {
             .await
             .unwrap();
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id));
+        // Once a fatal error is raised, every database operation fails, including the pending sync.
         fatal.trip("the disk is gone");
         release.send(()).unwrap();
         assert!(acknowledged.await.unwrap().is_err());

@@ -1,5 +1,6 @@
-//! Tests CA rotation under load. Requests must keep succeeding, and certificates from the old CA
-//! must be rejected afterwards.
+//! Tests rotation of the certificate authority (CA) in a three-member, in-process cluster under
+//! load. Requests must keep succeeding, and certificates from the old CA must be rejected
+//! afterwards.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -17,6 +18,7 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
     let hosts = cluster.form(3).await;
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     let term = hosts[0].member.view().term;
+    // A client that poses as member 2 and keeps its certificate from the old CA.
     let old_ca_peer = outsider(2, CLUSTER, cluster.credentials(CLUSTER, 2), &hosts[0]).await;
     let (old, new) = (
         &cluster.authority,
@@ -26,6 +28,8 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
     let new_only = new.certificate_pem.clone();
     let replaced = AtomicBool::new(false);
     let replacing = async {
+        // The three steps: trust both CAs, switch to certificates from the new CA, and stop
+        // trusting the old CA.
         for (trusted, issuer) in [(&both, old), (&both, &new), (&new_only, &new)] {
             let response = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
             assert_eq!(
@@ -50,6 +54,7 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
         }
         replaced.store(true, Ordering::Relaxed);
     };
+    // Keep writing and sending peer requests until the rotation ends.
     let working = async {
         while !replaced.load(Ordering::Relaxed) {
             let written = hosts[0]

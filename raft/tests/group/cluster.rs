@@ -1,5 +1,9 @@
-//! Tests of small clusters over mutual TLS: replication, member failures, leadership transfer, Raft
-//! snapshots and membership changes.
+//! Tests small in-process Raft clusters over mutual TLS: replication, linearizable reads, member
+//! failures, leadership transfer, Raft snapshots, membership changes and idle-time tracking.
+//!
+//! `TestCluster::form` starts members 1 to N with member 1 (`hosts[0]`) as the leader. They run a
+//! key-value application that stores `put(key, value)` as `=value` and adds a row to its journal
+//! (an audit log). An *opening* entry is the application's first entry of a term.
 
 use std::time::Duration;
 
@@ -94,6 +98,7 @@ async fn leadership_is_handed_over() {
     wait_until_leader(&hosts[1]).await;
     put(&hosts[1], "a", "2").await.unwrap();
 
+    // The old leader rejects writes and transfers, and the new one rejects writes for the old term.
     let refused = put(&hosts[0], "a", "3").await;
     let not_written = WriteError::NotWritten(Unavailable::NoLeader);
     assert_eq!(refused, Err(not_written.clone()));
@@ -165,6 +170,8 @@ async fn requests_fail_in_time_without_a_quorum() {
         host.member.shutdown().await;
     }
     let leader = &hosts[0];
+    // The leader may not have noticed the lost quorum yet, so the outcome can be unknown. The write
+    // must still return within its timeout plus a small margin.
     let started = Instant::now();
     let first = leader
         .member
@@ -181,6 +188,7 @@ async fn requests_fail_in_time_without_a_quorum() {
         "{first:?}"
     );
 
+    // Once the lease has expired, writes are rejected outright, and so are reads.
     eventually("the leader's lease ends", || {
         leader
             .member
@@ -210,6 +218,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
         keep: 16,
     };
     let hosts = cluster.form(1).await;
+    // Write enough entries for the leader to build snapshots and purge its log.
     for value in 0..300 {
         put(&hosts[0], &format!("k{}", value % 40), &value.to_string())
             .await
@@ -222,6 +231,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
     )
     .await;
 
+    // A new learner can now catch up only by installing a snapshot.
     let learner = cluster.start(2).await;
     hosts[0]
         .member
@@ -242,6 +252,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
         first_seen > 200,
         "the learner applied entries from {first_seen} instead of installing a snapshot"
     );
+    // Journal keys are eight bytes long, so this range covers all of them. `false` reads forwards.
     let journal_rows = |host: &support::Host| {
         host.member
             .journal(&[], &[0xff; 9], usize::MAX, false)
@@ -250,6 +261,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
     assert_eq!(journal_rows(&learner), journal_rows(&hosts[0]));
     assert_eq!(journal_rows(&learner).len(), 300);
 
+    // The installed state survives a restart.
     let rows = learner.app.rows();
     learner.member.shutdown().await;
     let learner = cluster.start(2).await;
@@ -276,6 +288,7 @@ async fn restart_restores_the_applied_state() {
     // The state and `last_applied` are written atomically, so no entry is applied twice.
     let first = after.app.0.lock().unwrap().applied_entries[0].index;
     assert_eq!(first, applied + 1);
+    // Read the last journal row: limit 1, backwards.
     let backwards = after.member.journal(&[], &[0xff; 9], 1, true).unwrap();
     assert_eq!(backwards.first().unwrap().1, b"more=y");
 }
@@ -295,6 +308,7 @@ async fn membership_changes_one_at_a_time() {
     let view = leader.view();
     assert_eq!((view.voters, view.learners), ([1, 2].into(), [3].into()));
     assert!(!view.membership_changing);
+    // The leader cannot remove itself.
     assert!(matches!(
         leader.remove(1, SHORT_TIMEOUT).await,
         Err(MembershipError::Refused(_))
@@ -329,11 +343,12 @@ async fn idle_since_ignores_blank_entries_and_survives_restarts() {
     let last = cluster.start(1).await;
     wait_until_leader(&last).await;
     assert_eq!(last.member.idle_since().as_ref(), Some(&opened));
+    // The evidence is the opening entry and the elections after the two restarts.
     let evidence = last.member.quorum_evidence();
     assert_eq!(
         evidence.len(),
         3,
-        "a majority elected both leaders: {evidence:?}"
+        "expected the opening entry and two elections: {evidence:?}"
     );
     assert!(evidence.is_sorted_by_key(|append| append.index));
 }

@@ -23,7 +23,8 @@ const STORE_DIR_ENV: &str = "RAFT_CRASH_DIR";
 const WRITERS: u64 = 8;
 const ROUNDS: usize = 6;
 
-/// The entry point of the child process.
+/// The entry point of the child process. It runs a single-member cluster and writes to it until it
+/// is killed or fails.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the body of a process that other tests start"]
 async fn child() {
@@ -36,6 +37,7 @@ async fn child() {
         std::process::exit(70);
     });
     let (member, app) = start(Path::new(&dir), fatal).await;
+    // Number the keys from here, so that they differ from those of earlier rounds.
     let first = app.rows().len();
     let writers: Vec<_> = (0..WRITERS)
         .map(|writer| tokio::spawn(write(member.clone(), writer, first)))
@@ -60,6 +62,7 @@ async fn write(member: Member, writer: u64, first: usize) {
     }
 }
 
+/// Starts a single-member cluster on the store in `dir`, and waits until the member is the leader.
 async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
     let store = Store::open(dir, identity(1), Presence::MayBeNew, fatal).unwrap();
     let authority = Authority::create(CLUSTER, support::now()).unwrap();
@@ -102,6 +105,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
     (member, app)
 }
 
+/// Runs the `child` test with its store in `dir`. `command` must execute this test binary.
 fn spawn(mut command: Command, dir: &Path) -> Child {
     command
         .args([
@@ -118,7 +122,7 @@ fn spawn(mut command: Command, dir: &Path) -> Child {
         .unwrap()
 }
 
-/// Reads the child's output and kills the child after `enough` acknowledgements. Returns the
+/// Reads the child's output and kills the child after `kill_after` acknowledgements. Returns the
 /// acknowledged keys and the child's fatal error, if any.
 fn read_acknowledged(child: &mut Child, kill_after: usize) -> (Vec<String>, Option<String>) {
     let mut acknowledged = Vec::new();
@@ -151,7 +155,7 @@ async fn assert_keys_present(dir: &Path, acknowledged: &[String]) {
         .collect();
     assert!(
         lost.is_empty(),
-        "{} of {} acknowledged are gone: {lost:?}",
+        "{} of {} acknowledged writes were lost: {lost:?}",
         lost.len(),
         acknowledged.len()
     );
@@ -180,16 +184,18 @@ async fn sigkill_loses_no_acknowledged_write() {
 async fn disk_failure_exits_and_loses_no_acknowledged_write() {
     let dir = TempDir::new().unwrap();
     let mut command = Command::new("bash");
+    // Limit files to 1 MiB. Ignore SIGXFSZ, so that the write fails instead of killing the process.
     command.args(["-c", "trap '' XFSZ; ulimit -f 1024; exec \"$0\" \"$@\""]);
     command.arg(std::env::current_exe().unwrap());
     let mut child = spawn(command, dir.path());
     let (acknowledged, fatal) = read_acknowledged(&mut child, usize::MAX);
     let status = child.wait().unwrap();
+    // 70 is the exit code of the child's fatal-error hook.
     assert_eq!(status.code(), Some(70), "{fatal:?}");
     assert!(fatal.is_some());
     assert!(
         acknowledged.len() > 100,
-        "only {} acknowledged before the limit",
+        "only {} writes were acknowledged before the size limit",
         acknowledged.len()
     );
     assert_keys_present(dir.path(), &acknowledged).await;

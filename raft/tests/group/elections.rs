@@ -1,4 +1,6 @@
-//! Election behaviour that an openraft upgrade could break without causing a compile error.
+//! Tests election behaviour that an openraft upgrade could break without causing a compile error:
+//! the adaptive election timeout, and the vote request flag that lets a leadership transfer
+//! override the leader lease. The tests run a three-member, in-process cluster that member 1 leads.
 
 use std::time::Duration;
 
@@ -39,6 +41,7 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
     put(&hosts[0], "a", "2").await.unwrap();
     assert_converged(&[&hosts[0], &hosts[2]]).await;
 
+    // Isolate member 3 again. It must now wait for the raised timeout before it campaigns.
     let pre_votes = faults.sent(3, MessageKind::PreVote);
     faults.set(Some(isolate_member_3));
     eventually("member 3 starts a pre-vote", || {
@@ -52,6 +55,8 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
     );
 }
 
+/// Voters normally reject candidates while they hold a lease for the current leader. A request with
+/// the transfer flag, encoded as released daemons send it, must be granted anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_transfer_flag_overrides_the_leader_lease() {
     let mut world = TestCluster::new();
@@ -76,7 +81,8 @@ async fn released_transfer_flag_overrides_the_leader_lease() {
     }
 }
 
-/// Requests a vote for the term after `term`, encoded as released daemons encode it. Returns whether it was granted.
+/// Requests a vote for the term after `term`, encoded as released daemons encode it. Returns
+/// whether it was granted.
 async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transfer: bool) -> bool {
     #[derive(Serialize)]
     struct WireVote {
@@ -114,7 +120,8 @@ async fn request_vote(candidate: &Host, voter: u64, term: u64, leadership_transf
         leadership_transfer,
     });
     let request = Request::post("/raft/v1/vote")
-        // Every Raft request needs this header. Its value 0 makes no claim about the voter's store.
+        // Every Raft request needs this header, with which the receiver checks whether its store
+        // was restored from an old copy. The value 0 always passes.
         .header("x-heard", 0)
         .body(Bytes::from(body.unwrap()));
     let client = candidate.member.peer_client();

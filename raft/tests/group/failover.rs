@@ -1,5 +1,6 @@
 //! Tests fast failover: a leader whose process exits is replaced without waiting for the election
-//! timeout.
+//! timeout. The three members run in one process. The leader has its own Tokio runtime, which is
+//! shut down to simulate the exit.
 
 use aegis_updates_raft::member::Timing;
 use tokio::runtime::{Builder, Runtime};
@@ -33,7 +34,7 @@ fn exited_leader_is_replaced_before_its_lease_expires() {
         let hosts = cluster.grow(first, 3).await;
         wait_until_leader(&hosts[0]).await;
         // Retry, because the newly promoted voters may not have acknowledged the leader yet.
-        while put(&hosts[0], "before", "it ends").await.is_err() {}
+        while put(&hosts[0], "before", "1").await.is_err() {}
         // Stop all of the leader's tasks and sockets abruptly, as a process exit would.
         leader_runtime.shutdown_background();
         let mut followers = hosts[1..].iter();
@@ -43,6 +44,6 @@ fn exited_leader_is_replaced_before_its_lease_expires() {
         })
         .await;
         let leader = followers.find(|host| is_leader(host)).unwrap();
-        while put(leader, "after", "it ended").await.is_err() {}
+        while put(leader, "after", "2").await.is_err() {}
     });
 }

@@ -1,4 +1,8 @@
-//! Tests for authentication and authorization on the peer listener, and for network partitions.
+//! Tests authentication and authorization between Raft members, and their behaviour under network
+//! partitions and delays.
+//!
+//! The members run in one process and connect over mutual TLS. `hosts[0]` is member 1, the initial
+//! leader. Their application routes echo the request, as in `1 heard /health from member 2`.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -25,13 +29,14 @@ use crate::support::{
     assert_converged, eventually, now, put, wait_until_leader,
 };
 
-/// A member outside the test cluster, with credentials chosen by the test. It uses the target's
-/// address for member 1.
+/// A member that does not belong to the test cluster, which tests use as a client with credentials
+/// of their choice.
 pub struct Outsider {
     pub member: Member,
     _dir: TempDir,
 }
 
+/// Starts an `Outsider` with member ID `id`. Its requests for member 1 go to `target`.
 pub async fn outsider(id: u64, cluster: &str, credentials: Credentials, target: &Host) -> Outsider {
     let dir = TempDir::new().unwrap();
     let identity = Identity {
@@ -113,6 +118,7 @@ async fn a_certificate_of_another_ca_is_refused() {
 async fn a_certificate_that_names_another_cluster_is_refused() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(1).await;
+    // The certificate is from the right CA, but for cluster `rock` instead of `CLUSTER`.
     let credentials = cluster.credentials("rock", 2);
     let outsider = outsider(2, CLUSTER, credentials, &hosts[0]).await;
     let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
@@ -124,6 +130,7 @@ async fn client_rejects_a_server_with_the_wrong_member_id() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(2).await;
     let credentials = cluster.credentials(CLUSTER, 3);
+    // The outsider expects member 1, but connects to member 2.
     let outsider = outsider(3, CLUSTER, credentials, &hosts[1]).await;
     let refused = get_from_member_1(&outsider.member.peer_client(), "/health")
         .await
@@ -195,6 +202,7 @@ async fn vote_request_for_another_member_is_rejected() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(3).await;
     let term = hosts[0].member.view().term;
+    // Member 2 requests a vote on behalf of member 3.
     let ballot = WireVote {
         term: term + 10,
         node: 3,
@@ -206,6 +214,8 @@ async fn vote_request_for_another_member_is_rejected() {
         leadership_transfer: true,
     })
     .unwrap();
+    // Every Raft request needs the `x-heard` header, with which the receiver checks whether its
+    // store was restored from an old copy. The value 0 always passes.
     let request = Request::post("/raft/v1/vote")
         .header("x-heard", 0)
         .body(Bytes::from(forged))
@@ -217,6 +227,7 @@ async fn vote_request_for_another_member_is_rejected() {
         .await
         .unwrap();
     assert_eq!(response.status(), StatusCode::FORBIDDEN);
+    // A body that cannot be decoded is rejected too.
     let malformed = Request::post("/raft/v1/vote")
         .header("x-heard", 0)
         .body(Bytes::from_static(b"?"))
@@ -250,6 +261,7 @@ async fn anonymous_host_can_only_call_join() {
             .unwrap();
         assert_eq!(response.status(), StatusCode::FORBIDDEN, "{path}");
     }
+    // The joining host rejects a server whose CA does not have the expected fingerprint.
     let other = Authority::create(CLUSTER, now()).unwrap();
     let theirs = fingerprint(&other.certificate_pem).unwrap();
     assert!(
@@ -267,6 +279,7 @@ pub struct FaultInjector {
     sent: Mutex<Vec<(u64, MessageKind)>>,
 }
 
+/// Decides what happens to a message, given its sender, its receiver and its kind.
 type Rule = fn(u64, u64, MessageKind) -> FaultAction;
 
 impl FaultInjector {
@@ -291,6 +304,7 @@ impl Faults for FaultInjector {
     }
 }
 
+/// Starts a three-member cluster whose messages pass through a `FaultInjector`.
 pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host>) {
     let mut cluster = TestCluster::new();
     let faults = Arc::new(FaultInjector::default());
@@ -344,8 +358,8 @@ async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
     );
 }
 
-/// The leader's heartbeats still arrive, so without `quorum_loss_probe_interval` the followers
-/// would never start an election.
+/// The leader's heartbeats still arrive, so the followers start an election only because a leader
+/// without a quorum pauses them (openraft's `quorum_loss_probe_interval`).
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_that_can_send_but_not_receive_is_replaced() {
     let (_cluster, faults, hosts) = cluster_with_faults().await;
@@ -435,6 +449,7 @@ async fn member_without_inbound_connectivity_is_not_elected() {
         elected.is_err(),
         "member 2 was elected although member 3 cannot connect to it"
     );
+    // Once member 3 can reach member 2 again, the two elect a leader.
     hosts[2]
         .member
         .peer_client()
@@ -453,6 +468,7 @@ async fn member_without_inbound_connectivity_is_not_elected() {
 async fn a_members_name_with_another_key_is_refused() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(2).await;
+    // Record member 2's public key in the membership.
     let known = Signing::create().unwrap();
     let node_with_key = |key| support::node_with(2, &hosts[1].address, key);
     let key = public_key_hash(&known.csr_pem).unwrap();
@@ -471,6 +487,7 @@ async fn a_members_name_with_another_key_is_refused() {
             key_pem: request.key_pem.clone(),
         }
     };
+    // Both certificates are valid and name member 2, but only one has the recorded key.
     let copied = credentials(&Signing::create().unwrap());
     for (credentials, status) in [
         (copied, StatusCode::FORBIDDEN),
@@ -491,5 +508,5 @@ async fn entries_that_take_longer_than_a_heartbeat_are_committed() {
         MessageKind::Append => FaultAction::Delay(Duration::from_millis(2 * TIMING.heartbeat_ms)),
         _ => FaultAction::Pass,
     }));
-    put(&hosts[0], "slow", "and there").await.unwrap();
+    put(&hosts[0], "slow", "1").await.unwrap();
 }

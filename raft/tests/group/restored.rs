@@ -1,5 +1,10 @@
 //! Tests that a member restored from an old copy of its directory does not participate in Raft, so
-//! that no acknowledged write is lost. Also tests recovery from a single surviving member.
+//! that no acknowledged write is lost. Also tests a full restart, and recovery from a single
+//! surviving member. The members run in one process, and member 1 is the initial leader.
+//!
+//! Members report their progress to their peers. A member whose store is behind what it has
+//! reported becomes `Participation::Outdated`, and neither votes nor acknowledges entries. The test
+//! application stores each value with a leading `=`.
 
 use std::fs;
 use std::path::Path;
@@ -75,8 +80,8 @@ async fn shut_down(hosts: &[&Host]) {
 }
 
 /// Restores member 3 from a copy that predates a write which member 2 missed. If member 3 could
-/// vote, the two could elect a leader without that write. `running` is whether member 3 runs while
-/// it is copied.
+/// vote, the two could elect a leader without that write. `copy_while_running` is whether member 3
+/// runs while it is copied.
 async fn assert_restored_copy_is_outdated(running: bool) {
     let mut cluster = TestCluster::new();
     let [first, second, mut third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
@@ -88,9 +93,11 @@ async fn assert_restored_copy_is_outdated(running: bool) {
     if !running {
         third = cluster.start(3).await;
     }
+    // Commit a write on members 1 and 3 only.
     second.member.shutdown().await;
     put_via_leader(&[&first], "admin", "revoked").await;
     third.member.shutdown().await;
+    // The old copy is detected every time that it is restored.
     for _ in 0..2 {
         let third = restore_and_start(&mut cluster, 3, &backup).await;
         wait_for_participation(&third, Participation::Outdated).await;
@@ -154,8 +161,9 @@ impl Faults for ReportBlocker {
     }
 }
 
-/// The leader must not pass the conflict on to openraft, whose core panics if a follower has lost
-/// acknowledged entries.
+/// The follower loses entries that it acknowledged but never reported, so the leader sees only a
+/// log conflict. The leader must not pass the conflict on to openraft, whose core panics if a
+/// follower has lost acknowledged entries.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_survives_a_follower_that_lost_unreported_entries() {
     let blocker = Arc::new(ReportBlocker(AtomicBool::new(false)));
@@ -175,7 +183,8 @@ async fn leader_survives_a_follower_that_lost_unreported_entries() {
     shut_down(&[&first, &second, &third]).await;
 }
 
-/// The copy's membership contains no peers, so the startup check has no one to ask.
+/// The copy's membership contains no peers, so at startup the member cannot ask any peer whether
+/// its store is outdated.
 #[tokio::test(flavor = "multi_thread")]
 async fn copy_from_a_single_member_cluster_stops_leading() {
     let mut cluster = TestCluster::new();
@@ -231,6 +240,8 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     shut_down(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     drop(hosts);
+    // Recover from member 3. This increments the incarnation, which is part of the store's identity
+    // and of the members' certificates.
     let open = |incarnation| {
         let owner = Identity {
             incarnation,
@@ -245,6 +256,7 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
         "the store must belong to the new incarnation"
     );
 
+    // Members 1 and 2 return with the old incarnation.
     let lost = [cluster.start(1).await, cluster.start(2).await];
     cluster.incarnation = 2;
     let survivor = cluster.start(3).await;

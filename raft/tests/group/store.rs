@@ -1,4 +1,5 @@
-//! Tests for opening a store: ownership and format checks, corrupt snapshots and fatal errors.
+//! Tests opening a member's Raft store: ownership, format and lock checks, corrupt snapshots and
+//! fatal errors. Stored names call a Raft snapshot an "image".
 
 use std::fs;
 
@@ -51,6 +52,7 @@ fn must_exist_rejects_an_empty_store() {
         Vec::<String>::new(),
         "a failed open must not create files"
     );
+    // A store whose database was deleted is rejected too.
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
     let refused = open(&dir, identity(1), Presence::MustExist).err();
@@ -102,17 +104,19 @@ async fn corrupt_snapshot_is_rebuilt_from_the_state() {
             .into_iter()
             .find(|name| name.ends_with(".image"))
     };
-    eventually("an image is built", || snapshot_name().is_some()).await;
+    eventually("a snapshot is built", || snapshot_name().is_some()).await;
     let host = hosts.pop().unwrap();
     let rows = host.app.rows();
     host.member.shutdown().await;
 
+    // Corrupt the snapshot while the member is stopped.
     let path = snapshot_dir.join(snapshot_name().unwrap());
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).unwrap();
 
+    // The log has been purged, so a new learner can catch up only from a rebuilt snapshot.
     let host = cluster.start(1).await;
     wait_until_leader(&host).await;
     assert_eq!(host.app.rows(), rows);
@@ -132,7 +136,7 @@ async fn fatal_hook_runs_once_and_blocks_the_store() {
     let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
     let store = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal.clone()).unwrap();
     fatal.trip("the disk is gone");
-    fatal.trip("and again");
+    fatal.trip("a second error");
     drop(store);
     assert_eq!(*reasons.lock().unwrap(), ["the disk is gone"]);
     let refused = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal).err();

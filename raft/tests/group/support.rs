@@ -45,8 +45,9 @@ pub struct KvState {
     pub restores: usize,
 }
 
-/// The test application. A payload `key=value` sets a key, and the key `panic` makes it panic. The
-/// stored value includes the `=`.
+/// The test application. A payload `key=value` sets a key, is appended to the journal (the audit
+/// log) and returns the previous value. The stored value includes the `=`. The key `panic` makes
+/// the application panic.
 #[derive(Clone, Default)]
 pub struct KvApplication(pub Arc<Mutex<KvState>>);
 
@@ -127,7 +128,8 @@ pub struct TestCluster {
     pub snapshots: RaftSnapshotPolicy,
     pub timing: Timing,
     pub faults: Option<Arc<dyn Faults>>,
-    /// A test increments this after recovering the cluster from one member.
+    /// Distinguishes a recovered cluster from the original in store identities and certificates. A
+    /// test increments it after recovering the cluster from one member.
     pub incarnation: u64,
     addresses: BTreeMap<u64, String>,
 }
@@ -244,6 +246,7 @@ pub fn node(id: u64, address: &str) -> Node {
     node_with(id, address, None)
 }
 
+/// Like `node`, but can also record the hash of the member's public key.
 pub fn node_with(id: u64, address: &str, key: Option<[u8; 32]>) -> Node {
     Node {
         name: format!("n{id}"),
@@ -252,6 +255,7 @@ pub fn node_with(id: u64, address: &str, key: Option<[u8; 32]>) -> Node {
     }
 }
 
+/// Creates a key pair and issues a certificate for member `id` of `cluster`.
 pub fn credentials(authority: &Authority, cluster: &str, id: u64) -> Credentials {
     let request = Request::create().unwrap();
     let hosts = ["127.0.0.1".to_owned()];
@@ -269,6 +273,7 @@ pub fn payload(key: &str, value: &str) -> Payload {
     Payload::new(format!("{key}={value}").into_bytes())
 }
 
+/// Proposes `key=value` on `host`, which must be the leader.
 pub async fn put(host: &Host, key: &str, value: &str) -> Result<Reply, WriteError> {
     host.member
         .propose(payload(key, value), SHORT_TIMEOUT)
@@ -307,7 +312,7 @@ pub async fn eventually(what: &str, mut check: impl FnMut() -> bool) {
     while !check() {
         assert!(
             tokio::time::Instant::now() < deadline,
-            "not within {LONG_TIMEOUT:?}: {what}"
+            "timed out after {LONG_TIMEOUT:?} waiting until {what}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

@@ -4,6 +4,9 @@
 //! They are `serve`, `run-database`, `data-helper`, `adopt`, `doctor`, `config`, `cluster init`,
 //! `cluster join`, `cluster recover` and `node leave`. Subcommands that call the API are passed to
 //! `cli`.
+//!
+//! A `Verb` is a parsed subcommand, and `Exit::Reached` means success. `term::data` prints to
+//! standard output and `note!` to standard error.
 
 mod compat;
 
@@ -146,6 +149,7 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
                 "Removed {}. The database was not stopped.",
                 removed.join(" and ")
             );
+            // `Manager::Own` is the built-in supervisor.
             if config.database.manager.unwrap_or(Manager::Own) == Manager::Own {
                 note!(
                     "warning: the database will not be restarted after a crash unless systemd or PM2 manages it"
@@ -157,6 +161,7 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
     }
 }
 
+/// Runs `doctor`, which checks this host's setup and prints one line per check.
 async fn doctor(path: &Path) -> Exit {
     let Ok(config) = read(path) else {
         return Exit::Configuration;
@@ -244,8 +249,9 @@ fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
     }
 }
 
-/// Runs the built-in supervisor. With `detach`, starts it as a child process and exits. The
-/// orphaned supervisor then survives if the daemon's process tree is killed.
+/// Runs `run-database`, the built-in supervisor that starts and restarts the database. With
+/// `detach`, starts the supervisor as a child process and exits. The orphaned supervisor then
+/// survives if the daemon's process tree is killed.
 async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     if detach {
         let program = std::env::current_exe().map(std::process::Command::new);
@@ -282,6 +288,7 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
     }
 }
 
+/// Loads an existing certificate authority (CA) from its certificate and key files.
 fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, String> {
     let read = |path: &Path| {
         let text = std::fs::read_to_string(path);
@@ -291,7 +298,8 @@ fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, S
     given.map_err(|error| error.to_string())
 }
 
-/// Runs `cluster recover`, which makes this host the cluster's only voter.
+/// Runs `cluster recover`, which makes this host the cluster's only voter after a permanent loss of
+/// the majority.
 fn recover(path: &Path, globals: &Globals) -> Exit {
     let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
@@ -322,6 +330,7 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
          If several hosts survive, compare them and recover only the one with the highest term, \
          then the highest entry."
     );
+    // Unless `--yes` is given, the operator must confirm by typing the cluster's name.
     if let Err(failure) = cli::typed(globals.yes, &what, survivor.cluster()) {
         return fail(Exit::Refused, failure);
     }
@@ -404,6 +413,8 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
                     start_command(path, "enable --now")
                 ),
             }
+            // With `joins_watched`, the node is monitored but not updated until an operator arms
+            // it.
             if config.node.joins_watched {
                 let node = &config.node.name;
                 note!("The node is observe-only until you run `aegis-updates node arm {node}`.");
@@ -414,6 +425,7 @@ pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
     }
 }
 
+/// Prints an error from creating or joining a cluster, and returns its exit status.
 fn report_bootstrap_error(error: bootstrap::Error) -> Exit {
     let exit = match &error {
         bootstrap::Error::Refused(_)
@@ -455,6 +467,7 @@ fn validate_config(config: &Config) -> bool {
     problems.is_empty()
 }
 
+/// Reads a join token from a file. Prints the error if that fails.
 fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
     let text = std::fs::read_to_string(path).map_err(|error| {
         let why = format!("failed to read {}: {error}", path.display());
@@ -498,6 +511,7 @@ fn print_json(value: &serde_json::Value) {
     term::data(&value.to_string());
 }
 
+/// Prints the error and returns `exit`.
 fn fail(exit: Exit, why: impl Display) -> Exit {
     note!("error: {why}");
     exit

@@ -1,5 +1,5 @@
-//! Tests the client's retries and its failover between endpoints, against stub servers. A failed
-//! write reports the server's error, unless an earlier attempt had an unknown outcome.
+//! Tests the API client's retries and its failover between endpoints, against stub servers. A
+//! failed write reports the server's error, unless an earlier attempt had an unknown outcome.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,7 +32,7 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
             sleep(RESPONSE_DELAY).await;
             let response = Problem {
                 success: false,
-                error: "the member's own word".to_owned(),
+                error: "error from the stub server".to_owned(),
                 code: codes[number].to_owned(),
                 details: json!({}),
                 remedy: String::new(),
@@ -40,8 +40,12 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
             (StatusCode::SERVICE_UNAVAILABLE, Json(response))
         }
     };
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
+    let listener = TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("failed to bind a port");
+    let address = listener
+        .local_addr()
+        .expect("failed to read the local address");
     let stop = CancellationToken::new();
     let member = Router::new().fallback(handler);
     let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
@@ -50,7 +54,7 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
         timeout,
         ..Settings::default()
     });
-    let client = client.expect("a client");
+    let client = client.expect("failed to create the client");
     let outcome = client
         .post::<WriteOutcome>("/plans/p-1/pause", &EmptyBody {})
         .await;
@@ -73,7 +77,7 @@ async fn timeout_during_retry_reports_server_error() {
     // The timeout expires while a retry is in flight.
     let error = response(&["no_leader"], RESPONSE_DELAY * 9 / 4).await;
     assert_eq!(code(&error), "no_leader", "{error}");
-    assert!(error.to_string().contains("the member's own word"));
+    assert!(error.to_string().contains("error from the stub server"));
 }
 
 /// The first attempt may have been applied. A later attempt that had no effect does not rule that
@@ -92,10 +96,16 @@ async fn unknown_outcome_survives_later_errors() {
 /// The first endpoint accepts connections but never responds, like a stopped process.
 #[tokio::test]
 async fn frozen_endpoint_leaves_time_for_the_others() {
-    let frozen = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let frozen = TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("failed to bind a port");
+    let listener = TcpListener::bind("127.0.0.1:0")
+        .await
+        .expect("failed to bind a port");
     let endpoint = |listener: &TcpListener| {
-        let address = listener.local_addr().expect("an address");
+        let address = listener
+            .local_addr()
+            .expect("failed to read the local address");
         Endpoint::Url(format!("http://{address}"))
     };
     let client = Client::new(Settings {
@@ -107,11 +117,11 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
     let member = Router::new().fallback(async || Json(json!({ "changed": true })));
     let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
     let response: WriteOutcome = client
-        .expect("a client")
+        .expect("failed to create the client")
         .get_plain("/whoami")
         .await
         .expect("the second endpoint responds");
     assert!(response.changed);
     stop.cancel();
-    serving.await.expect("it ends");
+    serving.await.expect("the server task stops");
 }

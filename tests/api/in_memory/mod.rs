@@ -1,6 +1,6 @@
-//! Tests the HTTP router against an in-memory cluster: authorization, response shapes, idempotency
-//! keys, quorum loss, rate limits, event streams and unknown routes. One test also validates the
-//! CLI's argument definitions.
+//! Tests the HTTP API's router against an in-memory cluster: authorization, response shapes,
+//! idempotency keys, quorum loss, rate limits, event streams and unknown routes. One test also
+//! validates the CLI's argument definitions.
 //!
 //! Requests go straight to the router. This file defines `TestServer`, which the submodules share.
 //! The other API tests cover sockets and real members.
@@ -33,7 +33,8 @@ use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
-/// The real API router on top of an `InMemoryService`.
+/// The real API router on top of an `InMemoryService`, which stands in for a cluster member without
+/// Raft. It starts with tokens named after their roles, such as `viewer-1`.
 struct TestServer {
     service: Arc<InMemoryService>,
     api: Arc<ApiState>,
@@ -60,9 +61,11 @@ impl TestServer {
     /// Fetches the OpenAPI document without a token.
     async fn get_document(&self) -> Value {
         let request = Request::get("/openapi.json").body(Body::empty());
-        let response = router(&self.api).oneshot(request.expect("a request")).await;
+        let response = router(&self.api)
+            .oneshot(request.expect("valid request"))
+            .await;
         let body = response.expect("infallible").into_body().collect().await;
-        serde_json::from_slice(&body.expect("a body").to_bytes()).expect("it is JSON")
+        serde_json::from_slice(&body.expect("readable body").to_bytes()).expect("valid JSON")
     }
 
     /// Sends a request with the token of `role`, or without a token if `role` is `None`.
@@ -102,7 +105,7 @@ impl TestServer {
         }
         let request = request
             .body(Body::from(body.to_owned()))
-            .expect("a request");
+            .expect("valid request");
         let response = router(&self.api)
             .oneshot(request)
             .await
@@ -112,7 +115,7 @@ impl TestServer {
             // An event stream may never end, so do not read it.
             Bytes::new()
         } else {
-            body.collect().await.expect("a body").to_bytes()
+            body.collect().await.expect("readable body").to_bytes()
         };
         TestResponse {
             status: parts.status,
@@ -127,6 +130,7 @@ impl TestServer {
     }
 }
 
+/// Returns a valid request body for creating an update plan. The first plan gets the ID `p-1`.
 fn plan_body() -> Value {
     json!({
         "version": "1.1.0",
@@ -161,11 +165,13 @@ async fn every_route_enforces_its_role() {
                 }
             }
             assert_eq!(response.body["success"], json!(false), "{what}");
+            // A denied request adds nothing to the journal (the audit log).
             assert_eq!(server.service.journal_length(), before, "{what}");
         }
     }
 }
 
+/// The plan, status, history and version endpoints return the fields that clients rely on.
 #[tokio::test]
 async fn orchestrator_api_response_shapes() {
     let server = TestServer::new();
@@ -207,7 +213,7 @@ async fn plan_normalizes_input_and_redacts_url_query() {
     let digits = "ab".repeat(32);
     body["version"] = json!("v1.1.0");
     body["sha256"] = json!(format!("{digits}  aegis-1.1.0\n"));
-    body["binary_url"] = json!("https://ok.example/aegis-1.1.0?sig=horse");
+    body["binary_url"] = json!("https://ok.example/aegis-1.1.0?sig=hunter2");
     let created = server.send_as_admin("POST", "/plan", &body).await;
     assert_eq!(created.status, StatusCode::CREATED, "{}", created.body);
     let plan = &created.body["plan"];
@@ -221,7 +227,7 @@ async fn plan_normalizes_input_and_redacts_url_query() {
     );
     for path in ["/plans", "/status/p-1", "/nodes", "/journal"] {
         let response = server.send_as_admin("GET", path, &json!({})).await;
-        assert!(!response.body.to_string().contains("horse"), "{path}");
+        assert!(!response.body.to_string().contains("hunter2"), "{path}");
     }
 }
 
@@ -265,6 +271,7 @@ async fn idempotency_key_replays_write_and_rejects_different_body() {
         .send_with_key(admin, "POST", "/plan", &other, Some("k-1"))
         .await;
     assert_eq!(refused.body["code"], json!("idempotency_key_reused"));
+    // A replayed token creation returns the same ID, but does not reveal the secret again.
     let token = "{\"role\":\"viewer\"}";
     let created = server
         .send_with_key(admin, "POST", "/tokens", token, Some("k-2"))
@@ -342,6 +349,7 @@ async fn committed_token_is_returned_despite_quorum_loss() {
 
 #[tokio::test]
 async fn rate_limit_is_per_principal() {
+    // One request per second, with a burst of three.
     let server = TestServer::with_rate_limit(1, 3);
     for _ in 0..3 {
         let response = server.send(Some(Role::Viewer), "GET", "/whoami", "").await;
@@ -373,7 +381,7 @@ async fn cache_stream_reports_invalidations() {
     let request = Request::builder().uri(format!("{PREFIX}/cache/events"));
     let request = request.header("authorization", token).body(Body::empty());
     let opened = router(&server.api)
-        .oneshot(request.expect("a request"))
+        .oneshot(request.expect("valid request"))
         .await;
     let mut response = opened.expect("infallible").into_body().into_data_stream();
     let body = json!({ "keys": ["row 1"], "epoch": 4 });
@@ -397,7 +405,7 @@ async fn revoking_token_closes_its_streams() {
             format!("Bearer {}", secret_of(Role::Viewer)),
         )
         .body(Body::empty())
-        .expect("a request");
+        .expect("valid request");
     let opened = router(&server.api)
         .oneshot(request)
         .await
@@ -414,6 +422,7 @@ async fn revoking_token_closes_its_streams() {
         rest.extend_from_slice(&event.expect("bytes"));
     }
     let rest = String::from_utf8(rest).expect("text");
+    // An `end` event would wrongly tell the client that the plan has finished.
     assert!(!rest.contains("event: end"), "{rest}");
 }
 
@@ -467,6 +476,7 @@ async fn unlisted_routes_return_404_or_405() {
                 );
             }
         }
+        // A longer path is unknown, unless it happens to match another route.
         for path in [format!("{path}/"), format!("{path}/x")] {
             let known = ROUTES.iter().any(|other| sample_path(other.path) == path);
             let parameter = ROUTES
@@ -486,6 +496,8 @@ fn sample_path(path: &str) -> String {
     path.replace("{token}", "token-9")
 }
 
+/// Returns whether `path` matches a route pattern, in which a `{parameter}` matches any non-empty
+/// segment.
 fn matches_pattern(pattern: &str, path: &str) -> bool {
     let (pattern, path): (Vec<_>, Vec<_>) =
         (pattern.split('/').collect(), path.split('/').collect());

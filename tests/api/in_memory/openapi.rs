@@ -1,6 +1,6 @@
-//! Tests the OpenAPI document: it lists every route, its references resolve, its enums match the
-//! plan types, and it omits the product version. Also checks that no route bypasses the route
-//! table, from which the document is generated.
+//! Tests the OpenAPI document that the in-memory `TestServer` serves: it lists every route, its
+//! references resolve, its enums match the Rust types, and it omits the product version. Also
+//! checks that no route bypasses the route table, from which the document is generated.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ async fn document_lists_exactly_the_routes() {
     for (path, item) in paths {
         for (method, operation) in item.as_object().expect("methods") {
             described.insert((method.to_ascii_uppercase(), path.clone()));
-            let responses = operation["responses"].as_object().expect("answers");
+            let responses = operation["responses"].as_object().expect("responses");
             assert!(responses.keys().any(|status| status.starts_with('2')));
             for status in ["400", "401", "403", "429", "503"] {
                 assert!(responses.contains_key(status), "{method} {path} {status}");
@@ -54,7 +54,9 @@ async fn all_references_resolve() {
     collect_references(&document, &mut references);
     assert!(references.len() > 100);
     for reference in references {
-        let pointer = reference.strip_prefix('#').expect("in the document itself");
+        let pointer = reference
+            .strip_prefix('#')
+            .expect("references are local to the document");
         assert!(document.pointer(pointer).is_some(), "{reference}");
     }
 }
@@ -75,6 +77,7 @@ fn collect_references(value: &Value, references: &mut Vec<String>) {
     }
 }
 
+/// The document is served without authentication, so it must not reveal the version.
 #[tokio::test]
 async fn document_omits_product_version() {
     let text = document().await.to_string();
@@ -93,6 +96,7 @@ async fn schema_enums_match_rust_types() {
     let steps = Step::UPDATE_STEPS.into_iter().chain([Step::Drained]);
     let steps: BTreeSet<String> = steps.map(|step| step.name().to_owned()).collect();
     assert_eq!(listed("Step"), steps);
+    // Every plan status appears in the table of allowed status transitions.
     let edges = aegis_updates_core::plans::plan::EDGES.iter();
     let statuses = edges.flat_map(|(from, _, to)| [from.to_string(), to.to_string()]);
     assert_eq!(listed("PlanStatus"), statuses.collect());
@@ -122,6 +126,7 @@ fn no_route_bypasses_the_route_table() {
         }
     }
     registrations.sort();
+    // The number of registration calls in each file.
     let expected = [("probes.rs".to_owned(), 4), ("router.rs".to_owned(), 3)];
     assert_eq!(registrations, expected);
 }

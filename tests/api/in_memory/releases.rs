@@ -1,5 +1,7 @@
-//! Tests how the API resolves a release from a partial request. Also tests signed repositories,
-//! uploads and quarantine, which blocks a release from being rolled.
+//! Tests how the API resolves a release when a request for an update plan omits its URL or digest.
+//! Also tests signed repositories, uploads and quarantine, which blocks a release from being
+//! installed. The tests use `TestServer`, the real router on top of an `InMemoryService` that fakes
+//! the downloads.
 //!
 //! The digest may be omitted if a `SHA256SUMS` file is published beside the binary. The URL may be
 //! omitted if the cluster already knows one.
@@ -54,6 +56,7 @@ async fn version_without_url_uses_release_source() {
     let (status, body) = create_plan(&server, json!({ "version": "1.2.0" })).await;
     assert_eq!((status, &body["code"]), (422, &json!("unknown_release")));
 
+    // The release source is a URL template. It must have an allowed origin and contain `{version}`.
     let sources = [
         ("https://elsewhere.example/{version}", 422),
         ("https://ok.example/server", 422),
@@ -113,6 +116,7 @@ async fn trusted_repository_requires_signed_releases() {
         );
         assert_eq!(body["plan"]["sha256"], digest("1.2.0"));
 
+        // The fake repository has revoked 1.3.0 and does not contain 1.4.0.
         let revoked = create_plan(&server, json!({ "version": "1.3.0" })).await.1;
         assert!(
             revoked["error"].as_str().unwrap().contains("loses writes"),
@@ -128,6 +132,7 @@ async fn trusted_repository_requires_signed_releases() {
         let (status, _) = create_plan(&server, unsigned).await;
         assert_eq!(status, if allows_unsigned { 201 } else { 422 });
     }
+    // `not_for_us` would hold the reason why this cluster cannot use the release.
     let listed = read("/releases").await.body;
     assert_eq!(listed["releases"][1]["not_for_us"], json!(null), "{listed}");
 }
@@ -138,7 +143,7 @@ async fn quarantine_accepts_version_or_digest() {
     let (_, body) = create_plan(&server, json!({ "version": "1.2.0", "binary_url": URL })).await;
     let sha256 = body["plan"]["sha256"].as_str().unwrap().to_owned();
     let send_with_reason = async |method: &str, path: &str| {
-        let why = Some(("x-reason", "it smells"));
+        let why = Some(("x-reason", "suspected data loss"));
         let role = Some(Role::Operator);
         server.send_with_header(role, method, path, "", why).await
     };
@@ -154,7 +159,7 @@ async fn quarantine_accepts_version_or_digest() {
         .body;
     assert_eq!(listed["releases"][0]["sha256"], json!(sha256));
     let response = listed["releases"][0]["why"].as_str().unwrap();
-    assert!(response.ends_with("it smells"), "{response}");
+    assert!(response.ends_with("suspected data loss"), "{response}");
     let path = format!("/quarantine/{sha256}");
     let lifted = send_with_reason("DELETE", &path).await;
     assert_eq!(lifted.status, 200, "{}", lifted.body);
@@ -208,6 +213,6 @@ async fn version_resolves_to_latest_upload_or_plan() {
         .send_as_admin("POST", "/plan", &super::plan_body())
         .await;
     assert_eq!(resolved_digest().await, super::plan_body()["sha256"]);
-    let second = upload("the program, mended").await;
+    let second = upload("a rebuilt binary").await;
     assert_eq!(resolved_digest().await, second);
 }

@@ -1,5 +1,5 @@
-//! Validates real responses against the OpenAPI document. No documented field may be missing, and
-//! no other field may appear.
+//! Validates the API's responses, from the in-memory `TestServer`, against its OpenAPI document. No
+//! documented field may be missing, and no other field may appear.
 
 use std::collections::BTreeSet;
 
@@ -46,6 +46,7 @@ async fn responses_match_their_schemas() {
     let server = TestServer::new();
     let document = server.get_document().await;
     let plan = plan_body().to_string();
+    // These requests run first, because the others need plan `p-1`.
     let first = [
         ("POST", "/plans/preview", "/plans/preview", plan.as_str()),
         ("POST", "/plan", "/plan", plan.as_str()),
@@ -99,8 +100,11 @@ async fn plan_matches_schema_for_every_node_status() {
 
 /// Returns every status that a node can have in a plan.
 fn node_statuses() -> Vec<Status> {
-    let (class, detail) = (Class::HealthGateFailed, "it answers 503".to_owned());
-    let reason = "it is replaced".to_owned();
+    let (class, detail) = (
+        Class::HealthGateFailed,
+        "the health check returned 503".to_owned(),
+    );
+    let reason = "the node is being replaced".to_owned();
     let mut node_statuses = vec![
         Status::Pending,
         Status::Staging,
@@ -129,6 +133,7 @@ struct SchemaValidator<'a> {
 }
 
 impl SchemaValidator<'_> {
+    /// Checks `value` against `schema`. `location` identifies the value in the error message.
     fn validate(&self, schema: &Value, value: &Value, location: &str) -> Result<(), String> {
         if let Some(reference) = schema["$ref"].as_str() {
             let pointer = reference.trim_start_matches('#');
@@ -152,12 +157,17 @@ impl SchemaValidator<'_> {
             kind => vec![kind.clone()],
         };
         if !kinds.contains(&json!(kind(value))) {
-            return Err(format!("{location}: {} is no {kinds:?}", kind(value)));
+            return Err(format!(
+                "{location}: expected one of the types {kinds:?}, found {}",
+                kind(value)
+            ));
         }
         if let Some(choices) = schema["enum"].as_array()
             && !choices.contains(value)
         {
-            return Err(format!("{location}: {value} is none of {choices:?}"));
+            return Err(format!(
+                "{location}: expected one of {choices:?}, found {value}"
+            ));
         }
         match value {
             Value::Object(fields) => self.validate_fields(schema, fields, location),

@@ -1,4 +1,4 @@
-//! RocksDB options, tuned for low memory use.
+//! Opens the Raft store's RocksDB database with options that are tuned for low memory use.
 
 use std::path::Path;
 
@@ -6,8 +6,8 @@ use rocksdb::{
     BlockBasedOptions, Cache, ColumnFamilyDescriptor, DB, DBRecoveryMode, LogLevel, Options,
 };
 
-/// The total for all column families, in bytes. The store is small, and the host's memory belongs
-/// to the managed database.
+/// The write buffer limit for all column families together. The store is small, and the host's
+/// memory belongs to the managed database.
 const WRITE_BUFFERS: usize = 4 << 20;
 const COLUMN_WRITE_BUFFER: usize = 2 << 20;
 const BLOCK_CACHE: usize = 1 << 20;

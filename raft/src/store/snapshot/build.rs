@@ -1,5 +1,7 @@
 //! Builds a Raft snapshot from a point-in-time view of the database, while entries continue to be
-//! applied, and then makes it the current snapshot. Fail point labels call a snapshot an "image".
+//! applied, and then makes it the current snapshot. A `SnapshotPointer` is the stored record that
+//! names a snapshot's file. The `fail_point` labels, at which tests inject crashes, call a snapshot
+//! an "image".
 
 use std::fs::{self, File};
 use std::io;
@@ -108,6 +110,7 @@ fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPoi
     Ok(pointer)
 }
 
+/// Writes the snapshot file, and treats any failure as fatal.
 fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
     let result = write(disk, view_taken);
     result.inspect_err(|error| {
@@ -117,6 +120,8 @@ fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPoi
     })
 }
 
+/// Writes the state and the journal (the audit log) to a temporary file, then syncs and renames it.
+/// Signals `view_taken` as soon as later writes can no longer affect the contents.
 fn write(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
     let database = disk.database.raw();
     let view = database.snapshot();

@@ -1,8 +1,9 @@
-//! Reads and writes the Raft snapshot file format.
+//! Reads and writes the Raft snapshot file format. A file holds the rows of two column families:
+//! the application's state and its journal (an audit log).
 //!
 //! ```text
 //! preamble  "AEGISIMG", format (u32), header length (u32)
-//! header    AppliedRow, as MessagePack with named fields
+//! header    AppliedRow (last applied log ID and membership), as MessagePack with named fields
 //! each row  column (u8: 1 state, 2 journal), key length (u32), value length (u32), key, value
 //! trailer   0 (u8), row count (u64)
 //! ```
@@ -29,6 +30,7 @@ const BUFFER: usize = 64 << 10;
 /// indicates corruption and must not be allocated.
 const LENGTH_MAX: u32 = 64 << 20;
 
+/// Writes a snapshot file and computes its length and checksum along the way.
 pub(super) struct Writer {
     file: BufWriter<File>,
     digest: Sha256,
@@ -213,6 +215,7 @@ fn read_bytes(file: &mut impl Read, length: u32) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
+/// Returns the value of the length field for `bytes`, or an error if it exceeds `LENGTH_MAX`.
 fn length(bytes: &[u8]) -> io::Result<u32> {
     u32::try_from(bytes.len())
         .ok()

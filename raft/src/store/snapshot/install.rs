@@ -47,6 +47,7 @@ pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Res
     // Hold the lock throughout, so that a concurrent build does not delete this file when it
     // finishes.
     let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+    // Move the received file to its final name.
     let covered = Reader::open(&snapshot.path)?.applied.meta;
     let pointer = SnapshotPointer {
         file: file_name(&covered),
@@ -59,6 +60,7 @@ pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Res
     fail_point("image.install.renamed");
     sync_directory(&disk.snapshot_dir)?;
 
+    // Set the marker. From here on, `resume` completes the installation after a crash.
     let mut batch = WriteBatch::default();
     disk.database
         .put_meta(&mut batch, key::INSTALLING, &pointer)?;
@@ -108,6 +110,7 @@ fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
             database.write(std::mem::take(&mut batch))?;
         }
     }
+    // The last batch also updates the metadata and clears the marker.
     let before = database
         .meta::<AppliedRow>(key::APPLIED)?
         .unwrap_or_default();
@@ -115,8 +118,8 @@ fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
     database.put_meta(&mut batch, key::APPLIED, &applied)?;
     database.put_meta(&mut batch, key::SNAPSHOT, pointer)?;
     database.delete_meta(&mut batch, key::INSTALLING)?;
-    // This may overwrite the time of a concurrent append, which is harmless because both are
-    // current.
+    // Count the installation as the latest log append. This may overwrite the time of a concurrent
+    // append, which is harmless because both are current.
     let mut times = disk.append_times();
     times.record_snapshot(applied.meta.last_log_id, disk.clock().now());
     times.put(database, &mut batch)?;

@@ -8,8 +8,8 @@ use super::{Chunk, ReceiveError, SnapshotReceiver};
 use crate::fatal::Fatal;
 use crate::store::{Identity, Presence, Store};
 
-/// The file must be rejected before the installation marker is written. Otherwise the member would
-/// fail while resuming the installation at every start.
+/// The file must be rejected before the store marks an installation as started. Otherwise the
+/// member would try to resume the installation at every start, and fail.
 #[test]
 fn malformed_snapshot_is_rejected_before_installation() {
     let dir = TempDir::new().unwrap();
@@ -45,6 +45,7 @@ fn malformed_snapshot_is_rejected_before_installation() {
     assert!(send(&receiver, &valid).is_ok());
 }
 
+/// Transfers `bytes` as a single chunk with the correct checksum.
 fn send(receiver: &SnapshotReceiver, bytes: &[u8]) -> Result<(), ReceiveError> {
     let sha256 = Sha256::digest(bytes).into();
     let chunk = Chunk {

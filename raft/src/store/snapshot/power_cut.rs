@@ -1,8 +1,10 @@
-//! Tests power loss while a Raft snapshot is being installed, and after one is built. The reopened
-//! store must contain either the complete old state or the complete new one.
+//! Tests power loss while a Raft snapshot is being installed, and after one is built. Each test
+//! copies a real store without its unsynced snapshot data and opens the copy, which must contain
+//! either the complete old state or the complete new one. Stored names call a snapshot an "image".
 //!
-//! The snapshot file must be durable before the installation marker is, because a store with the
-//! marker cannot be opened without the file.
+//! An installation first writes a marker, so that it can resume after a crash. The snapshot file
+//! must be durable before the marker is, because a store with the marker cannot be opened without
+//! the file.
 
 use std::fs;
 use std::path::Path;
@@ -46,6 +48,7 @@ async fn install_is_atomic_under_power_loss() {
     };
     inbox.write_chunk(&whole).unwrap();
 
+    // Copy the store at every fail point (a labelled crash site) that the installation passes.
     let store = receiver.dir.path().to_owned();
     let disk_copies = fail_point::collect_at_each(
         move |label| (label.to_owned(), copy_after_power_loss(&store)),
@@ -54,6 +57,7 @@ async fn install_is_atomic_under_power_loss() {
             install(&receiver.store.disk, &arrived).unwrap();
         },
     );
+    // Open each copy, and record whether it has the new state.
     let mut outcomes = Vec::new();
     for (label, disk_copy) in disk_copies {
         println!("{label}");
@@ -61,6 +65,7 @@ async fn install_is_atomic_under_power_loss() {
         assert!(found == old || found == new, "{label}");
         outcomes.push((label, found == new));
     }
+    // Once the marker is written, reopening must complete the installation.
     let installed_once_marked = ("image.install.marked".to_owned(), true);
     assert!(outcomes.contains(&installed_once_marked), "{outcomes:?}");
 }

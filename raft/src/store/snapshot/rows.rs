@@ -13,6 +13,7 @@ use crate::application::Column;
 /// A row's column, key and value.
 pub type Row = (Column, Vec<u8>, Vec<u8>);
 
+/// Writes a snapshot file with these rows and an empty header.
 pub fn write(path: &Path, rows: &[Row]) -> io::Result<()> {
     let mut writer = Writer::new(File::create(path)?, &AppliedRow::default())?;
     for (column, key, value) in rows {

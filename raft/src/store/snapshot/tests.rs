@@ -54,13 +54,16 @@ impl Application for Mirror {
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         let rows = rows.collect::<Result<Rows, _>>()?;
         if rows.iter().any(|(key, _)| key == REJECTED_KEY) {
-            return Err(RestoreError("it does not know such a row".to_owned()));
+            return Err(RestoreError(
+                "the test application rejects this row".to_owned(),
+            ));
         }
         *self.0.lock().unwrap() = rows;
         Ok(())
     }
 }
 
+/// A real store with a state machine, but no Raft core. Tests apply entries to it directly.
 pub(super) struct Fixture {
     pub(super) dir: TempDir,
     pub(super) store: Store,
@@ -111,6 +114,7 @@ pub(super) async fn store_with_entries(entries: std::ops::Range<u64>) -> Fixture
     fixture
 }
 
+/// Builds a snapshot of the fixture's state and makes it the current one.
 pub(super) async fn snapshot(fixture: &mut Fixture) -> SnapshotFile {
     fixture
         .state
@@ -132,6 +136,7 @@ fn copy_to_receiver(snapshot: &SnapshotFile, receiver: &Fixture) -> SnapshotFile
     }
 }
 
+/// Returns the rows of the state column, followed by those of the journal column.
 pub(super) fn columns(fixture: &Fixture) -> Vec<Rows> {
     let rows = |column| {
         let rows = fixture.store.disk.database.all_rows(column).unwrap();
@@ -230,6 +235,7 @@ async fn corrupt_snapshot_is_fatal_and_not_installed() {
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let file = copy_to_receiver(&sent, &receiver);
     let mut bytes = fs::read(&file.path).unwrap();
+    // Flip one bit at an arbitrary offset.
     bytes[200] ^= 1;
     fs::write(&file.path, bytes).unwrap();
     assert!(receiver.state.install_snapshot(&meta, file).await.is_err());
@@ -262,6 +268,7 @@ async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
     let sent = snapshot(&mut sender).await;
     let whole = fs::read(&sent.path).unwrap();
     let inbox = receiver.store.snapshot_receiver();
+    // `send` returns the number of bytes that the receiver has accepted so far.
     let send = |offset: usize, length: usize| {
         let bytes = whole[offset..offset + length].to_vec();
         inbox
@@ -310,7 +317,10 @@ async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
     let arriving = fs::read_dir(receiver.dir.path().join("images"))
         .unwrap()
         .count();
-    assert_eq!(arriving, 1, "only the complete snapshot is left");
+    assert_eq!(
+        arriving, 1,
+        "only the first, complete snapshot should remain"
+    );
 }
 
 #[tokio::test]
@@ -341,7 +351,7 @@ async fn pruning_deletes_only_older_journal_rows() {
     let entries = stream::iter([Ok((Entry { log_id, payload }, None))]);
     fixture.state.apply(entries).await.unwrap();
     let [state, journal] = &columns(&reopen(fixture))[..] else {
-        panic!("two columns");
+        panic!("expected the state and journal columns");
     };
     let kept: Vec<u64> = journal
         .iter()
