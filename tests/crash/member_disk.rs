@@ -24,7 +24,8 @@ use crate::power_cuts::disks::{can_cut_power, path_str, run};
 use crate::tally::Tally;
 
 const DISK_BYTES: u64 = 256 << 20;
-/// The free bytes when the writes start. A store uses less than the largest of these.
+/// The free space when the writes start. Runs cycle through these values. A member's store uses
+/// less than the largest.
 const FREE_BYTES: [u64; 4] = [0, 8 << 10, 64 << 10, 256 << 10];
 const WRITES_MAX: usize = 1_500;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
@@ -66,12 +67,14 @@ async fn run_case(kind: Kind, is_leader: bool, free_bytes: u64) -> Result<String
     result
 }
 
+/// Returns a label for how the member behaved once it had space again, or the violation.
 async fn fill_disk_and_recover(
     cluster: &mut Cluster,
     kind: Kind,
     is_leader: bool,
     free_bytes: u64,
 ) -> Result<String, String> {
+    // Move the data directory of the leader or a follower onto a small disk.
     let leader_name = leader(cluster).await;
     let names = cluster.names();
     let wanted = |name: &String| (*name == leader_name) == is_leader;
@@ -83,19 +86,22 @@ async fn fill_disk_and_recover(
     if is_leader {
         make_leader(cluster, &name).await;
     }
+    // Fill the disk, and write until the member exits.
     disk.fill(free_bytes);
     let acknowledged = write_until_exit(cluster, &name).await?;
     // The other members must keep accepting writes, even if the leader exited.
     let after = write(cluster, "after").await;
-    after.map_err(|why| format!("the others do not go on: {why}"))?;
+    after.map_err(|why| format!("the other members stopped accepting writes: {why}"))?;
+    // Free the space and restart the member. It must rejoin, stay up without participating, or exit
+    // with an error that names its store.
     disk.free_space().await;
     cluster.start_daemon(&name).unwrap();
     let outcome = match wait_for_response_or_exit(cluster, &name).await {
         None => {
             let host = host(cluster, &name);
             tokio::select! {
-                () = control::wait_until_members_agree(cluster) => "came-back",
-                () = wait_until(WAIT_TIMEOUT, "the member reports that it no longer participates", async || reports_outdated(host)) => "takes-no-part",
+                () = control::wait_until_members_agree(cluster) => "rejoined",
+                () = wait_until(WAIT_TIMEOUT, "the member reports that it no longer participates", async || reports_outdated(host)) => "not-participating",
             }
         }
         Some(why) => {
@@ -103,12 +109,14 @@ async fn fill_disk_and_recover(
             let data = host(cluster, &name).directory.join("updater");
             if !log_text.contains(data.to_str().unwrap()) {
                 return Err(format!(
-                    "{why}, and does not say what is damaged: {log_text}"
+                    "{why}, and its log does not name the damaged store: {log_text}"
                 ));
             }
-            "refused"
+            "exited"
         }
     };
+    // Repeating a write with its idempotency key returns the original ID, unless the write was
+    // lost.
     for (key, id) in &acknowledged {
         let replayed = write(cluster, key).await;
         if replayed.as_ref() != Ok(id) {
@@ -129,7 +137,7 @@ fn reports_outdated(host: &Host) -> bool {
 /// Requests a leadership transfer to the member until it is the leader.
 async fn make_leader(cluster: &Cluster, name: &str) {
     let mut tries = 0;
-    wait_for(WAIT_TIMEOUT, "it leads again", async || {
+    wait_for(WAIT_TIMEOUT, "the member is the leader again", async || {
         tries += 1;
         let body = json!({ "to": name });
         let key = format!("transfer-{name}-{tries}");
@@ -168,7 +176,7 @@ async fn write_until_exit(
         }
     }
     Err(format!(
-        "{name} went on through {} writes without room for them",
+        "{name} kept running through {} writes on a full disk",
         acknowledged.len()
     ))
 }
@@ -177,7 +185,7 @@ async fn write_until_exit(
 async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
-    wait_for(WAIT_TIMEOUT, "the daemon answers or ends", async || {
+    wait_for(WAIT_TIMEOUT, "the daemon responds or exits", async || {
         if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
             return Some(Some(why));
         }
@@ -189,7 +197,7 @@ async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<
     .await
 }
 
-/// A fixed-size disk mounted at a host's `updater` directory, which a ballast file can fill.
+/// A fixed-size disk mounted at the daemon's data directory (`updater`). A ballast file fills it.
 struct Disk {
     kind: Kind,
     /// The mount point of the tmpfs that limits the space.
@@ -198,6 +206,7 @@ struct Disk {
 }
 
 impl Disk {
+    /// Moves the data directory of the host at `directory` onto a new disk.
     fn mount_under(directory: &Path, kind: Kind) -> Self {
         let updater = directory.join("updater");
         let aside = directory.join("updater.before");

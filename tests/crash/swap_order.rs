@@ -51,6 +51,7 @@ async fn swap_is_durable_before_database_stops() {
     tally.finish();
 }
 
+/// Updates `node` to a new release, and waits until the plan completes.
 async fn roll(cluster: &mut Cluster, node: &str) {
     let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
     let (release, url) = published.unwrap();
@@ -62,7 +63,7 @@ async fn roll(cluster: &mut Cluster, node: &str) {
     let timeout = ROLL_TIMEOUT.max(WAIT_TIMEOUT);
     stage::wait_for_fact(&mut journal, begin, timeout, ends)
         .await
-        .unwrap_or_else(|last| panic!("no end; last: {last}"));
+        .unwrap_or_else(|last| panic!("the plan did not complete; last records: {last}"));
 }
 
 /// The line of the trace, counted from 1, at which each step of the swap happened.
@@ -77,6 +78,7 @@ struct SwapOrder {
 }
 
 impl SwapOrder {
+    /// Finds the steps in `strace` output. `directory` contains the database's binary.
     fn parse(trace: &str, directory: &str) -> Self {
         let mut order = Self::default();
         let part = format!("<{directory}/.database.aegis-updates-part>");
@@ -94,6 +96,7 @@ impl SwapOrder {
             return order;
         };
         order.renamed = Some(renamed.begin);
+        // Record the last write and sync of the temporary file, and the first of each other step.
         for call in &calls {
             let sync = call.text.contains("sync(");
             let is_write = call.text.contains("write(") || call.text.contains("copy_file_range(");
@@ -109,6 +112,7 @@ impl SwapOrder {
             } else if sync && call.text.contains(&synced_directory) && call.begin > renamed.begin {
                 order.directory_synced = order.directory_synced.or(Some(call.end));
             } else if call.text.contains(r#"\"verb\":\"stop\""#) {
+                // The daemon's stop request to the database's supervisor.
                 order.stopped = order.stopped.or(Some(call.begin));
             }
         }
@@ -125,7 +129,7 @@ impl SwapOrder {
             ("the directory is synced", self.directory_synced),
             ("the stop", self.stopped),
         ];
-        let mut before = ("the beginning", 0);
+        let mut before = ("the start of the trace", 0);
         for (what, line) in in_order {
             let line = line.ok_or_else(|| format!("{what} was not seen: {self:?}"))?;
             if line <= before.1 {
@@ -200,10 +204,12 @@ fn trace_parser_exposes_wrong_order() {
         (order.renamed, order.directory_synced, order.stopped),
         (Some(6), Some(7), Some(8))
     );
+    // The database stops before the directory is synced.
     let mut late = good;
     late.swap(6, 7);
     let order = read(&late);
     assert!(order.stopped < order.directory_synced);
+    // The directory is never synced.
     let without: Vec<_> = good
         .iter()
         .filter(|line| !line.contains("fsync(6"))

@@ -1,6 +1,6 @@
-//! Uses `strace` to kill the process or inject `EIO` at each system call of an update and a
-//! rollback. The old or the new binary must be installed afterwards, and a new process must
-//! complete the operation.
+//! Tests that replacing a host's binary is atomic. A child process runs an update or a rollback,
+//! and `strace` kills it or injects `EIO` at each system call in turn. The old or the new binary
+//! must be installed afterwards, and a new process must complete the operation.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -34,7 +34,7 @@ const CALLS: [&str; 12] = [
     "fsetxattr,?setxattr",
     "flock",
 ];
-/// More calls of one kind than an update makes.
+/// The highest call number to test. An update makes fewer calls of any one kind.
 const NTH_MAX: usize = 400;
 /// An operation normally takes a fraction of a second.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,6 +96,7 @@ async fn existing_files_are_synced_before_reuse() {
     }
     let root = tempfile::tempdir().unwrap();
     HostFiles::create(root.path());
+    // Update once, then trace the syncs of a second update, which finds every file in place.
     run_to_completion(root.path(), Operation::Update)
         .await
         .unwrap();
@@ -117,8 +118,8 @@ async fn existing_files_are_synced_before_reuse() {
     }
 }
 
-/// Returns which binary was installed after the fault, or `None` if the process made fewer than
-/// `nth` such calls.
+/// Injects `fault` at the call with this number. Returns which binary was installed afterwards, or
+/// `None` if the process made fewer such calls.
 async fn run_case(
     operation: Operation,
     calls: &str,
@@ -152,6 +153,7 @@ async fn run_case(
     }
     let strace_log = strace.wait_for_exit().await;
     let injected = strace_log.contains("(INJECTED)") || strace_log.contains("killed by SIGKILL");
+    // One complete binary must be installed now, and a new process must finish the operation.
     let installed = host_files.check_installed(&baseline)?;
     run_to_completion(root.path(), operation).await?;
     let after = host_files.check_installed(&baseline)?;
@@ -160,7 +162,7 @@ async fn run_case(
         Operation::RollBack => "old",
     };
     if after != wanted {
-        return Err(format!("recovery left {after}"));
+        return Err(format!("the {after} binary is installed after recovery"));
     }
     host_files.check_no_leftovers()?;
     Ok(injected.then_some(installed))
@@ -192,6 +194,7 @@ async fn spawn_child(root: &Path, operation: Operation) -> Child {
     child
 }
 
+/// Lets the child start its operation.
 async fn release_child(child: &mut Child) {
     // The write can fail if the injected fault has already killed the child.
     let _ = child.stdin.as_mut().unwrap().write_all(b"go\n").await;
@@ -206,7 +209,7 @@ async fn run_to_completion(root: &Path, operation: Operation) -> Result<(), Stri
         Ok(())
     } else {
         Err(format!(
-            "a fresh process could not go on: {}",
+            "a new process could not complete the operation: {}",
             String::from_utf8_lossy(&output.stderr)
         ))
     }

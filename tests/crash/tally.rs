@@ -1,6 +1,6 @@
-//! Counts the runs, faults, outcomes and violations of a sweep (a test that injects a fault at each
-//! possible point in turn). Prints them as the summary line, starting with `net`, that `cargo xtask
-//! suites` reads.
+//! Counts the runs, faults, outcomes and invariant violations of a crash test that injects many
+//! faults in turn, and prints them as one summary line. `cargo xtask suites` finds that line by its
+//! `net` prefix.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -11,6 +11,7 @@ pub struct Tally {
     suite: &'static str,
     started_at: Instant,
     runs: usize,
+    /// The number of runs with each fault.
     faults: BTreeMap<String, usize>,
     /// The number of runs with each outcome.
     covered: BTreeMap<String, usize>,
@@ -45,7 +46,7 @@ impl Tally {
     /// Prints the summary line, and panics if there was a violation.
     pub fn finish(self) {
         println!("{self}");
-        assert!(self.runs > 0, "{}: nothing was run", self.suite);
+        assert!(self.runs > 0, "{}: no case was run", self.suite);
         assert!(
             self.violations.is_empty(),
             "{}: {:#?}",

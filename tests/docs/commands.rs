@@ -1,5 +1,5 @@
-//! Checks that the `aegis-updates …` commands in the docs, the help, `deploy/` and the scanned
-//! source directories parse.
+//! Checks that every `aegis-updates …` command in the docs, the help, `deploy/` and the product's
+//! source is accepted by the CLI's parser.
 //!
 //! A command that starts with the program's name must be complete. A mention without it, such as
 //! `plan resume`, may leave out required arguments, but the ones that it has must be valid. Neither
@@ -34,7 +34,9 @@ const NOT_COMMANDS: [(&str, &str); 7] = [
     ("pki/mod.rs", "cluster {cluster}"),
 ];
 
+/// Finds commands in text and parses them.
 struct Checker {
+    /// The CLI's own parser.
     strict: Command,
     /// Accepts any value, for commands with placeholders.
     lenient: Command,
@@ -72,6 +74,8 @@ impl Checker {
     fn find(&self, text: &str) -> Vec<(String, bool)> {
         let text = text.replace("\\\n", " ").replace("\\\"", "'");
         let mut found = Vec::new();
+        // Commands that start with the program's name. The character before the name determines
+        // where the command ends.
         for (at, _) in text.match_indices(PROGRAM) {
             let (before, rest) = (&text[..at], &text[at + PROGRAM.len()..]);
             let end = match before.chars().last() {
@@ -90,6 +94,7 @@ impl Checker {
                 found.push((rest[..end.unwrap_or(rest.len())].to_owned(), true));
             }
         }
+        // Mentions: spans in backticks that start with a subcommand.
         let spans = text
             .lines()
             .flat_map(|line| line.split('`').skip(1).step_by(2));
@@ -127,6 +132,7 @@ impl Checker {
         let Err(mut error) = self.strict.try_get_matches_from_mut(line()) else {
             return Ok(());
         };
+        // If the rejected value is only a placeholder, parse again without validating values.
         let value = error
             .get(ContextKind::InvalidValue)
             .map(ToString::to_string);
@@ -136,6 +142,7 @@ impl Checker {
                 Err(other) => error = other,
             }
         }
+        // A mention may lack a value, an argument or a subcommand.
         let lacks_value = value.as_deref() == Some("");
         match error.kind() {
             ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => Ok(()),
@@ -154,12 +161,14 @@ impl Checker {
     }
 }
 
+/// Returns whether a value stands for one that the reader supplies, such as `NAME` or `$VERSION`.
 fn is_placeholder(word: &str) -> bool {
     let is_upper = word.chars().any(char::is_uppercase) && !word.chars().any(char::is_lowercase);
     is_upper || word.contains(PLACEHOLDER) || word.contains(['$', '…'])
 }
 
-/// Splits a command as a shell would, up to the first redirection, separator or comment.
+/// Splits a command as a shell would, up to the first redirection, separator or comment. Each `{…}`
+/// becomes `PLACEHOLDER`, and the brackets around optional arguments are dropped.
 fn words(command: &str) -> Vec<String> {
     let (mut words, mut word, mut closer) = (Vec::new(), String::new(), None);
     for letter in command.replace("--help-all", "--help").chars().chain([' ']) {
@@ -219,6 +228,7 @@ fn printable_text(path: PathBuf) -> Option<(PathBuf, String)> {
 #[test]
 fn every_printed_command_parses() {
     let mut checker = Checker::new();
+    // Collect the texts to search.
     let mut help = help::command(Detail::All);
     help.build();
     let mut sources = vec![(PathBuf::from("help"), all_help(&mut help))];
@@ -233,6 +243,7 @@ fn every_printed_command_parses() {
     // The help's own source is covered by its rendered text.
     let product = product.filter(|path| !path.parent().unwrap().ends_with("help"));
     sources.extend(product.filter_map(printable_text));
+    // Check every command in them.
     let (mut count, mut problems) = (0, Vec::new());
     for (path, text) in sources {
         let may_name_duplicates = COMPATIBILITY_PAGES.iter().any(|page| path.ends_with(page));

@@ -1,20 +1,24 @@
-//! Generates the configuration reference from `config example`, and checks the example against the parser.
+//! Generates the configuration reference from the annotated example file that `aegis-updates config
+//! example` prints, and checks that example against the parser.
 
 use aegis_updates_server::config::Config;
 use aegis_updates_server::config::example::EXAMPLE;
 
 use crate::{assert_current, table};
 
+/// A TOML table of the example.
 struct Table {
     name: String,
     introduction: String,
     keys: Vec<Key>,
 }
 
+/// A key of the example, with the details from its comment.
 struct Key {
     name: String,
     value: String,
     description: String,
+    /// The type of the value.
     kind: String,
     /// When a change to the key takes effect.
     applies: String,
@@ -99,6 +103,7 @@ fn configuration_page_is_current() {
             "## `[{}]`\n\n{}\n\n{keys}\n",
             section.name, section.introduction
         );
+        // Remove the gap that an empty introduction leaves.
         text.replace("\n\n\n\n", "\n\n")
     });
     assert_current(
@@ -134,6 +139,7 @@ fn example_lists_every_key() {
                 || keys.any(|key| key == path)
         })
     };
+    // Add an unknown key to each table in turn, and finally to the top level.
     let nested = tables.iter().map(|table| {
         let text = file(is_required, (&table.name, "unknown = 1"));
         (format!("{}.", table.name), text)

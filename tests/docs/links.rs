@@ -5,6 +5,7 @@ use crate::{markdown_files, read};
 /// Returns the anchor that GitHub gives a heading.
 fn anchor(heading: &str) -> String {
     let text = heading.trim_start_matches('#').trim().to_lowercase();
+    // If the heading is a link, keep only its text.
     let text = text.split("](").next().unwrap().replace(' ', "-");
     text.replace(
         |letter: char| !letter.is_alphanumeric() && !"-_".contains(letter),

@@ -73,7 +73,7 @@ pub fn violations(files: &[File]) -> Vec<String> {
             let matches = prefixes.iter().filter(|prefix| names(line, prefix));
             found.extend(matches.map(|prefix| {
                 format!(
-                    "{}:{}: names {prefix}, which is a place on one machine",
+                    "{}:{}: contains the machine-specific path {prefix}",
                     file.path,
                     number + 1
                 )

@@ -13,6 +13,7 @@ mod tutorial;
 
 use std::path::{Path, PathBuf};
 
+/// `BEGIN` and `END` enclose the generated part of a page.
 const BEGIN: &str =
     "<!-- Generated from the source. To update it, run the `docs` tests with UPDATE_DOCS=1. -->\n";
 const END: &str = "<!-- End of the generated part. -->\n";

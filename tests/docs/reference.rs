@@ -1,4 +1,5 @@
-//! Generates the reference pages for the CLI, exit codes, error codes and metrics.
+//! Checks that the reference pages for the CLI, exit codes, error codes and metrics match the code.
+//! With `UPDATE_DOCS=1`, regenerates them.
 
 use aegis_updates_cli::help::{DUPLICATES, Detail, GROUPS};
 use aegis_updates_cli::{exit, help};
@@ -13,6 +14,7 @@ fn cli_page_is_current() {
     let mut root = help::command(Detail::All);
     root.build();
     let mut page = String::new();
+    // Each group of the help is a heading and a list of command names.
     let names = || GROUPS.iter().flat_map(|group| group.1);
     let summary = names().map(|name| {
         let about = root.find_subcommand(name).unwrap().get_about().unwrap();
@@ -55,6 +57,7 @@ fn add_command(page: &mut String, path: &str, command: &Command, roll: &Command)
         }
         return;
     }
+    // A command without subcommands gets its usage, its arguments and its examples.
     let usage = command.clone().render_usage().to_string();
     *page += &format!("\n```text\n{usage}\n```\n");
     let arguments = command.get_arguments();
@@ -86,12 +89,14 @@ fn add_command(page: &mut String, path: &str, command: &Command, roll: &Command)
         .get_after_help()
         .map(ToString::to_string)
         .unwrap_or_default();
+    // The first line of this text is the heading of the examples.
     if let Some((_, examples)) = after.split_once('\n') {
         let lines: Vec<_> = examples.lines().map(str::trim).collect();
         *page += &format!("\n```sh\n{}\n```\n", lines.join("\n"));
     }
 }
 
+/// Returns an argument's name and description as a table row.
 fn argument_row(arg: &Arg) -> [String; 2] {
     let help = arg.get_long_help().or(arg.get_help());
     let help = help

@@ -28,7 +28,8 @@ fn state_diagrams_match_transition_tables() {
         ("plan", plan::EDGES),
         ("node", progress::EDGES),
         ("scope", scope_status::EDGES),
-        ("standing", scope_status::PRODUCT),
+        // The combinations of a scope's status fields. A scope is a named group of nodes.
+        ("combined scope status", scope_status::PRODUCT),
     ] {
         let drawn = diagram(edges);
         assert!(

@@ -47,6 +47,7 @@ fn tutorial_runs_as_written() {
     let mut steps = blocks(&page, "sh");
     // The first block builds the programs and runs the demo, which has its own test.
     assert_eq!(steps.remove(0), "cargo xtask demo\n");
+    // The last block cleans up. Run it from a trap, so that it also runs after a failure.
     let clean_up = steps.pop().unwrap();
     let script = format!(
         "clean_up() {{\nset +e\n{clean_up}}}\ntrap clean_up EXIT\nset -e\n{}",
@@ -75,6 +76,7 @@ fn tutorial_runs_as_written() {
             "the tutorial shows output that was not printed:\n{shown}"
         );
     }
+    // The tutorial must leave no directory or process behind.
     assert!(!home.path().join("aegis-tour").exists());
     let left = Command::new("pgrep")
         .arg("-af")

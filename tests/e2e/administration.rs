@@ -31,6 +31,7 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
         summary.is_ok_and(|summary| summary["verdict"] == "ok")
     })
     .await;
+    // Start one roll in each scope.
     for (version, scope, nodes) in [("1.1.0", "payments", "n1"), ("1.2.0", "search", "n2,n3")] {
         let published = cluster.publish(&Recipe::healthy(version), version).await;
         let (release, url) = published.unwrap();
@@ -45,19 +46,20 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
     }
     let live = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
     assert_eq!(live["live_plans"], json!(["p-1", "p-2"]));
+    // A third roll overlaps an active plan, so it is rejected.
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
     let refused = run_cli(&cluster, "n3", &third).await;
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("plan p-1 is still active"), "{stderr}");
-    wait_until(2 * WAIT_TIMEOUT, "both are done", async || {
+    wait_until(2 * WAIT_TIMEOUT, "both plans have ended", async || {
         let now = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
         now.is_ok_and(|now| now["live_plans"] == json!([]))
     })
     .await;
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
-    // A node holds a slot of the cluster's disruption budget from its first grant (the leader's
-    // permission to update it) until `SlotFreed`.
+    // Count the nodes that are out of service at once, from the journal (the audit log). A node
+    // counts from its first `Granted` (the leader's permission to update it) until `SlotFreed`.
     let (mut slots_held, mut max_slots_held, mut done) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {
@@ -92,7 +94,7 @@ fn documented_command(prefix: &str) -> &'static str {
     lines.find(|line| line.starts_with(prefix)).unwrap()
 }
 
-/// Backs up `lost` and restores it into `new` with the guide's own commands, which encrypt with
+/// Backs up a cluster and restores it into a new one with the guide's own commands, which encrypt with
 /// `age`.
 async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     let directory = &lost.hosts[0].directory;
@@ -111,6 +113,7 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     let text = String::from_utf8_lossy(&archive);
     assert!(text.starts_with("age-encryption.org/") && !text.contains("search"));
     fs::write(directory.join("cut.age"), &archive[..archive.len() - 1]).unwrap();
+    // The restore must reject a wrong key and a truncated archive.
     let restore = documented_command("age -d").replace("2026-12-22", "new");
     for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
         let refused = shell(new, directory, &restore.replace(good, bad)).await;
@@ -122,6 +125,7 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restores_state_into_a_new_cluster() {
+    // Create a token and a scope. Save a backup of them, and a copy with one character altered.
     let lost = stage::cluster().await;
     let published = lost.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
@@ -139,6 +143,7 @@ async fn backup_restores_state_into_a_new_cluster() {
     )
     .unwrap();
 
+    // A new cluster rejects the altered backup and accepts the intact one.
     let new = stage::cluster().await;
     let observer = stage::observe(&new).await;
     let restore = async |name: &str| {
@@ -158,6 +163,7 @@ async fn backup_restores_state_into_a_new_cluster() {
         )
         .await;
     }
+    // The restored token can roll the restored scope, and then the other nodes.
     let roll = ["--yes", "--token-file", &path_to("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
     let from = [
@@ -178,6 +184,7 @@ async fn backup_restores_state_into_a_new_cluster() {
     run_cli_ok(
         &new,
         "n1",
+        // The first four arguments are the URL and the digest, without the scope.
         &[&roll[..], &from[..4], &rest, &FAST_ROLL_FLAGS[..]].concat(),
     )
     .await;
@@ -193,6 +200,7 @@ async fn backup_restores_state_into_a_new_cluster() {
 async fn approvers_replace_an_administrator() {
     let cluster = stage::cluster().await;
     let path_to = |name: &str| cluster.hosts[0].directory.join(name).display().to_string();
+    // Anna and Ben are approvers. Mallory and Dora are administrators.
     for person in ["anna", "ben"] {
         run_cli_ok(&cluster, "n1", &["release", "keygen", &path_to(person)]).await;
         let key = format!("{}.pub", path_to(person));
@@ -214,6 +222,7 @@ async fn approvers_replace_an_administrator() {
         &[&as_mallory[..], &["token", "list"]].concat(),
     )
     .await;
+    // Both approvers sign the replacement of Mallory by Dora. One signature is not enough.
     let mut signatures = Vec::new();
     for person in ["anna", "ben"] {
         let sign = [
@@ -238,12 +247,13 @@ async fn approvers_replace_an_administrator() {
         "--signature",
     ];
     let [one, other] = &signatures[..] else {
-        panic!("two signed");
+        panic!("expected two signatures");
     };
     let one_signature = run_cli(&cluster, "n3", &[&replace[..], &[one]].concat()).await;
     assert_eq!(one_signature.status.code(), Some(4), "{one_signature:?}");
     let both = [&replace[..], &[one, "--signature", other]].concat();
     run_cli_ok(&cluster, "n3", &both).await;
+    // Mallory's token can no longer read or write.
     let refused = run_cli(
         &cluster,
         "n2",

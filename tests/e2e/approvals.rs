@@ -1,6 +1,6 @@
 //! Tests plan approvals in a scope (a named group of nodes) that has named approvers. The API calls
 //! such a scope a `ManagedQuorum`, and reports its nodes as `LegacyOnly` on the old release and
-//! `TargetOnly` on the new one.
+//! `TargetOnly` on the new one. `p-1` is the ID of a cluster's first plan.
 //!
 //! Also tests cache reads on a member that has no Raft quorum.
 
@@ -59,6 +59,7 @@ impl Approver {
         run_cli(cluster, "n2", &words).await
     }
 
+    /// Returns an API client that uses this approver's token.
     pub fn api(&self, cluster: &Cluster) -> Api {
         let token = std::fs::read_to_string(&self.token).unwrap();
         Api {
@@ -90,7 +91,8 @@ impl Approver {
         json!({ "revision": revision, "signature": Base64::from(signature.unwrap()) })
     }
 
-    /// Submits an approval of p-1. Returns the error message if it is rejected.
+    /// Submits an approval of p-1 under the idempotency key `key`. Returns the error message if it
+    /// is rejected.
     async fn submit_approval(
         &self,
         cluster: &Cluster,
@@ -159,7 +161,7 @@ async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
 async fn restart_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await.unwrap();
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
-    wait_until(WAIT_TIMEOUT, "another leads", async || {
+    wait_until(WAIT_TIMEOUT, "another member is the leader", async || {
         cluster.leader().await.is_ok_and(|now| now != leader)
     })
     .await;
@@ -183,6 +185,7 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
     let signed =
         async |by: &Approver, revision| by.sign_approval(cluster, "p-1", revision, &release).await;
 
+    // Editing the plan creates revision 2, which voids Ben's approval of revision 1.
     let older = signed(&ben, 1).await;
     assert_eq!(ben.submit_approval(cluster, &older, "first").await, None);
     assert_missing_approvals(cluster, &["anna", "carl"]).await;
@@ -193,6 +196,8 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
     assert_missing_approvals(cluster, &["anna", "ben"]).await;
     run_cli_ok(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
 
+    // Each of these approvals must be rejected. This one presents Ben's signature of revision 1 as
+    // one of revision 2.
     let relabelled = json!({ "revision": 2, "signature": older["signature"] });
     let (outsider, foreign) = (
         "can approve plans for these nodes (not_an_approver)",
@@ -207,9 +212,9 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
             carls.clone(),
             "revoked (unauthorized)",
         ),
-        ("through-another-member", &ben, carls, foreign),
+        ("signed-by-another-approver", &ben, carls, foreign),
         ("an-older-revision", &ben, older, "(revision_mismatch)"),
-        ("called-the-newest", &ben, relabelled, foreign),
+        ("old-signature-with-new-revision", &ben, relabelled, foreign),
     ] {
         let message = approver
             .submit_approval(cluster, &approval, case)
@@ -246,7 +251,7 @@ async fn plan_waits_for_last_approver() {
     }
     assert_eq!(processes(), before);
     println!(
-        "it waited {:?}, and the same processes run",
+        "the plan waited {:?} without restarting a database",
         since.elapsed()
     );
 
@@ -262,10 +267,12 @@ async fn plan_waits_for_last_approver() {
         (scope.residency, scope.transition),
         (Residency::TargetOnly, Transition::Idle)
     );
+    // n3 is outside the scope, so its database was not restarted.
     assert_eq!(processes()[2], before[2]);
 }
 
-/// The member's state may be stale, so it cannot know whether the value has been invalidated.
+/// A member without a quorum may have stale state, so it cannot know whether a cached value has
+/// been invalidated.
 #[tokio::test(flavor = "multi_thread")]
 async fn isolated_member_serves_no_cached_value() {
     let mut cluster = stage::cluster().await;

@@ -1,4 +1,5 @@
-//! Scripts written for Aegis's built-in updater find the fields and outcomes that they expect.
+//! Tests API compatibility with the updater that is built into the Aegis database. Scripts written
+//! for it must find the routes, fields and outcomes that they expect.
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
@@ -10,9 +11,10 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let (api, member) = (&cluster.api, cluster.hosts[0].ports.api.address());
+    // `/version` identifies the node and its version.
     let version = aegis_updates_testbed::support::wait::wait_for(
         WAIT_TIMEOUT,
-        "n1 has reported",
+        "n1 reports its version",
         async || {
             let body = api
                 .request(&member, "GET", "/version", None, None)
@@ -25,6 +27,7 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     .await;
     assert_eq!([&version["node_id"], &version["node_name"]], ["n1", "n1"]);
 
+    // The status of an unknown plan ID is 404.
     let unknown = "/status/123e4567-e89b-12d3-a456-426614174000";
     assert_eq!(
         api.request(&member, "GET", unknown, None, None)
@@ -34,6 +37,7 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
         404
     );
 
+    // A plan with a wrong digest can be created, and `/execute` then reports its failure.
     let (_, url) = cluster
         .publish(&Recipe::healthy("1.1.0"), "new")
         .await

@@ -28,11 +28,14 @@ const MIN_BLOCKED_MS: u64 = 6_000;
 async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let mut cluster = stage::cluster().await;
     let directory = cluster.directory().display().to_string();
-    // The origin stands in for Prometheus by serving a file as the query response.
+    // The test's web server (the origin) stands in for Prometheus by serving a file as the query
+    // response.
     let origin = cluster.origin.as_ref().unwrap();
     let (prometheus, response_file) = (origin.url(""), origin.path("api/v1/query"));
     let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
     let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
+    // Replace the empty hooks with four that log their calls, and add two checks: a Prometheus
+    // query, and a command that fails while the file `complaint` exists.
     stage::configure(&mut cluster, unset, |_| {
         let orders = format!("prometheus = \"{prometheus}\"\nquery = \"orders_failed\"\nmost = 0");
         let smoke = format!(
@@ -40,10 +43,10 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
         );
         let hooks = format!(
             "after_drain = {}\nafter_undrain = {}\n[hooks.named.migrate]\nbefore = {}\nafter = {}",
-            hook("left"),
-            hook("is back"),
-            hook("prepares"),
-            hook("finishes")
+            hook("drained"),
+            hook("rejoined"),
+            hook("before"),
+            hook("after")
         );
         format!("[checks.orders]\n{orders}\n[checks.smoke]\n{smoke}\n\n[hooks]\n{hooks}")
     })
@@ -58,6 +61,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
         hook_log.lines().filter(|line| line.ends_with(what)).count()
     };
 
+    // The command check fails, so the release is rolled back.
     write_query_response(&response_file, &["0"]);
     fs::write(&complaint, "orders fail\n").unwrap();
     let refused = roll(&cluster, "1.1.0", &[]).await;
@@ -70,8 +74,9 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     );
     stage::wait_all_healthy(&cluster, &observer).await;
     // One node was drained twice: for its update and for its rollback.
-    assert_eq!(["left", "prepares", "is back"].map(hook_count), [2, 0, 2]);
+    assert_eq!(["drained", "before", "rejoined"].map(hook_count), [2, 0, 2]);
 
+    // The query returns no data, which blocks the next roll until it returns a value.
     write_query_response(&response_file, &[]);
     fs::remove_file(&complaint).unwrap();
     fs::write(&hook_log, "").unwrap();
@@ -82,7 +87,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
     assert!(done.status.success(), "{done:?}");
     assert_eq!(
-        ["left", "prepares", "finishes", "is back"].map(hook_count),
+        ["drained", "before", "after", "rejoined"].map(hook_count),
         [3; 4]
     );
 }
@@ -132,15 +137,19 @@ async fn roll(cluster: &Cluster, version: &str, flags: &[&str]) -> Output {
 /// Asserts that only the first node runs the release, and that the summary reports why the roll is
 /// blocked.
 async fn assert_roll_blocked(cluster: &Cluster) {
-    let blocked_summary = wait_for(WAIT_TIMEOUT, "a node waits for an answer", async || {
-        let summary = summary(cluster).await;
-        let waits = summary["nodes"].as_array()?.iter().any(|node| {
-            let doing = node["doing"].as_str().unwrap_or_default();
-            doing.contains("check orders returned no result")
-                && node["for_ms"].as_u64() > Some(MIN_BLOCKED_MS)
-        });
-        waits.then_some(summary)
-    });
+    let blocked_summary = wait_for(
+        WAIT_TIMEOUT,
+        "a node is waiting for a check result",
+        async || {
+            let summary = summary(cluster).await;
+            let waits = summary["nodes"].as_array()?.iter().any(|node| {
+                let doing = node["doing"].as_str().unwrap_or_default();
+                doing.contains("check orders returned no result")
+                    && node["for_ms"].as_u64() > Some(MIN_BLOCKED_MS)
+            });
+            waits.then_some(summary)
+        },
+    );
     let blocked_summary = blocked_summary.await;
     let mut running_versions = versions(&blocked_summary);
     running_versions.sort_unstable();

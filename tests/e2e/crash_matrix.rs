@@ -1,8 +1,10 @@
-//! The crash matrix. When the journal records that a node entered a step, the test kills that
-//! host's daemon, database or both with SIGKILL. The test restarts the daemon, and the supervisor
-//! restarts the database.
+//! Tests that a node's update completes despite a crash at any step. When the journal (the audit
+//! log) records that the node entered a step, the test kills that host's daemon, database or both
+//! with SIGKILL. The test restarts the daemon, and the database's supervisor process restarts the
+//! database.
 //!
-//! Each combination (a cell) runs until its plan ends or times out, and is never retried.
+//! A cell of the matrix is one combination of Raft role, step and killed process. Each runs until
+//! its plan ends or times out, and is never retried.
 
 use std::time::Duration;
 
@@ -49,7 +51,7 @@ async fn run(cells: Vec<Cell>) {
         let outcome = run_cell(&mut cluster, cell, &format!("1.0.{}", number + 1)).await;
         let line = match &outcome {
             Ok(line) => format!("{cell} ok   {line}"),
-            Err(why) => format!("{cell} BAD  {why}"),
+            Err(why) => format!("{cell} FAIL {why}"),
         };
         println!("{line}");
         table.push(line);
@@ -78,13 +80,15 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     stringify_error(journal.fetch_new().await)?;
     let first_record = journal.records.len();
     let from_ms = cluster.tools.clock.now_ms();
+    // Start the plan, and kill the victim when the node enters the cell's step.
     let plan = start_plan(cluster, &release, &url, &node).await;
     let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: entered_node, step, .. } if entered_node.as_str() == node && *step == cell.step);
     stage::wait_for_fact(&mut journal, first_record, WAIT_TIMEOUT, enters)
         .await
-        .map_err(|last| format!("the step was never entered; last: {last}"))?;
+        .map_err(|last| format!("the step was never entered; last records: {last}"))?;
     kill_victim(cluster, &observer, &node, cell.victim).await;
     let killed_at = Instant::now();
+    // Wait for the plan to end, then check its status and the databases.
     let ends = |fact: &Fact| match fact {
         Fact::PlanStatus {
             plan: plan_id, to, ..
@@ -100,8 +104,12 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
             fact: Fact::PlanStatus { to, detail, .. },
             ..
         }) => (to, detail.unwrap_or_default()),
-        Ok(_) => ("another fact".to_owned(), String::new()),
-        Err(last) => return Err(format!("no end within {PLAN_TIMEOUT:?}; last: {last}")),
+        Ok(_) => ("unexpected record".to_owned(), String::new()),
+        Err(last) => {
+            return Err(format!(
+                "the plan did not end within {PLAN_TIMEOUT:?}; last records: {last}"
+            ));
+        }
     };
     if status != expected.status {
         return Err(format!("ended {status}, not {}: {why}", expected.status));
@@ -109,7 +117,7 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     stage::wait_all_healthy(cluster, &observer).await;
     check_databases(&observer, &node, &release, from_ms, &expected.starts).map(|starts| {
         format!(
-            "{status} {:.1} s after, {starts} starts",
+            "{status} {:.1} s after the kill, {starts} database starts",
             took.as_secs_f64()
         )
     })
@@ -141,7 +149,10 @@ fn check_databases(
         other => return Err(format!("the database is {other:?}")),
     };
     if version != release.version {
-        return Err(format!("it runs {version}, not {}", release.version));
+        return Err(format!(
+            "the database runs {version}, not {}",
+            release.version
+        ));
     }
     Ok(starts)
 }

@@ -1,6 +1,7 @@
-//! The cells of the crash matrix and the expected result of each. A cell combines a Raft role, an
-//! update step and the process to kill. Cells are generated from `Step::UPDATE_STEPS`, so a new step is
-//! covered automatically.
+//! Defines the cases (cells) of the `crash_matrix` test, which kills a process during a node's
+//! update, and the expected result of each. A cell combines a Raft role, an update step and the
+//! process to kill. Cells are generated from `Step::UPDATE_STEPS`, so a new step is covered
+//! automatically.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -14,7 +15,7 @@ pub enum Role {
     Leader,
 }
 
-/// What is killed with SIGKILL when the journal records that the step was entered.
+/// What is killed with SIGKILL once the node has entered the step.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Victim {
     Daemon,
@@ -70,16 +71,17 @@ pub fn default_cells() -> Vec<Cell> {
 }
 
 impl Cell {
-    /// Killing a daemon causes no extra database start. Killing the database causes one extra start
-    /// by its supervisor, unless the plan was about to stop that process anyway.
+    /// Returns the expected result. The update itself starts the database once. Killing a daemon
+    /// causes no extra start. Killing the database causes one extra start by its supervisor, unless
+    /// the plan was about to stop that process anyway.
     pub fn expectation(self) -> Expectation {
         let starts = match (self.victim, self.step) {
             (Victim::Daemon, _) => 1..=1,
             (Victim::Database | Victim::Both, step) => match step {
-                // A node that is down is updated first and has nothing to drain, so the plan may
-                // start it before the supervisor's restart delay ends. The host also keeps working
-                // while the fact reaches the test, so the kill may hit the old process before or
-                // during its stop, or the new process.
+                // The extra start may not happen. A node that is down has nothing to drain, so the
+                // plan may start it before the supervisor's restart delay ends. The test also
+                // learns of the step late, so the kill may hit the old process before or during its
+                // stop, or the new process.
                 Step::Staging
                 | Step::Draining
                 | Step::Drained

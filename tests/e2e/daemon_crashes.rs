@@ -42,6 +42,7 @@ async fn database_survives_repeated_daemon_kills() {
     }
     let log = load.finish().await;
     assert_nothing_failed(&cluster, &log).await;
+    // n2's database must have received writes in every interval, whether its daemon was down or up.
     let count_writes = |span: &Range<u64>| {
         let within = |sent: &&RequestRecord| {
             sent.kind == RequestKind::Write
@@ -51,7 +52,7 @@ async fn database_survives_repeated_daemon_kills() {
         log.sent.iter().filter(within).count()
     };
     let writes: Vec<usize> = spans.iter().map(count_writes).collect();
-    println!("writes to n2 with its daemon down and up by turns: {writes:?}");
+    println!("writes to n2 per interval, with its daemon alternately down and up: {writes:?}");
     assert!(
         writes.iter().all(|writes| *writes > 0),
         "the database received no write in one of the intervals: {writes:?}"
@@ -64,6 +65,7 @@ async fn database_survives_repeated_daemon_kills() {
     assert_eq!(cluster.host("n2").unwrap().daemon_starts, KILL_COUNT + 1);
 }
 
+/// Returns whether the process is a daemon or a supervisor, which share one binary.
 fn is_updater_process(pid: &u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{pid}/exe"));
     program.is_ok_and(|path| path.ends_with("aegis-updates"))
@@ -147,7 +149,7 @@ async fn traffic_continues_while_all_daemons_are_down() {
 async fn wait_for_more_requests(load: &Load) {
     let sent = load.sent();
     let more = async || load.sent() > sent + 60;
-    wait_until(WAIT_TIMEOUT, "traffic goes on", more).await;
+    wait_until(WAIT_TIMEOUT, "more requests have been sent", more).await;
 }
 
 /// Starts a balancer in front of the databases, and a load through it.

@@ -45,8 +45,8 @@ fn read_documents(cluster: &Cluster) -> Vec<String> {
         .collect()
 }
 
-/// Publishes a release that has this fault, and runs the CLI subcommand `verb` on it. Each call
-/// needs a new version.
+/// Publishes a release that has this fault, and runs the CLI subcommand on it. Each call needs a
+/// new version.
 async fn release(
     cluster: &Cluster,
     verb: &[&str],
@@ -85,6 +85,7 @@ pub const NEEDS_OPERATOR: i32 = 13;
 #[tokio::test(flavor = "multi_thread")]
 async fn rehearsal_refuses_bad_releases_before_any_drain() {
     let cluster = cluster().await;
+    // Each case is a version, its fault, and phrases that the output must contain.
     let cases = [
         (
             "1.1.0",
@@ -109,6 +110,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
             &phrases,
         );
     }
+    // A preview can also rehearse, and warns if a rollback would lose data.
     let previewed = release(
         &cluster,
         &["plan", "preview", "--rehearse"],
@@ -123,11 +125,13 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
         &["no node was restarted", "a rollback would lose"],
     );
 
+    // No live data has changed, and no node was drained.
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     for host in &cluster.hosts {
         let log = fs::read_to_string(host.daemon_log()).unwrap();
         assert!(log.contains(r#""act":"rehearse""#) && !log.contains(r#""act":"drain""#));
     }
+    // The roll succeeds once the operator accepts the loss.
     let flags = ["--accept-loss", "documents"];
     let accepted = release(&cluster, &["roll"], "1.5.0", "loses-documents", &flags).await;
     assert_output(&accepted, 0, &["accepted loss of documents: 1 of 3"]);
@@ -136,6 +140,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_lost_data_stays_drained_until_restored() {
     let cluster = cluster().await;
+    // Without a rehearsal, the check after the restart finds the problem and rolls back.
     let skip = ["--skip-rehearsal"];
     let failing = release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
     assert_output(
@@ -144,6 +149,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
         &["data is missing after the restart", "rehearsal was skipped"],
     );
 
+    // With `--on-node-failure pause`, the damaged node stays out of rotation.
     let pausing = ["--skip-rehearsal", "--on-node-failure", "pause"];
     let paused = release(&cluster, &["roll"], "1.2.0", "loses-documents", &pausing).await;
     assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
@@ -185,6 +191,7 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
         &[],
     );
 
+    // A restart of the damaged node fails until the loss is accepted.
     let restart = [
         &["--yes", "restart", "--nodes", "n2", "--skip-rehearsal"],
         &FAST_ROLL_FLAGS[..],
@@ -210,6 +217,8 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
 #[tokio::test(flavor = "multi_thread")]
 async fn rollback_detects_a_change_that_keeps_the_count() {
     let cluster = cluster().await;
+    // The new release changes the documents' format, so a rollback must restore the old copy. That
+    // would discard the edit on n2.
     assert_output(
         &release(&cluster, &["roll"], "1.1.0", "compresses-documents", &[]).await,
         0,
@@ -240,6 +249,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         &["Data on n2: accepted loss of changes to documents"],
     );
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
+    // The discarded data is kept in a separate directory.
     let newer = cluster.hosts[1]
         .database_dir()
         .join(".aegis-updates-copies/newer/documents/items");
@@ -250,10 +260,11 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
 async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
     let cluster = cluster().await;
     let addresses: Arc<Vec<String>> = Arc::new(cluster.databases().into_values().collect());
+    // Write 800 keys to each database, then delete keys directly throughout a healthy roll.
     for address in addresses.iter() {
         for key in 0..800 {
             let body = json!({ "key": key.to_string(), "value": key });
-            wait_for(WAIT_TIMEOUT, "a write", async || {
+            wait_for(WAIT_TIMEOUT, "a write succeeds", async || {
                 request("POST", address, "/api/v1/kv/keys", Some(&body))
                     .await
                     .ok()
@@ -264,7 +275,7 @@ async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
     let deleting = tokio::spawn(async move {
         for key in 0..790 {
             for address in addresses.iter() {
-                // It fails while that node restarts.
+                // The request fails while that node restarts.
                 let _ = request("DELETE", address, &format!("/api/v1/kv/keys/{key}"), None).await;
             }
             tokio::time::sleep(std::time::Duration::from_millis(80)).await;

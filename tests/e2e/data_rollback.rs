@@ -44,6 +44,7 @@ fn address(cluster: &Cluster, host: usize) -> String {
     cluster.hosts[host].ports.database.address().to_string()
 }
 
+/// Writes `key` to every database.
 async fn write(cluster: &Cluster, key: &str) {
     for host in 0..3 {
         let body = json!({ "key": key, "value": key });
@@ -81,6 +82,8 @@ async fn rollback_restores_data_directory_copy() {
     stage::wait_all_healthy(&cluster, &observer).await;
     assert!(has_key(&cluster, 0, "before").await && has_key(&cluster, 2, "before").await);
 
+    // The same release succeeds under its real version. A manual rollback then discards the writes
+    // made since, and sets the newer data aside.
     let rolled = roll(&cluster, "1.1.0", &url, &release.sha256, BACK_UP_DATA).await;
     assert!(rolled.status.success(), "{rolled:?}");
     assert!(has_key(&cluster, 1, "before").await);
@@ -107,7 +110,7 @@ async fn rollback_restores_data_directory_copy() {
 }
 
 /// Sets every host's restore hook to `script`, which runs in the database directory with the
-/// install path as `$1`.
+/// install path as `$1`. Any earlier restore hook is commented out.
 fn set_restore_hook(cluster: &Cluster, script: &str) {
     for host in &cluster.hosts {
         let text = std::fs::read_to_string(host.config_path()).unwrap();
@@ -133,7 +136,8 @@ fn set_restore_hook(cluster: &Cluster, script: &str) {
 async fn rollback_restores_database_backups_after_irreversible_release() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    // Asserts that the output contains `what`, and returns whether the command succeeded.
+    // Runs the CLI, asserts that the output contains the text, and returns whether the command
+    // succeeded.
     let run_expecting = async |words: &[&str], what: &str| {
         let output = run_cli(&cluster, "n1", words).await;
         let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
@@ -148,11 +152,14 @@ async fn rollback_restores_database_backups_after_irreversible_release() {
     let flags = ["--irreversible", "--snapshot", "--canary", "2"];
     roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await;
     write(&cluster, "after").await;
+    // An ordinary rollback is rejected, and the error suggests `--restore`.
     assert!(!run_expecting(&["--yes", "rollback"], "--restore").await);
 
+    // There is no restore hook yet.
     assert!(!run_expecting(&restore, "adapter_cannot").await);
     stage::wait_all_healthy(&cluster, &observer).await;
 
+    // The hook deletes the data and fails.
     set_restore_hook(&cluster, "rm -f data.log && echo the tape tore && false");
     assert!(!run_expecting(&restore, "tore").await);
     run_expecting(&["status"], "its restore failed").await;
@@ -175,6 +182,7 @@ async fn rollback_restores_database_backups_after_irreversible_release() {
     for host in &cluster.hosts {
         std::fs::set_permissions(host.install_path(), Permissions::from_mode(0o755)).unwrap();
     }
+    // This hook works, provided that the binary cannot be started during the restore.
     set_restore_hook(&cluster, "test ! -x $1 && cp backups/$BACKUP/data.log .");
     assert!(run_expecting(&restore, "1.0.0").await);
     let mut untouched = 0;

@@ -19,8 +19,8 @@ use tokio::time::Instant;
 
 use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
 
-/// Kills per database in the short outage. The supervisor restarts it after 0.5 s and then after 1
-/// s.
+/// Kills per database in the short outage. The database's supervisor restarts it 0.5 s after the
+/// first kill, and 1 s after the second.
 const SHORT_OUTAGE_KILLS: usize = 2;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -34,19 +34,19 @@ async fn long_outage_of_two_databases_rolls_back() {
     let first_kill = Instant::now();
     let mut killed = BTreeSet::new();
     // The condition is never true, so this keeps killing until the other branch completes.
-    let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the loss is found", || {
+    let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the quorum loss is detected", || {
         kill_restarted(&observer, &dying, &mut killed);
         ready(false)
     });
     tokio::select! {
         () = keep_killing => {}
-        _ = roll.wait_for_fact("the loss is found", |fact| matches!(fact, Fact::QuorumLost { .. })) => {}
+        _ = roll.wait_for_fact("the quorum loss is detected", |fact| matches!(fact, Fact::QuorumLost { .. })) => {}
     }
     let detected_after = first_kill.elapsed();
     let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
     assert!(
         detected_after >= grace,
-        "found after {detected_after:?} already"
+        "the loss was detected after {detected_after:?}, within the grace period"
     );
     assert_eq!(
         process_identity(&observer, &order.updating),
@@ -54,7 +54,7 @@ async fn long_outage_of_two_databases_rolls_back() {
         "a third database was stopped while two were down"
     );
     let losses = roll.quorum_losses();
-    println!("found {detected_after:?} after the first death: {losses:?}");
+    println!("detected {detected_after:?} after the first kill: {losses:?}");
     assert!(
         dying.iter().all(|name| losses[0].contains(name.as_str())),
         "{losses:?}"
@@ -81,7 +81,7 @@ async fn short_outage_of_two_databases_is_tolerated() {
     let first_kill_ms = cluster.tools.clock.now_ms();
     wait_until(
         WAIT_TIMEOUT,
-        "both have died as often as they shall",
+        "both databases have been killed enough times",
         || {
             if killed.len() < SHORT_OUTAGE_KILLS * dying.len() {
                 kill_restarted(&observer, &dying, &mut killed);

@@ -17,8 +17,8 @@ const ROLLS: usize = 100;
 /// Every third roll uses a new release. The others alternate between two known releases.
 const NEW_EVERY: usize = 3;
 const MIB: u64 = 1 << 20;
-/// The most binaries that a host may retain: the four newest that ran, two staged ones, and three
-/// of each of those kinds that its ledger (its durable progress record) refers to.
+/// The most binaries that a host may retain: the 4 that ran most recently and 2 downloaded ones,
+/// plus up to 3 more of each kind that its record of update progress still refers to.
 const BINARIES_MAX: usize = 12;
 
 fn disk_usage(path: &Path) -> u64 {
@@ -115,6 +115,7 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
         });
         let (status, shown) = ended.await;
         assert_eq!(status, "Completed", "roll {roll}: {shown:#}");
+        // Prune the journal and sample the usage ten times during the run.
         if roll % (rolls / 10).max(1) == 0 {
             let exported = cluster.hosts[0].directory.join(format!("{roll}.jsonl"));
             export(&cluster, &exported).await;
@@ -131,13 +132,14 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
     let (early, late) = samples.split_at(samples.len() / 2);
     let disk = |samples: &[(u64, u64)]| samples.iter().map(|(disk, _)| *disk).max().unwrap();
     let memory = |samples: &[(u64, u64)]| samples.iter().map(|(_, memory)| *memory).max().unwrap();
-    // Both grow at first, until fifty plans are retained and RocksDB starts compacting.
+    // The second half may use at most 25% more than the first. Short runs are exempt, because usage
+    // grows until fifty plans are retained and RocksDB starts compacting.
     if rolls >= ROLLS {
         assert!(disk(late) <= disk(early) * 5 / 4, "disk: {samples:?}");
         assert!(memory(late) <= memory(early) * 5 / 4, "memory: {samples:?}");
     }
     // Old binaries are deleted once a minute.
-    wait_for(3 * WAIT_TIMEOUT, "old binaries go", async || {
+    wait_for(3 * WAIT_TIMEOUT, "old binaries are deleted", async || {
         (max_binary_count(&cluster) <= BINARIES_MAX).then_some(())
     })
     .await;

@@ -39,7 +39,7 @@ const ROUTES: [&str; 3] = ["drain", "flush", "undrain"];
 /// How a test case makes its plan fail.
 #[derive(Debug, Clone, Copy)]
 enum Cause {
-    /// A fault of the reference node.
+    /// The release is a build of the test database with this fault.
     Release(&'static str),
     /// This endpoint of the database returns 404.
     Route(&'static str),
@@ -51,10 +51,12 @@ enum Cause {
     FileRemoved,
     /// The configured working directory is missing when the database starts.
     NoWorkingDirectory,
-    /// Nothing fails, but an operator rejects the canary node.
+    /// Nothing fails. The plan pauses after its first node (the canary), and an operator rolls it
+    /// back.
     Canary,
 }
 
+/// Each case is the expected class, how to provoke it, and the plan's failure policy.
 const CASES: [(Class, Cause, OnNodeFailure); 10] = [
     (Class::StagingFailed, Cause::WrongDigest, RollbackAll),
     (Class::DiskFull, Cause::DiskFull, RollbackAll),
@@ -80,6 +82,7 @@ const CASES: [(Class, Cause, OnNodeFailure); 10] = [
     (Class::ManualRollbackRequested, Cause::Canary, Pause),
 ];
 
+/// Starts a cluster in which every `Cause` can be injected by creating or moving a file.
 async fn setup() -> Cluster {
     let mut cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
     let (origin, root) = (
@@ -93,6 +96,7 @@ async fn setup() -> Cluster {
             .replace("//", &format!("//updater:{PASSWORD}@"));
         format!("{route} = {{ url = \"{url}\" }}")
     });
+    // While the file `remove` exists, this hook deletes the new binary (`Cause::FileRemoved`).
     for host in &cluster.hosts {
         let removes = "test ! -e $0/remove || rm $1/.database.*";
         let hook = json!(["sh", "-c", removes, root, host.directory]);
@@ -100,6 +104,7 @@ async fn setup() -> Cluster {
         let text = text.replace("after_drain = []", &format!("after_drain = {hook}"));
         fs::write(host.config_path(), text).unwrap();
     }
+    // `place` is the databases' working directory.
     fs::create_dir(root.join("place")).unwrap();
     stage::configure(&mut cluster, "adapter = \"aegis\"", |host| {
         format!(
@@ -210,7 +215,8 @@ async fn each_failure_class_is_reported_and_rolled_back() {
         if on_failure == Pause {
             let is_paused = async || shown().await["status"] == "Paused";
             wait_until(WAIT_TIMEOUT, "the plan is paused", is_paused).await;
-            // The runbook checks the failure class before it acts.
+            // The runbook checks the failure class before it acts. A plan that paused after its
+            // canary has none yet.
             let failure = scope_status(&cluster, "all").await.failure;
             assert_eq!(
                 failure,
@@ -224,6 +230,7 @@ async fn each_failure_class_is_reported_and_rolled_back() {
         let shown = shown().await;
         println!("{class}: {} {}", shown["status"], shown["detail"]);
     }
+    // No failure may have leaked the password or any other secret.
     let mut secrets = Secrets::collect(&cluster);
     secrets.add("the database's password", PASSWORD);
     let trace = Trace {
@@ -252,10 +259,12 @@ async fn hard_fork_fails_if_a_host_is_unreachable() {
     let from_ms = cluster.tools.clock.now_ms();
     cluster.api.start_plan(&body, "fork").await.unwrap();
     let mut journal = Journal::new(cluster.api.clone());
+    // Kill n2's daemon as soon as it starts to drain.
     let drains = |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: Step::Draining, .. } if node.as_str() == "n2");
     let drains = stage::wait_for_fact(&mut journal, 0, WAIT_TIMEOUT, drains).await;
     drains.unwrap();
     cluster.hosts[1].kill().await.unwrap();
+    // The plan starts to roll back, and finishes once n2's daemon is back.
     let leaves_in_progress =
         |fact: &Fact| matches!(fact, Fact::PlanStatus { from, .. } if from == "InProgress");
     let status_change =

@@ -43,6 +43,7 @@ async fn concurrent_versions(
     concurrent_versions
 }
 
+/// Publishes the release, and rolls it out as a hard fork.
 async fn roll(cluster: &Cluster, recipe: Recipe, extra_flags: &[&str]) -> std::process::Output {
     let (origin, version) = (cluster.origin.as_ref().unwrap(), recipe.version.clone());
     let release = recipe
@@ -125,6 +126,7 @@ pub async fn reboot(cluster: &mut Cluster, name: &str) {
 async fn rebooted_host_waits_until_all_old_databases_stop() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
+    // n1's drain hook freezes its database.
     let frozen = observer.observations().running("n1").unwrap().instance.pid;
     let hook = json!(["sh", "-c", format!("kill -STOP {frozen}")]);
     let path = cluster.hosts[0].config_path();
@@ -156,6 +158,7 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
     );
     assert!(is_down().await);
 
+    // Once n1's database can stop, the plan completes.
     stage::signal(frozen, Signal::CONT);
     let ended = run_cli(&cluster, "n3", &["plan", "watch", "p-1"]).await;
     assert!(ended.status.success(), "{ended:?}");

@@ -1,7 +1,8 @@
 //! Tests operations that involve no new release: draining a node for host maintenance, and
 //! restarting the databases with new settings.
 //!
-//! The CLI exits with 3 if a check returns "no", and with 11 if the plan was rolled back.
+//! The CLI exits with 3 if `cluster can-stop` finds that a node cannot be stopped safely, and with
+//! 11 if a plan was rolled back.
 
 use std::fs;
 use std::io::Write as _;
@@ -52,7 +53,7 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
     kill(before);
     cluster.start_daemon("n2").unwrap();
-    wait_for(WAIT_TIMEOUT, "its database runs again", async || {
+    wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
         let (now, _) = database_process(&cluster, "n2")?;
         (now != before).then_some(())
     })
@@ -66,12 +67,14 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
         "{screen}"
     );
 
+    // The drained node can be stopped. A second node cannot, until n2 is back in rotation.
     run_cli_ok(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
     let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
     run_cli_ok(&cluster, "n1", &["node", "undrain", "n2"]).await;
     assert!(is_ready(&cluster, "n2").await);
     assert_can_stop_succeeds(waiting).await;
 
+    // `node logs` reads another host's log, and replaces control characters.
     let log = cluster.host("n2").unwrap().directory.join("database.log");
     let mut log = fs::File::options().append(true).open(log).unwrap();
     writeln!(log, "only n2 wrote \x1b[2J this").unwrap();
@@ -79,7 +82,8 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     let lines = String::from_utf8_lossy(&logs.stdout);
     assert!(lines.contains("only n2 wrote  [2J this"), "{logs:?}");
 
-    // Stop the daemon as a package upgrade does. It may be the leader.
+    // `can-stop` also blocks while n2's daemon is stopped, as during a package upgrade. It may be
+    // the leader.
     cluster.host_mut("n2").unwrap().stop().await.unwrap();
     let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
@@ -90,9 +94,11 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
 /// has reported that it is waiting.
 async fn spawn_blocked_can_stop(cluster: &Cluster, node: &str) -> Child {
     let can_stop = ["cluster", "can-stop", node];
-    wait_until(WAIT_TIMEOUT, "can-stop refuses", async || {
-        run_cli(cluster, "n1", &can_stop).await.status.code() == Some(3)
-    })
+    wait_until(
+        WAIT_TIMEOUT,
+        "can-stop reports that stopping is unsafe",
+        async || run_cli(cluster, "n1", &can_stop).await.status.code() == Some(3),
+    )
     .await;
     let mut command = stage::command(cluster, "n1");
     command.args(can_stop).arg("--wait").stderr(Stdio::piped());
@@ -113,7 +119,7 @@ async fn assert_can_stop_succeeds(waiting: Child) {
     assert!(ended.status.success(), "{ended:?}");
 }
 
-/// Applies `settings` to every host's configuration file, and runs `restart`.
+/// Rewrites every host's configuration file with `edit_config`, and runs `restart`.
 pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> std::process::Output {
     for host in &cluster.hosts {
         let path = host.config_path();
@@ -146,6 +152,7 @@ async fn restart_applies_new_settings_and_reverts_bad_ones() {
         assert!(started_with.contains("SETTING=new"), "{started_with}");
     }
 
+    // The database cannot start with this flag, so the previous settings are restored.
     let add_unknown_flag =
         |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
     let refused = restart(&cluster, add_unknown_flag).await;

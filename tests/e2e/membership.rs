@@ -34,13 +34,17 @@ async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
 
 /// Waits until the cluster state records this peer address for the member.
 async fn wait_for_peer_address(cluster: &Cluster, name: &str, address: &str) {
-    wait_until(WAIT_TIMEOUT, "the log knows the new address", async || {
-        let Ok(response) = cluster.api.get("/cluster/members", WAIT_TIMEOUT).await else {
-            return false;
-        };
-        let mut members = response["members"].as_array().unwrap().iter();
-        members.any(|member| member["node"] == name && member["peer"] == address)
-    })
+    wait_until(
+        WAIT_TIMEOUT,
+        "the cluster records the new address",
+        async || {
+            let Ok(response) = cluster.api.get("/cluster/members", WAIT_TIMEOUT).await else {
+                return false;
+            };
+            let mut members = response["members"].as_array().unwrap().iter();
+            members.any(|member| member["node"] == name && member["peer"] == address)
+        },
+    )
     .await;
 }
 
@@ -86,6 +90,8 @@ async fn cluster_moved_reconnects_hosts_after_all_addresses_change() {
     }
 }
 
+/// Returns whether the host has the key of the cluster's certificate authority (CA), which is
+/// needed to admit a new member.
 fn has_ca_key(directory: &Path) -> bool {
     directory.join("updater/tls/ca.key").exists()
 }
@@ -102,7 +108,7 @@ async fn new_host_joins_after_first_host_is_lost() {
     cluster.host_mut("n1").unwrap().kill().await.unwrap();
     std::fs::remove_dir_all(root.join("n1/updater")).unwrap();
     let member = cluster.host("n2").unwrap().ports.api.address();
-    wait_for(WAIT_TIMEOUT, "it is removed", async || {
+    wait_for(WAIT_TIMEOUT, "n1 is removed", async || {
         let path = "/cluster/members/n1";
         let removed = cluster
             .api
@@ -204,7 +210,10 @@ async fn cluster_recovers_from_single_survivor() {
     ];
     // Recovery must fail while the other members are up, or it would create a second cluster.
     let refused = run_cli(&cluster, "n3", &recover).await;
-    assert!(!refused.status.success(), "the others are there");
+    assert!(
+        !refused.status.success(),
+        "recovery must fail while the other members are up"
+    );
     for lost in ["n1", "n2"] {
         cluster.host_mut(lost).unwrap().kill().await.unwrap();
         std::fs::remove_dir_all(root.join(lost).join("updater")).unwrap();
@@ -230,11 +239,15 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
     wait_for_voters(&cluster, 3).await;
     add_host(&mut cluster, "n4").await;
     let leader = cluster.leader().await.unwrap();
-    wait_for(WAIT_TIMEOUT, "the new one has caught up", async || {
-        let replace = ["cluster", "replace", &leader, "--with", "n4", "--yes"];
-        let done = run_cli(&cluster, &leader, &replace).await;
-        done.status.success().then_some(())
-    })
+    wait_for(
+        WAIT_TIMEOUT,
+        "n4 has caught up and replaces the leader",
+        async || {
+            let replace = ["cluster", "replace", &leader, "--with", "n4", "--yes"];
+            let done = run_cli(&cluster, &leader, &replace).await;
+            done.status.success().then_some(())
+        },
+    )
     .await;
     wait_for_voters(&cluster, 3).await;
     let response = cluster
@@ -277,7 +290,7 @@ async fn cluster_restarts_after_400_days() {
     }
     let late = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
     assert!(late.is_err(), "the token must have expired");
-    wait_until(WAIT_TIMEOUT, "a host admits others", async || {
+    wait_until(WAIT_TIMEOUT, "a host can create a join token", async || {
         let token_created = run_cli(&cluster, "n2", &["cluster", "join-token"]).await;
         token_created.status.success()
     })

@@ -1,5 +1,5 @@
-//! Tests the metrics of a failed roll. A real Prometheus scrapes all daemons, and every panel of
-//! the bundled Grafana dashboard must return data.
+//! Tests the metrics of a failed rolling update. A real Prometheus scrapes all daemons, and every
+//! panel of the bundled Grafana dashboard must return data.
 
 use std::fs;
 use std::net::TcpListener;
@@ -16,6 +16,7 @@ use serde_json::Value;
 
 const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
 
+/// A running Prometheus server. Dropping it kills the process.
 pub struct Prometheus {
     process: Child,
     pub address: String,
@@ -26,7 +27,8 @@ impl Prometheus {
     pub fn start(cluster: &Cluster) -> Option<Self> {
         let probes = cluster.hosts.iter().map(|host| host.ports.probes.address());
         let targets: Vec<String> = probes.map(|address| format!("\"{address}\"")).collect();
-        // Also scrape the origin's file `numbers`, in which a test can publish its own metrics.
+        // Also scrape the file `numbers` on the origin (the test's web server), in which a test can
+        // publish its own metrics.
         let origin = cluster.origin.as_ref()?.url("");
         let origin = origin.trim_start_matches("http://").trim_end_matches('/');
         let config = format!(
@@ -77,10 +79,13 @@ async fn every_dashboard_panel_has_data_after_rollback() {
         return;
     };
     let all_healthy_query = "sum(aegis_updates_node_healthy) == 3";
-    wait_for(WAIT_TIMEOUT, "it reads all daemons", async || {
-        (prometheus.series_count(all_healthy_query).await == 1).then_some(())
-    })
+    wait_for(
+        WAIT_TIMEOUT,
+        "Prometheus has scraped every daemon",
+        async || (prometheus.series_count(all_healthy_query).await == 1).then_some(()),
+    )
     .await;
+    // Roll a release that never becomes healthy.
     let origin = cluster.origin.as_ref().unwrap();
     let bad = Recipe::faulty("1.1.0", "never-healthy");
     let release = bad.build(&reference_node(), &origin.path("1.1.0")).await;
@@ -96,6 +101,7 @@ async fn every_dashboard_panel_has_data_after_rollback() {
     // Exit code 11: the update was rolled back.
     assert_eq!(refused.status.code(), Some(11), "{refused:?}");
 
+    // Each of these conditions must have held at some time during the roll.
     for query in [
         "aegis_updates_rollback_total{class=\"health_gate_failed\"} == 1",
         "aegis_updates_step_duration_seconds{step=\"Verifying\"} > 0",

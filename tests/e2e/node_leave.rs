@@ -38,6 +38,7 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
         "--config",
         config.to_str().unwrap(),
     ];
+    // The command is rejected while the daemon runs.
     let refused = host.run(cluster.tools.command(), &leave).await.unwrap();
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(
@@ -47,10 +48,15 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
 
     cluster.host_mut(&name).unwrap().stop().await.unwrap();
     let host = cluster.host(&name).unwrap();
+    // The one file is the ownership marker, which names the cluster that manages the database.
     assert_eq!(updater_files(&host.directory).len(), 1);
     let left = host.run(cluster.tools.command(), &leave).await.unwrap();
     assert!(left.status.success(), "{left:?}");
     assert!(!host.directory.join("updater").exists());
     assert_eq!(updater_files(&host.directory), Vec::<String>::new());
-    assert_eq!(database_instance(), before, "its database runs on");
+    assert_eq!(
+        database_instance(),
+        before,
+        "the database must not have been restarted"
+    );
 }

@@ -1,5 +1,5 @@
-//! Tests webhook notifications about a roll. Each event produces one signed message, which is
-//! retried until it is accepted, even across a leader change.
+//! Tests webhook notifications about a roll (a rolling update). Each event produces one signed
+//! message, which is retried until it is accepted, even across a leader change.
 
 use std::fs;
 use std::sync::{Arc, Mutex};
@@ -107,8 +107,9 @@ async fn each_event_is_delivered_once_across_leader_changes() {
         };
         deliveries().into_iter().rfind(is_match)
     };
-    // `false` finds a rejected delivery of `plan_completed`, and `true` an accepted one.
-    let refused = wait_for(WAIT_TIMEOUT, "its end is sent", async || {
+    // Kill the leader once its `plan_completed` has been rejected. Its successor must send the same
+    // message.
+    let refused = wait_for(WAIT_TIMEOUT, "plan_completed is sent", async || {
         find_completion(false)
     })
     .await;
@@ -119,9 +120,11 @@ async fn each_event_is_delivered_once_across_leader_changes() {
         .await
         .unwrap();
     shared.lock().unwrap().killed_leader = Some(refused.path);
-    let accepted = wait_for(WAIT_TIMEOUT, "another leader sends it", async || {
-        find_completion(true)
-    })
+    let accepted = wait_for(
+        WAIT_TIMEOUT,
+        "the new leader delivers plan_completed",
+        async || find_completion(true),
+    )
     .await;
     assert_eq!(accepted.message["id"], refused.message["id"]);
     assert_eq!(
@@ -131,6 +134,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     let cost = accepted.message["cost"].as_str().unwrap();
     assert!(cost.starts_with("out of rotation: up to 1 of 3"), "{cost}");
 
+    // Every delivery is signed, none followed the redirect, and each event was accepted once.
     let deliveries = deliveries();
     let is_valid = |delivery: &Delivery| delivery.is_signed && delivery.path != "elsewhere";
     assert!(deliveries.iter().all(is_valid), "{deliveries:#?}");

@@ -1,5 +1,6 @@
-//! API clients that keep calling one member while the other members are down. They record each
-//! request, its latency and its response, and `CallLog::check` verifies the result.
+//! API clients for the quorum-loss tests. They keep calling one member while the other members are
+//! down, and record each request, its latency and its response. `CallLog::check` verifies that
+//! every response was prompt and correct.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,11 +14,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// The write timeout plus the allowed margin.
+/// The daemon's write timeout of two seconds, plus the allowed margin.
 const MAX_LATENCY: Duration = Duration::from_millis(2_500);
 /// Enough clients that some requests are always in flight, even if most wait for two seconds.
 const CLIENTS: usize = 40;
-/// The clients share several tokens because each principal is limited to 50 requests per second.
+/// The number of tokens (principals) that the clients share. One is not enough, because each is
+/// limited to 50 requests per second.
 const PRINCIPALS: usize = 8;
 /// Delay between two requests of one client.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
@@ -73,7 +75,8 @@ pub struct CallTarget {
     pub body: Value,
 }
 
-/// Creates the clients' tokens. Call this while the cluster still has a quorum.
+/// Creates the clients' tokens, and returns an API client for each. Call this while the cluster
+/// still has a quorum.
 pub async fn principals(api: &Api) -> Vec<Api> {
     let mut principals = Vec::new();
     for number in 0..PRINCIPALS {
@@ -168,7 +171,7 @@ async fn run_client(
     calls
 }
 
-/// Builds a client's request with this sequence number. Reads and writes alternate.
+/// Builds a client's request with this sequence number, from a cycle of 20 reads and writes.
 fn request(target: &CallTarget, client: usize, number: usize) -> ApiRequest {
     let CallTarget {
         plan, node, body, ..
@@ -241,7 +244,7 @@ fn request(target: &CallTarget, client: usize, number: usize) -> ApiRequest {
 }
 
 impl CallLog {
-    /// Checks the calls that overlapped the outage from `lost` to `restored`, and prints them as a
+    /// Checks the calls that overlapped the outage between these two times, and prints them as a
     /// table. `tokens` holds the names of all tokens that exist at the end.
     pub fn check(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
         let during_outage = |completed: &&Call| completed.end > lost && completed.start < restored;
@@ -283,7 +286,7 @@ impl CallLog {
         }
         assert!(
             violations.is_empty(),
-            "{} bad answers:\n{}",
+            "{} invalid responses:\n{}",
             violations.len(),
             violations.join("\n")
         );
@@ -300,13 +303,14 @@ impl Call {
         self.end - self.start
     }
 
+    /// Returns the HTTP status and the error code, or `None` if there was no response.
     fn code(&self) -> Option<(u16, &str)> {
         let response = self.response.as_ref().ok()?;
         let code = response.body.get("code").and_then(Value::as_str);
         Some((response.status.as_u16(), code.unwrap_or_default()))
     }
 
-    /// Returns the part of the latency that must be bounded. For `Kind::Long` that is only the time
+    /// Returns the part of the latency that must be bounded. For `RequestKind::Long` that is only the time
     /// without a quorum.
     fn bounded_latency(&self, lost: Instant, restored: Instant) -> Duration {
         match self.request.kind {
@@ -315,12 +319,13 @@ impl Call {
         }
     }
 
+    /// Checks that the response came in time and is valid for a member without a quorum.
     fn check(&self, may_have_had_quorum: bool, waited: Duration) -> Result<(), String> {
         if waited > MAX_LATENCY {
-            return Err(format!("answered after {waited:?}"));
+            return Err(format!("the response took {waited:?}"));
         }
         match (self.request.kind, self.code()) {
-            (_, None) => Err("not answered".to_owned()),
+            (_, None) => Err("no response".to_owned()),
             (Kind::Local, Some((200, _))) => Ok(()),
             (Kind::Local, Some(_)) => Err("a local read failed".to_owned()),
             (_, Some((503, "quorum_lost" | "no_leader"))) => Ok(()),
@@ -343,9 +348,10 @@ impl Call {
         contradicts.then(|| format!("{name} exists: {exists}, but {self:?}"))
     }
 
+    /// Returns the call's row in the printed table.
     fn row(&self) -> String {
         let path = self.request.path.split('?').next().unwrap_or_default();
-        let (status, code) = self.code().unwrap_or((0, "no answer"));
+        let (status, code) = self.code().unwrap_or((0, "no response"));
         let kind = format!("{:?}", self.request.kind);
         format!(
             "{kind:<6} {:<6} {path:<32} {status} {code}",

@@ -1,7 +1,7 @@
 //! Tests the commands that correct a plan: `plan edit` and `plan supersede`. Also tests `scope
 //! cutover` and `scope rollback`, which update and roll back a scope (a named group of nodes).
 //!
-//! Exit code 3 means that the request was rejected.
+//! Plans are numbered from `p-1`. Exit code 3 means that the request was rejected.
 
 use std::time::Duration;
 
@@ -21,8 +21,8 @@ async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String)
     (done.status.code().unwrap(), text)
 }
 
-/// The origin accepts connections but never responds, so the plan's URL is edited, first with a
-/// typo and then to a mirror.
+/// The origin (the test's web server) accepts connections but never responds, so the plan's URL is
+/// edited, first with a typo and then to a mirror.
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_edit_switches_hung_download_to_mirror() {
     let cluster = stage::cluster().await;
@@ -41,7 +41,7 @@ async fn plan_edit_switches_hung_download_to_mirror() {
     run_cli_ok(&cluster, "n1", &create).await;
     origin.block_downloads(Some("hangs"));
     run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1"]).await;
-    wait_until(WAIT_TIMEOUT, "all fetch", async || {
+    wait_until(WAIT_TIMEOUT, "every node is downloading", async || {
         let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
         let nodes = &shown["plan"]["node_statuses"];
         ["n1", "n2", "n3"]
@@ -61,7 +61,12 @@ async fn plan_edit_switches_hung_download_to_mirror() {
         let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
         shown["plan"]["node_statuses"]["n1"] != "Staging"
     };
-    wait_until(Duration::from_secs(10), "n1 has it", has_staged).await;
+    wait_until(
+        Duration::from_secs(10),
+        "n1 has downloaded the release",
+        has_staged,
+    )
+    .await;
     let (code, text) = run_and_capture(&cluster, &["watch", "p-1", "--timeout", "1m"]).await;
     assert_eq!(code, 0, "{text}");
     assert_all_run(&cluster, &observer, &release).await;
@@ -103,6 +108,8 @@ async fn scope_cutover_and_rollback_by_name() {
     run_cli_ok(&cluster, "n3", &rollback).await;
     assert_scope_version("1.0.0").await;
 
+    // Roll n1 and n2 by label. Rolling back the scope is then rejected, because that plan includes
+    // a node outside it.
     for node in ["n1", "n2"] {
         run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
     }
@@ -123,17 +130,20 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     stage::wait_all_healthy(&cluster, &observer).await;
     let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
+    // Create a plan with a wrong digest.
     let wrong = "ab".repeat(32);
     let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
     let create = [&create[..], &["--sha256", &wrong], &FAST_ROLL_FLAGS[..]].concat();
     run_cli_ok(&cluster, "n1", &create).await;
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
+    // `scope approve` finds the pending plan and asks for confirmation.
     let (_, text) =
         run_and_capture(&cluster, &["scope", "approve", "search", "--key", "none"]).await;
     assert!(
         text.contains("p-1, created by ") && text.contains("Approve this plan?"),
         "{text}"
     );
+    // The replacement differs only in its digest.
     let supersede = ["--yes", "plan", "supersede", "p-1", "1.1.0", "--url", &url];
     let supersede = [&supersede[..], &["--sha256", &release.sha256]].concat();
     run_cli_ok(&cluster, "n1", &supersede).await;

@@ -25,12 +25,12 @@ use tokio::time::Instant;
 use crate::outage_clients::{CallTarget, Callers, principals};
 use crate::roll_tracker::{NodeOrder, Roll, assert_all_run};
 
-/// How long the old release takes to exit after closing its port. The database is down during this
-/// time, and the clients start.
+/// How long the old release takes to exit after closing its port. This keeps the database down long
+/// enough for the test to start its clients and then the outage.
 const STOP_MS: u64 = 2_000;
-/// The length of the short outage. Its grace period, below, leaves room for slow daemon starts and
-/// elections.
+/// The length of the short outage.
 const SHORT_OUTAGE: Duration = Duration::from_secs(5);
+/// The grace period for the short outage. It leaves room for slow daemon starts and elections.
 const SHORT_OUTAGE_GRACE: Millis = Millis(15_000);
 /// The minimum time by which the long outage exceeds the grace period.
 const LONG_OUTAGE_MARGIN: Duration = Duration::from_secs(2);
@@ -78,6 +78,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     let mut cluster = stage::cluster_with(timings, &old).await;
     let observer = stage::observe(&cluster).await;
     let principals = principals(&cluster.api).await;
+    // Roll until the second node's database is down, with API clients calling that node's daemon.
     let mut roll = Roll::begin(&cluster).await;
     let order = roll.until_second_enters(Step::Restarting).await;
     let updating = order.updating.clone();
@@ -89,11 +90,12 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     )
     .await;
     let min_responses = callers.answered() + 20;
-    wait_until(WAIT_TIMEOUT, "clients are answered", async || {
+    wait_until(WAIT_TIMEOUT, "the clients receive responses", async || {
         callers.answered() >= min_responses
     })
     .await;
 
+    // Take down the other two daemons. The remaining host must bring its database back on its own.
     let others = [order.updated.clone(), order.last.clone()];
     let identities = others
         .each_ref()
@@ -102,7 +104,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     stop_daemons(&mut cluster, &others, mode).await;
     assert!(
         !is_healthy(&observer, &updating),
-        "it was up before the loss"
+        "the database was up again before the quorum was lost"
     );
     let served = wait_until_serving(&cluster, &observer, &updating, &roll.new.version, lost).await;
     let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
@@ -121,6 +123,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
         identities,
         "a database was restarted while its daemon was down"
     );
+    // Restore the quorum.
     let restored = Instant::now();
     resume_daemons(&mut cluster, &others, mode).await;
     let calls = callers.finish().await;
@@ -129,6 +132,7 @@ async fn run_outage(mode: StopMode, outage: Outage) {
         restored - lost
     );
 
+    // Check the plan's result, the database starts and the clients' responses.
     let status = roll.wait_for_end().await;
     let (expected, release) = match outage {
         Outage::Longer => ("RolledBack", &roll.old),
@@ -205,7 +209,7 @@ pub async fn resume_daemons(cluster: &mut Cluster, names: &[String], mode: StopM
 }
 
 /// Waits, within the step deadlines, until the database is healthy on `version` and its host
-/// reports ready. Returns the time from `lost` until it was healthy.
+/// reports ready. Returns the time from `lost_at` until it was healthy.
 async fn wait_until_serving(
     cluster: &Cluster,
     observer: &Observer,
@@ -245,6 +249,7 @@ pub async fn wait_for_ready_status(
     .await;
 }
 
+/// Checks the latest health sample, which `u64::MAX` selects.
 fn is_healthy(observer: &Observer, name: &str) -> bool {
     let record = observer.observations();
     matches!(

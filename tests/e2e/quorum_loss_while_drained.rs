@@ -41,11 +41,16 @@ async fn drained_node_returns_to_rotation_without_quorum() {
         NAMES.map(instance_of)
     };
     let before = processes();
+    // Freeze the other two daemons. The host must give up waiting for its permit and become ready
+    // again.
     let others = [order.updated.clone(), order.last.clone()];
     stop_daemons(&mut cluster, &others, StopMode::Frozen).await;
     let lost = Instant::now();
     let started = observer.observations().starts(updating, roll.from_ms);
-    assert_eq!(started, 0, "the loss came after the restart permit");
+    assert_eq!(
+        started, 0,
+        "the database was restarted before the quorum was lost"
+    );
     wait_for_ready_status(
         &cluster,
         updating,
@@ -53,7 +58,10 @@ async fn drained_node_returns_to_rotation_without_quorum() {
         PERMIT_WAIT.as_duration(),
     )
     .await;
-    println!("back in traffic {:?} after the loss", lost.elapsed());
+    println!(
+        "back in rotation {:?} after the quorum loss",
+        lost.elapsed()
+    );
     assert_eq!(processes(), before, "a database was restarted");
     resume_daemons(&mut cluster, &others, StopMode::Frozen).await;
 
@@ -67,6 +75,7 @@ async fn drained_node_returns_to_rotation_without_quorum() {
     );
     assert_all_run(&cluster, &observer, &roll.old).await;
     let starts = |name: &String| observer.observations().starts(name, roll.from_ms);
+    // The updated node's database started twice: for its update and for its rollback.
     let starts = [&order.updated, updating, &order.last].map(starts);
     assert_eq!(starts, [2, 0, 0]);
 }

@@ -22,6 +22,7 @@ use crate::signed_repository::SignedRepository;
 async fn rolls_from_an_archived_repository() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
+    // Sign 1.1.0, and pack the repository into an archive.
     let signer = SignedRepository::new(&cluster, "carried").await;
     let older = signer.sign("1.1.0").await;
     let root = cluster.hosts[0].directory.join("1.root.json");
@@ -35,6 +36,7 @@ async fn rolls_from_an_archived_repository() {
         assert!(tar.arg("carried").status().unwrap().success());
     };
     pack();
+    // Trust the repository from that archive. Its URL does not exist.
     let allowed = format!("{},upload://", origin.url(""));
     run_cli_ok(
         &cluster,
@@ -55,6 +57,7 @@ async fn rolls_from_an_archived_repository() {
         &copy,
     ];
     run_cli_ok(&cluster, "n1", &trust).await;
+    // Sign two more releases. Export only 1.2.0, and import it on n2.
     let newest = signer.sign("1.2.0").await;
     signer.sign("1.3.0").await;
     pack();
@@ -70,6 +73,7 @@ async fn rolls_from_an_archived_repository() {
         &single_archive,
     ];
     run_cli_ok(&cluster, "n2", &export).await;
+    // Exporting to the same file again fails.
     assert!(!run_cli(&cluster, "n2", &export).await.status.success());
     run_cli_ok(
         &cluster,
@@ -78,6 +82,7 @@ async fn rolls_from_an_archived_repository() {
     )
     .await;
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
+    // Roll 1.1.0 directly from the repository's archive.
     let roll = [
         &["--yes", "roll", "1.1.0", "--file", &copy],
         &FAST_ROLL_FLAGS[..],
@@ -100,6 +105,7 @@ async fn rolls_an_archive_given_only_its_url() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
+    // Publish an archive with the binary and another file, and a `SHA256SUMS` file beside it.
     let packed = tempfile::tempdir().unwrap();
     let program = packed.path().join("reference-1.1.0/bin/server");
     fs::create_dir_all(program.parent().unwrap()).unwrap();
@@ -131,6 +137,8 @@ async fn rolls_an_archive_given_only_its_url() {
 /// back as a unit.
 #[tokio::test(flavor = "multi_thread")]
 async fn directory_release_installs_and_rolls_back_as_a_unit() {
+    // Each host's `current` is a symlink to its release directory. The file `words` in it holds the
+    // version.
     let use_release_link = |host: &mut Host| {
         let release = host.directory.join("aegis-1.0.0");
         fs::create_dir_all(release.join("bin")).unwrap();
@@ -146,6 +154,7 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
         .unwrap();
     stage::observe(&cluster).await;
     let origin = cluster.origin.as_ref().unwrap();
+    // Publish an archive of the new release directory.
     let packed = tempfile::tempdir().unwrap();
     let release = packed.path().join("aegis-1.1.0");
     fs::create_dir_all(release.join("bin")).unwrap();
@@ -165,6 +174,7 @@ async fn directory_release_installs_and_rolls_back_as_a_unit() {
         });
         marker_contents.collect::<Vec<_>>()
     };
+    // A bare binary is rejected.
     let bare_binary = origin.path("program");
     fs::copy(&program, &bare_binary).unwrap();
     let (url, digest) = (

@@ -1,5 +1,6 @@
-//! Tests rolling an unpublished binary. An operator uploads it to one member, and can then roll it
-//! by version from any member.
+//! Tests a rolling update to an unpublished binary. An operator uploads it to one member, and can
+//! then roll it out by version from any member. Nothing is downloaded from the origin (the test's
+//! web server).
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;

@@ -1,5 +1,6 @@
 //! Tests a member whose data directory is restored from an old backup. No acknowledged write is
-//! lost, its database keeps running, and the commands in its log rejoin it to the cluster.
+//! lost, its database keeps running, and the commands that its daemon logs rejoin it to the
+//! cluster.
 
 use std::path::Path;
 use std::process::Command;
@@ -15,6 +16,7 @@ use serde_json::{Value, json};
 /// excluded.
 const BACKED_UP_ENTRIES: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
 
+/// Copies `BACKED_UP_ENTRIES`, replacing any that exist in `to`.
 fn copy(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for name in BACKED_UP_ENTRIES {
@@ -59,6 +61,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let data = cluster.host(&restored).unwrap().directory.join("updater");
     let backup = data.with_file_name("backup");
 
+    // Take the backup.
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     copy(&data, &backup);
     cluster.start_daemon(&restored).unwrap();
@@ -66,6 +69,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     // backup is then restored.
     cluster.host_mut(&second).unwrap().stop().await.unwrap();
     let acknowledged = create_join_token(&cluster, "kept").await;
+    // Restore the backup, which lacks that write. The daemon must notice.
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     copy(&backup, &data);
     cluster.start_daemon(&restored).unwrap();
@@ -77,12 +81,14 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     )
     .await;
     cluster.start_daemon(&second).unwrap();
+    // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(
         create_join_token(&cluster, "kept").await["id"],
         acknowledged["id"]
     );
     assert_eq!(cluster.unexpected_daemon_exit(), None);
 
+    // Remove the member and join it again, as the log instructs.
     stage::remove_member(&cluster, &restored).await;
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
     let host = cluster.host(&restored).unwrap();
@@ -101,9 +107,13 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let joined = host.run(cluster.tools.command(), &arguments).await.unwrap();
     assert!(joined.status.success(), "{joined:?}");
     cluster.start_daemon(&restored).unwrap();
-    wait_until(WAIT_TIMEOUT, "it votes again", async || {
+    wait_until(WAIT_TIMEOUT, "the member is a voter again", async || {
         voter_count(&cluster).await == 3
     })
     .await;
-    assert_eq!(database_instance(), before, "its database runs on");
+    assert_eq!(
+        database_instance(),
+        before,
+        "the database must not have been restarted"
+    );
 }

@@ -29,7 +29,8 @@ async fn run_expecting(cluster: &Cluster, code: i32, line: &str) -> String {
     output.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-/// Publishes a release, and returns the `roll` arguments that select it.
+/// Publishes a release with this fault (`none` for a healthy one), and returns the `roll` arguments
+/// that select it.
 async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
     let published = cluster
         .publish(&Recipe::faulty(version, fault), version)
@@ -43,7 +44,7 @@ async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
 }
 
 /// Runs `examples/approver.py`, which approves only the tested release, and checks that a dry run
-/// works in a scope with approvers.
+/// works in a scope (a named group of nodes) with approvers.
 #[tokio::test(flavor = "multi_thread")]
 async fn external_program_approves_plans_for_its_scope() {
     for program in ["python3", "openssl"] {
@@ -74,6 +75,7 @@ async fn external_program_approves_plans_for_its_scope() {
         .spawn()
         .unwrap();
     let by_dora = format!("--scope payments --token-file {}", path_to("dora"));
+    // p-1 rolls the untested release and stays pending. p-2 rolls the tested one and is approved.
     run_expecting(&cluster, 13, &format!("roll {untested} {by_dora} --detach")).await;
     let dry_run = run_expecting(
         &cluster,
@@ -88,6 +90,7 @@ async fn external_program_approves_plans_for_its_scope() {
         journal.contains("ci approved plan p-2") && !journal.contains("approved plan p-1"),
         "{journal}"
     );
+    // `--family` filters out events of other kinds.
     assert!(!journal.contains("token ci created"), "{journal}");
     let scope = run_expecting(&cluster, 0, "scope show payments").await;
     assert!(
@@ -124,6 +127,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
         fs::Permissions::from_mode(0o600),
     )
     .unwrap();
+    // The failed backup pauses the roll before any database restarts.
     let starts = observer.observations().starts("n2", 0);
     let roll = format!("roll {bad} --irreversible --snapshot --verify-deadline 2s");
     let output = run_expecting(&cluster, 13, &roll).await;
@@ -139,6 +143,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
         "Upgrade: version 1.1.0 Ready devices: 3/3 Threshold: 3"
     );
 
+    // Once the backups succeed, the bad release fails, and only `rollback --restore` is offered.
     fs::remove_file(backups(2)).unwrap();
     let output = run_expecting(&cluster, 13, "plan resume").await;
     assert!(
@@ -158,11 +163,12 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let output = run_expecting(&cluster, 3, "rollback").await;
     assert!(output.contains("past its point of no return"), "{output}");
 
-    // The roll of the fixed release is cancelled after two nodes, and then continued.
+    // `--instead` with a wrong URL must not cancel the paused plan.
     let good = published(&cluster, "1.1.1", "none").await;
     let mistyped = good.replace("/1.1.1", "/nope");
     let output = run_expecting(&cluster, 3, &format!("roll {mistyped} --instead")).await;
     assert!(output.contains("p-1 was not cancelled"), "{output}");
+    // The roll of the fixed release is cancelled after two nodes, and then continued.
     run_expecting(
         &cluster,
         13,

@@ -18,7 +18,8 @@ use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::{scenarios, stage};
 use serde_json::{Value, json};
 
-/// After a database has crashed twice, no other node is stopped for this long.
+/// After a database has crashed twice, the cluster stops no other node for this long. Waits for a
+/// plan's end must allow for it.
 const CRASH_COOLDOWN: Duration = Duration::from_secs(60);
 /// The time in which an operator could prevent an automatic rollback. These tests never do.
 const ROLLBACK_NOTICE: &str = "2s";
@@ -49,6 +50,7 @@ pub struct Roll {
 }
 
 impl Roll {
+    /// Publishes 1.1.0, and starts a plan that rolls it out to all nodes.
     pub async fn begin(cluster: &Cluster) -> Self {
         let published = cluster.publish(&Recipe::healthy("1.1.0"), "1.1.0").await;
         let (new, url) = published.unwrap();
@@ -93,7 +95,7 @@ impl Roll {
         }
     }
 
-    /// Waits until the second node enters `step`.
+    /// Waits until the first node is updated and the second enters `step`.
     pub async fn until_second_enters(&mut self, step: Step) -> NodeOrder {
         let predicate =
             |fact: &Fact| matches!(fact, Fact::NodeStatus { to, .. } if to == "Updated");
@@ -103,14 +105,14 @@ impl Roll {
             .fact
         {
             Fact::NodeStatus { node, .. } => node.to_string(),
-            other => panic!("another fact: {other:?}"),
+            other => panic!("unexpected fact: {other:?}"),
         };
         let first = updated.clone();
         let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: entered_step, .. } if node.as_str() != first && *entered_step == step);
         let what = format!("the second node enters {step}");
         let updating = match self.wait_for_fact(&what, enters).await.fact {
             Fact::StepEntered { node, .. } => node.to_string(),
-            other => panic!("another fact: {other:?}"),
+            other => panic!("unexpected fact: {other:?}"),
         };
         let mut others = NAMES
             .into_iter()
@@ -139,7 +141,7 @@ impl Roll {
             .await;
         match record.fact {
             Fact::PlanStatus { to, .. } => to,
-            other => panic!("another fact: {other:?}"),
+            other => panic!("unexpected fact: {other:?}"),
         }
     }
 
@@ -152,6 +154,7 @@ impl Roll {
         self.facts().filter_map(cause).collect()
     }
 
+    /// Returns the facts read so far since the plan was created.
     pub fn facts(&self) -> impl Iterator<Item = &Fact> {
         self.journal.records[self.begin..]
             .iter()
@@ -168,7 +171,7 @@ pub async fn assert_all_run(cluster: &Cluster, observer: &Observer, release: &Re
             observer.observations().running(&name)?.digest.clone()
         })
         .await;
-        assert_eq!(digest, release.sha256, "{name} runs another file");
+        assert_eq!(digest, release.sha256, "{name} runs a different binary");
         // `u64::MAX` selects the latest health sample.
         let health = observer.observations().health_at(&name, u64::MAX).cloned();
         let version = release.version.clone();

@@ -11,11 +11,11 @@ use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_un
 use aegis_updates_testbed::support::wait::wait_until;
 
 const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
-/// The size of the sparse image. Each roll leaves two binaries behind, and a run may have a hundred
-/// rolls.
+/// The size of the sparse image. Each rolling update leaves two binaries behind, and a run may have
+/// a hundred updates.
 const IMAGE_BYTES: u64 = 8 << 30;
-/// Simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125, __u32)`, without flushing
-/// the journal.
+/// A Python script that simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125,
+/// __u32)`. The flag 2 means that the file system's journal is not flushed.
 const SHUTDOWN: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 
@@ -83,7 +83,7 @@ impl Disks {
             kill_processes_under(directory);
             wait_until(
                 UNMOUNT_TIMEOUT,
-                "the host's processes have ended",
+                "the host's processes have exited",
                 async || processes_under(directory).is_empty(),
             )
             .await;
@@ -124,6 +124,7 @@ pub fn path_str(path: &Path) -> &str {
     path.to_str().unwrap()
 }
 
+/// Runs a program, and panics if it fails.
 pub fn run(program: &str, arguments: &[&str]) {
     let output = Command::new(program).args(arguments).output().unwrap();
     assert!(

@@ -1,6 +1,6 @@
-//! Cuts the power of one host, or of all hosts, in the middle of a rolling update.
+//! Cuts the power of one host, or of all hosts, in the middle of a rolling update (a plan).
 //!
-//! Afterwards, four invariants must hold:
+//! Afterwards, four invariants from `docs/internals/invariants.md` must hold:
 //! - I12: every acknowledged write exists.
 //! - I15: no member's Raft term has regressed.
 //! - I9: the installed file is the complete old or new binary.
@@ -70,10 +70,12 @@ async fn acknowledged_writes_survive_power_cuts() {
         }
     }
     drop(disks);
+    // `cargo xtask suites` reads this line as the minimum number of cuts of each kind.
     println!("at least: one={} all={}", cuts - cuts / 5, cuts / 5);
     tally.finish();
 }
 
+/// Runs one plan with one power cut. Returns the plan's final status, or the violation.
 async fn run_case(
     cluster: &mut Cluster,
     disks: &Disks,
@@ -81,6 +83,7 @@ async fn run_case(
     cut: u64,
     all: bool,
 ) -> Result<String, String> {
+    // Start a plan, and let it run for a random time.
     let observer = stage::observe(cluster).await;
     let old: Vec<String> = installed_digests(cluster);
     let version = format!("1.0.{}", cut + 1);
@@ -94,6 +97,7 @@ async fn run_case(
     let first_record = journal.records.len();
     let mut body = scenarios::plan_body(cluster, &release, &url, OnNodeFailure::RollbackNode);
     body["strategy"]["rollback_notice"] = json!("2s");
+    // Wait for a leader.
     leader(cluster).await;
     let plan = cluster.api.start_plan(&body, &version).await;
     let plan = plan.map_err(|error| error.to_string())?.to_string();
@@ -123,6 +127,7 @@ async fn run_case(
         .iter()
         .map(|name| host(cluster, name).directory.clone())
         .collect();
+    // Cut the power, check the installed binaries, and restart the daemons.
     disks.cut(&directories).await;
     for (found, old) in installed_digests(cluster).iter().zip(&old) {
         if found != old && *found != release.sha256 {
@@ -139,12 +144,14 @@ async fn run_case(
     }
     check_writes_survived(cluster, &before, &plan, &key, &token).await?;
     check_terms_not_regressed(cluster, &terms).await?;
+    // The plan must end or pause. Cancel a paused plan, so that the next case can start its own.
     let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if plan_id.to_string() == plan && END_STATUSES.contains(&to.as_str()));
     let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
-    let ended =
-        ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
+    let ended = ended.map_err(|last| {
+        format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last records: {last}")
+    })?;
     let Fact::PlanStatus { to, .. } = ended.fact else {
-        return Err("another fact".to_owned());
+        return Err("expected a plan status record".to_owned());
     };
     stage::wait_all_healthy(cluster, &observer).await;
     if to == "Paused" {
@@ -163,8 +170,8 @@ fn installed_digests(cluster: &Cluster) -> Vec<String> {
     hosts.map(|host| digest_of(&host.install_path())).collect()
 }
 
-/// Checks that the plan, every journal fact read before the cut, and the response stored for `key`
-/// still exist (I12).
+/// Checks that the plan, every record read from the journal (the audit log) before the cut, and the
+/// response stored for the idempotency key `key` still exist (I12).
 async fn check_writes_survived(
     cluster: &Cluster,
     before: &[Record],
@@ -172,6 +179,7 @@ async fn check_writes_survived(
     key: &str,
     token: &Value,
 ) -> Result<(), String> {
+    // Wait for a leader.
     leader(cluster).await;
     let path = format!("/plans/{plan}");
     let found = cluster.api.get(&path, WAIT_TIMEOUT).await;
@@ -195,7 +203,9 @@ async fn check_writes_survived(
     if replayed["id"] == token["id"] {
         Ok(())
     } else {
-        Err(format!("I12: {token} was acknowledged, and now {replayed}"))
+        Err(format!(
+            "I12: {token} was acknowledged, but repeating the write returned {replayed}"
+        ))
     }
 }
 
@@ -218,7 +228,7 @@ async fn terms(cluster: &Cluster) -> Vec<u64> {
 
 /// Checks the externally visible part of I15: no member's term is lower than before the cut.
 async fn check_terms_not_regressed(cluster: &Cluster, before: &[u64]) -> Result<(), String> {
-    let after = wait_for(WAIT_TIMEOUT, "every member answers", async || {
+    let after = wait_for(WAIT_TIMEOUT, "every member responds", async || {
         let terms = terms(cluster).await;
         terms.iter().all(|term| *term > 0).then_some(terms)
     })

@@ -28,7 +28,7 @@ pub fn gap_us(responses: &[ResponseRecord], old: &str, new: &str) -> Result<u64,
     let first = served_by(new).min_by_key(|entry| entry.sent_us);
     let (last, first) = last.zip(first).ok_or("a release served no request")?;
     let gap = first.sent_us.checked_sub(last.received_us);
-    gap.ok_or_else(|| format!("both served at once: {last:?} after {first:?}"))
+    gap.ok_or_else(|| format!("both releases served at once: {last:?} after {first:?}"))
 }
 
 /// Classifies each session of the `old` release. Fails if one was neither delegated nor aborted.
@@ -49,13 +49,20 @@ pub fn session_outcomes(
         let mut after = responses[last + 1..].iter();
         // `session_moves` is a temporary rejection while the session is being handed over.
         match after.find(|entry| entry.code.as_deref() != Some("session_moves")) {
+            // Delegated: the next read returns the last value that the old release stored.
             Some(next) if next.is_read && next.value == responses[last].value => {
                 session_outcomes.delegated += 1
             }
+            // Aborted: the next response reports that, and it is the session's last.
             Some(next) if next.code.as_deref() == Some("session_aborted") && after.len() == 0 => {
                 session_outcomes.aborted += 1;
             }
-            next => return Err(format!("after {:?} came {next:?}", responses[last])),
+            next => {
+                return Err(format!(
+                    "the session was neither delegated nor aborted: {:?} was followed by {next:?}",
+                    responses[last]
+                ));
+            }
         }
     }
     Ok(session_outcomes)
@@ -70,6 +77,7 @@ pub fn find_overlap(observations: &Observations) -> Option<String> {
             .iter()
             .filter(|process| process.digest.is_some())
     };
+    // Find a process that started during the lifetime of one with a different binary.
     let pairs = all().flat_map(|earlier| all().map(move |later| (earlier, later)));
     let mut mixed = pairs.filter(|(earlier, later)| earlier.digest != later.digest);
     let overlap = mixed.find(|(earlier, later)| {

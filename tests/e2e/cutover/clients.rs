@@ -1,4 +1,5 @@
-//! Database clients that each hold a session and record every response.
+//! Database clients for the hard-fork test. Each holds a session and records every response, so
+//! that the test can check what happened to the session when the release changed.
 //!
 //! A client keeps using its connection until it closes. As if behind a balancer, it opens a new one
 //! only while its node is ready.
@@ -102,6 +103,7 @@ struct Client {
     number: usize,
     node: String,
     database: String,
+    /// The address of the host's `/ready` endpoint.
     probe: String,
     clock: Clock,
     responses: Arc<Mutex<Vec<ResponseRecord>>>,
@@ -131,6 +133,8 @@ impl Client {
     /// closed.
     async fn send_next(&mut self, connection: &mut Connection, is_new: bool) -> Option<()> {
         self.requests += 1;
+        // Create a session if there is none, read it on a new connection, and otherwise write to
+        // it.
         let (method, session) = match &self.session {
             None => ("POST", format!("s-{}-{}", self.number, self.requests)),
             Some(session) if is_new => ("GET", session.clone()),
@@ -148,6 +152,7 @@ impl Client {
         let sent_us = self.clock.now_us();
         let response = connection.send(request.body(Full::new(work)).unwrap(), WAIT_TIMEOUT);
         let response = response.await.ok()?;
+        // Keep the session after a 503, which is temporary. After any other error, start a new one.
         match response.status() {
             StatusCode::OK => self.session = Some(session.clone()),
             StatusCode::SERVICE_UNAVAILABLE => {}

@@ -36,7 +36,8 @@ use crate::roll_tracker::NAMES;
 use crate::rounds::fault_cluster::{FaultCluster, TIMINGS};
 use crate::rounds::faults::both_ways;
 
-/// Long enough that the plan survives the loss of quorum while n1 is partitioned and n2 reboots.
+/// How long a loss of quorum may last before the plan rolls back. Long enough for n1's partition
+/// and n2's reboot to overlap.
 const QUORUM_LOSS_GRACE: Millis = Millis(60_000);
 
 /// Returns the path of a file that holds the host in its drain step for as long as it exists. The
@@ -45,6 +46,8 @@ fn hold_file(cluster: &Cluster, name: &str) -> PathBuf {
     cluster.host(name).unwrap().directory.join("hold")
 }
 
+/// Starts a cluster with a drain hook that waits on `hold_file`, and with an adapter that can
+/// delegate sessions (hand them over to the new release).
 async fn setup() -> FaultCluster {
     let timings = Timings {
         quorum_loss_grace: QUORUM_LOSS_GRACE,
@@ -93,8 +96,8 @@ async fn fork_command(cluster: &Cluster, version: &str, in_flight: &str, drain: 
     )
 }
 
-/// Matches the journal fact that records n1 as partitioned, with the failure class that the runbook
-/// expects.
+/// Matches the fact (an event in the cluster's journal) that records n1 as partitioned, with the
+/// failure class that the runbook expects.
 fn is_cut_off(fact: &Fact) -> bool {
     matches!(fact, Fact::CutOff { node, class: Class::PartitionRequired, .. } if node.as_str() == "n1")
 }
@@ -109,7 +112,9 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     let mut journal = Journal::new(test_cluster.api().clone());
     journal.fetch_new().await.unwrap();
     let start_index = journal.records.len();
-    // In the fork no database stops until all are drained. A rollback does not wait for that.
+    // Hold one host in its drain step, so that n1 is partitioned before its database stops. In a
+    // fork, holding n3 is enough, because no database stops until all are drained. A rollback does
+    // not wait for that, so n1 itself is held.
     let is_rollback = command == "rollback";
     let held = hold_file(&test_cluster.cluster, if is_rollback { "n1" } else { "n3" });
     fs::write(&held, "").unwrap();
@@ -146,10 +151,12 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     for name in &others {
         let stops = |fact: &Fact| enters(fact, name, Step::Restarting);
         let stops = stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, stops).await;
-        stops.unwrap_or_else(|last| panic!("{name} does not stop: {last}"));
+        stops.unwrap_or_else(|last| {
+            panic!("{name} did not stop its database; last records: {last}")
+        });
         let address = &test_cluster.cluster.databases()[name];
         let is_down = async || request("GET", address, "/health", None).await.is_err();
-        wait_until(WAIT_TIMEOUT, "the others have stopped", is_down).await;
+        wait_until(WAIT_TIMEOUT, "the database has stopped", is_down).await;
     }
     reboot(&mut test_cluster.cluster, "n2").await;
     test_cluster.refresh_pids();
@@ -178,6 +185,7 @@ async fn cut_over(
         // Confirm that an overlap is possible: the old release on n1 still serves clients.
         clients.wait_until_served(&["n1"], old).await;
     }
+    // Heal the partition. The cutover must then complete.
     test_cluster.links.heal();
     let during = scope_status(&test_cluster.cluster, "all").await;
     assert!(during.partition_required, "{during:?}");

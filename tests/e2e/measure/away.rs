@@ -1,6 +1,9 @@
-//! Measures how long a node is out of rotation during a roll. The baseline is a manual update with
-//! the same waits: drain until no request is in flight, stop, replace the binary, start, and wait
-//! for the same number of healthy responses.
+//! Measures how long a node is out of the load balancer's rotation during a roll (a rolling
+//! update). The baseline is a manual update with the same waits: drain until no request is in
+//! flight, stop, replace the binary, start, and wait for the same number of healthy responses.
+//!
+//! `N` sets the number of rolls. The output gives medians, except for `slowest_ms`. `own_ms` is the
+//! daemon's overhead per node.
 
 use std::fs;
 use std::time::Duration;
@@ -75,6 +78,7 @@ async fn away() {
 /// Returns the daemon's overhead per updated node, sorted. It is the time spent between nodes and
 /// in the steps that wait for neither clients nor the database.
 fn overhead_ms(journal: &Journal) -> Vec<u64> {
+    // Sum the intervals that start at an overhead record, and close the sum at each node's result.
     let (mut all, mut node_overhead_ms, mut since) = (Vec::new(), 0, None);
     for record in &journal.records {
         let is_overhead = match &record.fact {
@@ -115,7 +119,7 @@ async fn time_out_of_rotation(host: &Host) -> u64 {
             }
             sleep(POLL_INTERVAL).await;
         }
-        panic!("{} is not ready={ready}", host.name);
+        panic!("{} did not reach ready={ready}", host.name);
     };
     let drained_at = wait_for_readiness(false).await;
     let ready_at = wait_for_readiness(true).await;
@@ -129,6 +133,7 @@ async fn time_manual_update(version: &str) -> u64 {
         health_successes,
         ..
     } = Deadlines::default();
+    // Start three databases. Only the first runs the old version.
     let directory = tempfile::tempdir().unwrap();
     let [installed, new] = ["database", "new"].map(|name| directory.path().join(name));
     for (path, version) in [(&installed, "1.0.0"), (&new, version)] {
@@ -145,6 +150,7 @@ async fn time_manual_update(version: &str) -> u64 {
     for other in others {
         other.wait_healthy().await;
     }
+    // The timed part: drain, stop, replace, start, and wait for consecutive healthy responses.
     let drained_at = Instant::now();
     sleep(TIMINGS.drain_grace.as_duration()).await;
     while count_active_connections(setup.port.number).await.unwrap() > 0 {

@@ -2,8 +2,9 @@
 //! is the time until the journal (the cluster's audit log) records progress of the plan in a later
 //! Raft term.
 //!
-//! `N` sets the number of attempts, and `FROZEN=1` uses SIGSTOP instead of SIGKILL. In the output,
-//! `late` counts `PlanEnded` and `gated` counts `PermitRejected`.
+//! `N` sets the number of attempts, and `FROZEN=1` uses SIGSTOP instead of SIGKILL. The output also
+//! counts the attempts that gave no time: `late` if the plan had already ended, and `gated` if the
+//! new leader did not let the node proceed.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ use crate::outage_clients::principals;
 /// A failover that is slower than this, or was not measured, is printed with the record that
 /// followed it.
 const SLOW_MS: u64 = 5_000;
-/// Stays below the limit of 50 requests per second for a principal.
+/// Keeps the polling below the API's limit of 50 requests per second for one token.
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,10 +98,12 @@ async fn measure_once(
     let names = cluster.names();
     let node = names.iter().find(|name| **name != leader).unwrap();
     let (plan, mut journal, term) = start_plan(cluster, iteration, &leader, node).await;
+    // Stop the leader when the node enters the step.
     let enters = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: plan_id, step: entered_step, .. } if *plan_id == plan && *entered_step == step);
     wait_for_record(&mut journal, enters).await;
     let from_ms = clock.now_ms();
     stage::signal(pid, if frozen { Signal::STOP } else { Signal::KILL });
+    // Measure the time until the plan's first record in a later term.
     let ended = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");
     let progresses = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
     let next = wait_for_record(&mut journal, |record| progresses(record) || ended(record)).await;
@@ -110,6 +113,7 @@ async fn measure_once(
     if took.is_none_or(|ms| ms > SLOW_MS) {
         eprintln!("late or slow at {step}: term {term}, at {from_ms}, then {next:?}");
     }
+    // Bring the old leader back, and let the plan finish.
     if frozen {
         stage::signal(pid, Signal::CONT);
     } else {

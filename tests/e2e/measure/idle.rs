@@ -1,4 +1,4 @@
-//! Measures the CPU and memory use of an idle daemon.
+//! Measures the CPU and memory use of each daemon in an idle cluster. `SECONDS` sets the duration.
 
 use std::fs;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{TIMINGS, env_number};
 
-/// Time for the joins and the first probes to finish.
+/// Time for the cluster to finish forming and for its first health probes to complete.
 const SETTLE: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -42,6 +42,7 @@ fn cpu_time(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
     let cpu_time = threads.map(|thread| {
         let text = fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
+        // The first field is the time spent on a CPU, in nanoseconds.
         let first = text.split(' ').next().unwrap();
         first.parse::<u64>().unwrap()
     });

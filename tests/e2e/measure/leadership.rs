@@ -107,7 +107,8 @@ async fn calm() {
     );
 }
 
-/// Returns the number of terms opened so far.
+/// Returns the number of Raft terms that have had a leader so far, according to the journal (the
+/// audit log).
 async fn count_terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
     let end = Instant::now() + WAIT_TIMEOUT;

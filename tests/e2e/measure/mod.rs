@@ -21,8 +21,8 @@ use std::thread;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_testbed::timings::Timings;
 
-/// The election timings of the `lan` profile, with short waits so that a plan makes progress
-/// frequently.
+/// The election timings of the daemon's `lan` profile, with short waits in each update step so that
+/// a plan makes progress frequently.
 const TIMINGS: Timings = Timings {
     heartbeat: Millis(200),
     election_min: Millis(500),
@@ -93,6 +93,7 @@ impl Drop for CpuLoad {
     }
 }
 
+/// Reads a number from an environment variable.
 fn env_number(variable: &str, default: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().unwrap(),
@@ -100,7 +101,7 @@ fn env_number(variable: &str, default: u64) -> u64 {
     }
 }
 
-/// Returns the nearest-rank percentile of the sorted values. `share` is between 0 and 1.
+/// Returns the nearest-rank percentile of the sorted values. `fraction` is between 0 and 1.
 fn percentile(sorted: &[u64], share: f64) -> u64 {
     let rank = (sorted.len() as f64 * share).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]

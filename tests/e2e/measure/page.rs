@@ -1,7 +1,8 @@
-//! Takes screenshots of the web page in each state of a three-node cluster, for visual review. The
-//! page test of the endpoint suite takes those with a thousand nodes.
+//! Takes screenshots of the daemon's web page in each state of a three-node cluster, for visual
+//! review. Screenshots of a thousand nodes come from the endpoint suite's page test instead.
 //!
-//! `roll` returns the CLI's exit code: 11 if the update was rolled back, and 13 if the plan paused.
+//! `roll` runs a rolling update and returns the CLI's exit code: 11 if the update was rolled back,
+//! and 13 if the plan paused.
 
 use aegis_updates_testbed::releases::Recipe;
 use aegis_updates_testbed::stage;
@@ -11,7 +12,7 @@ use aegis_updates_testbed::support::browser::Browser;
 use crate::web_page::{create_token, roll};
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "for people: `cargo xtask measure page`"]
+#[ignore = "screenshots for visual review: `cargo xtask measure page`"]
 async fn page() {
     let browser = Browser::start().await.expect("chromedriver is installed");
     let mut cluster = stage::cluster().await;
@@ -24,6 +25,8 @@ async fn page() {
         .sign_in(&cluster.hosts[0].ports.api.address(), &alice)
         .await;
 
+    // A roll in progress, and then the idle cluster. The long soak (the observation period after
+    // each node's update) leaves time for the screenshot.
     let long_soak = by_alice(&["--soak", "12s", "--detach"]);
     assert_eq!(
         roll(&cluster, &Recipe::healthy("1.1.0"), &long_soak).await,
@@ -36,6 +39,7 @@ async fn page() {
     browser.wait_for_text("3 nodes on 1.1.0").await;
     browser.screenshot("quiet").await;
 
+    // A failed roll.
     let bad = Recipe::faulty("1.2.0", "never-healthy");
     let short_deadline = by_alice(&["--verify-deadline", "8s"]);
     assert_eq!(roll(&cluster, &bad, &short_deadline).await, Some(11));
@@ -45,7 +49,8 @@ async fn page() {
         .await;
     browser.screenshot("failed").await;
 
-    // The release fails only on the last node, and the plan pauses for an operator.
+    // The release fails only on the leader, which is updated last, and the plan pauses for an
+    // operator.
     let bad = Recipe {
         only_nodes: vec![cluster.leader().await.unwrap()],
         ..Recipe::faulty("1.3.0", "never-healthy")
@@ -62,6 +67,7 @@ async fn page() {
     browser.wait_for_text("ATTENTION").await;
     browser.screenshot("needs-an-operator").await;
 
+    // A cluster without a quorum.
     run_cli_ok(&cluster, "n1", &["--yes", "rollback"]).await;
     browser.wait_for_text("3 nodes on 1.1.0").await;
     for name in ["n2", "n3"] {

@@ -1,6 +1,8 @@
-//! Measures how long three hosts take to stage a large release, compared with three plain downloads
-//! to the same disk just before. A release counts as staged once it is verified, synced and stored
-//! under its digest.
+//! Measures how long three hosts take to stage a large release when they share it among themselves,
+//! compared with three plain downloads from the origin (the test's web server). A release counts as
+//! staged once it is verified, synced and stored under its digest.
+//!
+//! `MEGABYTES` sets the size of the release.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -25,6 +27,7 @@ async fn sharing() {
     let path = origin.path("large");
     let recipe = Recipe::healthy("1.1.0");
     recipe.build(&reference_node(), &path).await.unwrap();
+    // Pad the binary to the requested size.
     let mut file = OpenOptions::new().append(true).open(&path).unwrap();
     for block in 0..env_number("MEGABYTES", 200) {
         file.write_all(&vec![block as u8; 1 << 20]).unwrap();
@@ -34,6 +37,7 @@ async fn sharing() {
     let size = std::fs::metadata(&path).unwrap().len();
     let url = origin.url("large");
 
+    // The baseline: three concurrent downloads, each hashed and synced.
     let began = Instant::now();
     let to = tempfile::tempdir_in(&cluster.hosts[0].directory).unwrap();
     let fetched = [1, 2, 3].map(|number| {
@@ -48,6 +52,7 @@ async fn sharing() {
     }
     let plain = began.elapsed();
 
+    // Start a rolling update, and stop timing once every host has staged the release.
     let before = origin.sent();
     let words = [
         "--yes",
@@ -67,9 +72,11 @@ async fn sharing() {
                 .join(&release.sha256)
         });
         let staged_paths: Vec<_> = staged_paths.collect();
-        wait_until(WAIT_TIMEOUT, "all hold it", async || {
-            staged_paths.iter().all(|staged_path| staged_path.exists())
-        })
+        wait_until(
+            WAIT_TIMEOUT,
+            "every host has staged the release",
+            async || staged_paths.iter().all(|staged_path| staged_path.exists()),
+        )
         .await;
         began.elapsed()
     };

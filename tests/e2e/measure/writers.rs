@@ -1,5 +1,5 @@
-//! Clients that write to every member at a steady rate without retrying. They record the failures
-//! and the highest latency.
+//! Background load for the benchmarks: clients that write to every cluster member at a steady rate
+//! without retrying. They record the failures and the highest latency.
 
 use std::time::Duration;
 
@@ -28,6 +28,8 @@ pub struct Writers {
 }
 
 impl Writers {
+    /// Starts the clients. `principals` are API clients with different tokens, which spread the
+    /// load because the rate limit applies per token.
     pub fn start(principals: &[Api], members: &[String]) -> Self {
         let stop = CancellationToken::new();
         let mut clients = JoinSet::new();

@@ -15,8 +15,9 @@ use super::network::Network;
 use super::reachability::is_dropped;
 use crate::rounds::fault_cluster::FaultCluster;
 
-/// Longer than the longest election and than the validity of a permit to drain or restart a node.
-/// Shorter than the quorum-loss grace period, after which the plan would roll back.
+/// Longer than the longest election and than the validity of a permit (the leader's permission to
+/// drain or restart a node). Shorter than the quorum-loss grace period, after which the plan would
+/// roll back.
 const PARTITION_DURATION: Duration = Duration::from_millis(4_000);
 
 /// A partition of a three-host cluster.
@@ -48,7 +49,7 @@ impl Cut {
         matches!(self, Self::Isolate | Self::Minority)
     }
 
-    /// Applies the partition, waits, and heals it. Returns the fault's trace entry, which names the
+    /// Applies the partition, waits, and heals it. Returns a record of the fault, which names the
     /// daemons and databases that it made unavailable. Fails if the partition did not have its
     /// expected effect.
     pub async fn inject(
@@ -61,8 +62,9 @@ impl Cut {
         let mut others = test_cluster.cluster.names();
         others.retain(|name| name != leader);
         let [first, second] = others.as_slice() else {
-            panic!("there are not three hosts: {leader}, {others:?}");
+            panic!("expected three hosts: {leader}, {others:?}");
         };
+        // One of the directions that the partition blocks, used to verify it.
         let (from, to) = match self {
             Self::Pair => (first.as_str(), second),
             Self::Isolate | Self::OneWay | Self::Minority => (leader, first),
@@ -78,10 +80,11 @@ impl Cut {
             }
         }
         sleep_until(healed).await;
+        // Observe the partition's effect just before healing it.
         let followed = reported_leader(test_cluster, first).await;
         let dropped = is_dropped(net, from, to).await;
         net.heal();
-        println!("  {leader} led; then {first} followed {followed:?}");
+        println!("  the leader was {leader}; during the partition {first} followed {followed:?}");
         let only = |name: &str| BTreeSet::from([name.to_owned()]);
         let leader_if = |condition: bool| {
             if condition {
@@ -99,11 +102,14 @@ impl Cut {
             may_fail_plan: false,
         };
         if !dropped {
-            return Err(format!("{}: {from} reached {to}", self.name()));
+            return Err(format!(
+                "{}: a packet from {from} reached {to}",
+                self.name()
+            ));
         }
         if self.isolates_leader() && followed.as_deref().is_none_or(|name| name == leader) {
             return Err(format!(
-                "{}: {leader} was alone and {first} followed {followed:?}",
+                "{}: the leader {leader} was isolated, but {first} followed {followed:?}",
                 self.name()
             ));
         }

@@ -1,10 +1,10 @@
 //! Tests rolling updates under network partitions that drop packets.
 //!
-//! Each host runs in its own network namespace, connected by a bridge. The observer, the clients
-//! and the origin (the release server) stay outside. Each round installs a good release with one
-//! partition (a cut). Its trace, the record of all that was observed, is checked as in `rounds`.
-//! Every partition is shorter than the quorum-loss grace period, so nothing may be rolled back or
-//! started twice.
+//! Each host runs in its own network namespace, connected by a bridge. The test, its clients and
+//! the origin (the release server) stay outside. Each round installs a good release with one
+//! partition (a cut). Its trace, the record of all that was observed, is then checked against the
+//! invariants in `rules`. Every partition is shorter than the quorum-loss grace period, so nothing
+//! may be rolled back or started twice.
 //!
 //! `ROUNDS=n FROM=number` runs `n` rounds from that number. By default, each kind of partition runs
 //! once.
@@ -55,7 +55,7 @@ impl NamespacedCluster {
             Ok(())
         });
         let formed = formed.await;
-        let cluster = formed.unwrap_or_else(|error| panic!("no cluster was formed: {error}"));
+        let cluster = formed.unwrap_or_else(|error| panic!("the cluster did not form: {error}"));
         Some(Self {
             test_cluster: FaultCluster::without_proxies(cluster),
             net,
@@ -71,7 +71,7 @@ fn round_for(number: u64) -> (Cut, Script) {
         release: ReleaseKind::Sound,
         fault: FaultKind::CutOff,
         target: FaultTarget::Leader,
-        // All nodes stage at the same time.
+        // All nodes download the release at the same time, so no node is updated before that step.
         nodes_before_fault: match script.step {
             Step::Staging => 0,
             _ => Random::new(number).below(NAMES.len() as u64),
@@ -96,6 +96,7 @@ async fn cuts() {
     };
     let mut tally = Tally::default();
     let started_at = Instant::now();
+    // Reuse the cluster for the next round, unless this one finds a violation.
     let mut reusable = None;
     for number in numbers {
         let available = match reusable.take() {
@@ -111,7 +112,7 @@ async fn cuts() {
         } else {
             let directory = fixture.test_cluster.cluster.keep_directory().display();
             println!(
-                "  kept: {directory}\n  again: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
+                "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
             );
         }
         tally.violations.extend(found_violations);
@@ -134,17 +135,19 @@ async fn run_and_check_round(
         script.nodes_before_fault + 1
     );
     let net = &fixture.net;
+    // The partition replaces the fault that the script names.
     let inject_cut = async |test_cluster: &mut FaultCluster, _: &_, leader: &str, _: &str| {
         cut.inject(test_cluster, net, leader).await
     };
     let result = run_round_with(&mut fixture.test_cluster, &script, inject_cut).await;
     let leader_agreed = wait_for_agreed_leader(&fixture.test_cluster).await;
+    // Check the trace in memory and again from its file. Both must give the same result.
     let path = trace_path(number);
     result.trace.write(&path).unwrap();
     let mut found_violations = rules::violations(&result.trace);
     if check_trace_file(&path) != found_violations {
         found_violations.push(format!(
-            "{} is judged otherwise from its file",
+            "checking the saved trace {} gives a different result",
             path.display()
         ));
     }
@@ -176,7 +179,7 @@ async fn run_and_check_round(
 fn extra_violations(result: &RoundResult) -> Vec<String> {
     let mut found_violations = result.errors.clone();
     if !result.injected {
-        found_violations.push("nothing was cut".to_owned());
+        found_violations.push("the partition was never applied".to_owned());
     }
     if result.statuses != ["Completed"] {
         found_violations.push(format!("the plan ended {:?}", result.statuses));
@@ -195,7 +198,8 @@ fn extra_violations(result: &RoundResult) -> Vec<String> {
     found_violations
 }
 
-/// Returns a violation for each journal fact that shows a quorum loss or a rollback.
+/// Returns a violation for each event in the cluster's journal that shows a quorum loss or a
+/// rollback.
 fn rollback_violations(trace: &Trace) -> Vec<String> {
     let backward = trace.facts().filter(|record| match &record.fact {
         Fact::QuorumLost { .. } => true,
@@ -215,11 +219,14 @@ fn trace_path(number: u64) -> PathBuf {
     directory.join(format!("cut-{number}.jsonl"))
 }
 
+/// The totals of all rounds. `cargo xtask suites` parses the line that `print` writes.
 #[derive(Default)]
 struct Tally {
     runs: usize,
     violations: Vec<String>,
+    /// The number of rounds with each kind of partition.
     faults: BTreeMap<&'static str, usize>,
+    /// The number of rounds for each step and for each final plan status.
     covered: BTreeMap<String, usize>,
 }
 

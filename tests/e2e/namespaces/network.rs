@@ -11,8 +11,8 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 
 /// Maximum number of concurrent test networks on one machine.
 const NETS_MAX: u8 = 8;
-/// A fixed path, because namespace names are machine-wide and the temporary directory may differ
-/// between runs.
+/// The directory of the lock files, one per network number. The path is fixed, because namespace
+/// names are machine-wide and the temporary directory may differ between runs.
 const LOCKS: &str = "/run/aegis-updates-test-nets";
 /// The last octet of this process's address in each network.
 const OWN_OCTET: u8 = 254;
@@ -20,8 +20,8 @@ const OWN_OCTET: u8 = 254;
 const LINK: &str = "eth0";
 /// A MAC address that no interface has.
 const UNUSED_MAC: &str = "02:00:00:00:00:01";
-/// A supervisor may start another database between the listing and the kill. A few passes always
-/// suffice.
+/// The limit on attempts to empty a namespace. A supervisor may start another database between the
+/// listing and the kill, but a few passes always suffice.
 const KILL_PASSES_MAX: u32 = 100;
 
 /// A test network. Dropping it removes it, so stop its processes first. If a run is killed, the
@@ -165,9 +165,10 @@ fn lease() -> (u8, File) {
             first.get_or_insert((number, lock));
         }
     }
-    first.unwrap_or_else(|| panic!("{NETS_MAX} tests of networks run already"))
+    first.unwrap_or_else(|| panic!("all {NETS_MAX} test networks are in use"))
 }
 
+/// Locks this network number. Returns `None` if another test holds it.
 fn locked(number: u8) -> Option<File> {
     fs::create_dir_all(LOCKS).unwrap();
     let lock = OpenOptions::new()
@@ -220,7 +221,8 @@ fn namespace(number: u8, host: &str) -> String {
     format!("aegis-updates-test-{number:02}-{host}")
 }
 
-/// Returns a device name, which the kernel limits to 15 characters.
+/// Returns the name of the host's link to the bridge, or of the bridge itself if `host` is empty.
+/// The kernel limits it to 15 characters.
 fn device(number: u8, host: &str) -> String {
     format!("aegupd{number:02}{host}")
 }

@@ -1,5 +1,5 @@
-//! Tests the test network itself: partitions drop packets, other paths keep working, and nothing is
-//! left behind.
+//! Tests `Network`, the namespace-based network of the partition tests: partitions drop packets,
+//! other paths keep working, and nothing is left behind.
 
 use std::net::UdpSocket;
 use std::process::Command;
@@ -67,6 +67,7 @@ fn received_count(net: &Network, host: &str) -> u64 {
     net.counter(host, "Udp:", "NoPorts")
 }
 
+/// Sends one UDP datagram from inside the namespace of `from`.
 fn send(net: &Network, from: &str, to: &str) {
     let [enter, namespace] = net.enter(from).try_into().unwrap();
     let script = format!("echo > /dev/udp/{}/{PORT}", net.address(to));

@@ -1,6 +1,6 @@
-//! Updates the real aegis-server from 0.2.6 to 0.3.0 and rolls it back, behind HAProxy and under
-//! writes. This file has the shared cluster fixture. A model is one of Aegis's data models, such as
-//! SQL or documents.
+//! The shared fixture for tests that update the real aegis-server from 0.2.6 to 0.3.0 and roll it
+//! back, behind HAProxy and under writes. A model is one of Aegis's data models, such as SQL or
+//! documents.
 //!
 //! `cargo xtask test` builds both versions once. The tests need root for nftables.
 
@@ -31,6 +31,7 @@ use self::traffic::{AcknowledgedIds, Client, Model, Traffic};
 const OLD: &str = "0.2.6";
 const NEW: &str = "0.3.0";
 
+/// The models to fill before a test. SQL rows come only from the traffic.
 const SEEDED_MODELS: [Model; 5] = [
     Model::Keys,
     Model::Documents,
@@ -116,6 +117,7 @@ async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, sta
             "{stage}: {model:?}: {} required, nodes hold {counts:?}",
             ids.len()
         );
+        // Only SQL is replicated, so check the other models against the union of all nodes.
         if *model != Model::Sql {
             stored_ids = vec![stored_ids.into_iter().flatten().collect()];
         }
@@ -144,7 +146,7 @@ impl AegisCluster {
             })
             .collect();
         let balancer = Haproxy::start(&cluster, Millis(200)).unwrap();
-        wait_for(WAIT_TIMEOUT, "all are in rotation", async || {
+        wait_for(WAIT_TIMEOUT, "every node is in rotation", async || {
             (balancer.in_rotation().len() == 3).then_some(())
         })
         .await;
@@ -159,6 +161,7 @@ impl AegisCluster {
         })
     }
 
+    /// Starts writing to these models through the balancer, with record IDs from `first_id`.
     fn traffic(&self, models: &[Model], first_id: u64) -> Traffic {
         let address = self.balancer.address().to_string();
         Traffic::start(
@@ -211,7 +214,8 @@ impl AegisCluster {
         assert_nothing_missing(&self.nodes, &self.written, stage).await;
     }
 
-    /// Kills and restarts the daemon of the first host on which `file` exists.
+    /// Waits until `file` exists on some host, then kills and restarts that host's daemon. The file
+    /// marks the point of the update at which to crash.
     async fn kill_daemon_at(&mut self, file: &str) {
         let has_file = |directory: &Path| directory.join(file).exists();
         let waiting = async {

@@ -20,7 +20,7 @@ use crate::data_loss::{FAILED, NEEDS_OPERATOR, assert_output};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
 
-/// Runs a shell command on a host.
+/// Runs a shell command on the host with this number, from 1 to 3.
 async fn run_on_host(lab: &Path, host: usize, command: &str) -> Output {
     let mut bash = Command::new("bash");
     bash.args([
@@ -36,8 +36,10 @@ async fn run_on_host(lab: &Path, host: usize, command: &str) -> Output {
         .unwrap()
 }
 
-/// Kills the daemon of the first host on which `file` exists. Its process manager restarts it.
+/// Waits until `file` exists on some host, then kills that host's daemon. Its process manager
+/// restarts it.
 async fn kill_daemon_at(lab: &Path, file: &str) {
+    // `upper` is the writable layer of the host's overlay file system.
     let has_file = |host: &usize| lab.join(format!("{host}/upper/{file}")).exists();
     let waiting = async {
         loop {
@@ -92,6 +94,7 @@ async fn roll_and_rollback() {
         token: None,
         sessions: None,
     };
+    // The hosts are 10.91.0.1 to 10.91.0.3. The balancer and the release server are at 10.91.0.254.
     let nodes = [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")));
     let traffic = |first_id| {
         Traffic::start(
@@ -107,6 +110,8 @@ async fn roll_and_rollback() {
         new.sha256
     );
 
+    // The roll fails until the operator accepts the loss of the vault, whose secrets do not survive
+    // a restart.
     let running = traffic(1000);
     assert_output(
         &run_on_host(lab, 1, &roll).await,
@@ -118,8 +123,8 @@ async fn roll_and_rollback() {
         0,
         &[],
     );
-    // Kill a daemon during the rehearsal on a data copy, between the binary swap and the start, and
-    // while writes are stored for replay.
+    // Kill a daemon at three points: while it tries the release on a copy of the data, between the
+    // binary swap and the start, and while writes are stored for replay.
     kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
     if std::env::var_os("STOP_SECONDS").is_none() {
         kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
@@ -130,6 +135,7 @@ async fn roll_and_rollback() {
     assert_output(&rolled, 0, &["stored and replayed"]);
     assert_nothing_missing(&nodes, &written, "after the roll").await;
 
+    // The rollback restores the documents from before the roll, so it also needs `--accept-loss`.
     let running = traffic(2000);
     let refused = run_on_host(lab, 1, "aegis-updates --yes rollback").await;
     assert_output(&refused, NEEDS_OPERATOR, &["add --accept-loss documents"]);

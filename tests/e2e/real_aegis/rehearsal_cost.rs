@@ -29,11 +29,13 @@ async fn measure() {
     let host = &aegis.cluster.hosts[0];
     println!("| Data | Rehearsal | Reference | Ratio | Peak extra disk | Daemon peak memory |");
     for megabytes in [100, 1000] {
+        // Generate the data, time the baseline on it, and load it into the first database.
         let source = aegis.cluster.directory().join("generated");
         generate(&source, megabytes);
         let reference = baseline_time(&source, &aegis.cluster.directory().join("reference")).await;
         load_into(&aegis, host, &source).await;
 
+        // Run the rehearsal, and sample the size of its data copy meanwhile.
         let (release, url) = &aegis.new;
         let preview = [
             "plan",
@@ -91,6 +93,7 @@ async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
     let port = host.ports.database.number;
     let install = host.install_path().into();
     let pid = aegis_updates_host::process::proc::find_database(&install, port).unwrap();
+    // Freeze the database, so that it cannot write to the file before it is killed.
     stage::signal(pid, Signal::STOP);
     fs::rename(
         source.join("kv_store.json"),

@@ -1,5 +1,6 @@
-//! Tests rolls (rolling updates) and rollbacks of the real Aegis server under writes. These tests
-//! run in CI.
+//! Tests rolls (rolling updates) and rollbacks of the real Aegis server under writes. No
+//! acknowledged write may be lost, except in a data model that the operator names with
+//! `--accept-loss`.
 //!
 //! The number passed to `traffic` is the first record ID to write. Each phase has its own range.
 
@@ -22,6 +23,7 @@ async fn roll_and_rollback_lose_only_what_was_accepted() {
     let Some(mut aegis) = AegisCluster::new(&SEEDED_MODELS).await else {
         return;
     };
+    // Vault secrets do not survive a restart, so the roll fails.
     let traffic = aegis.traffic(&[&STORED_MODELS[..], &[Model::Vault]].concat(), 1000);
     assert_output(
         &aegis.roll(&[]).await,
@@ -35,6 +37,7 @@ async fn roll_and_rollback_lose_only_what_was_accepted() {
     traffic.finish(&mut aegis.written).await;
     let documents_before_roll = aegis.written[&Model::Documents].clone();
 
+    // The roll succeeds once that loss is accepted.
     let traffic = aegis.traffic(&STORED_MODELS, 2000);
     let rolled = aegis.roll(&["--accept-loss", "vault"]).await;
     traffic.finish(&mut aegis.written).await;
@@ -49,6 +52,8 @@ async fn roll_and_rollback_lose_only_what_was_accepted() {
         ],
     );
 
+    // The old release cannot read the new documents. The rollback restores those from before the
+    // roll, which loses later changes.
     let traffic = aegis.traffic(&STORED_MODELS, 3000);
     assert_output(
         &aegis.roll_back(&[]).await,
@@ -74,6 +79,7 @@ async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
     };
     let traffic = aegis.traffic(&[Model::Sql, Model::Keys], 1000);
     assert_output(&aegis.roll(&["--detach"]).await, 0, &[]);
+    // Kill a daemon while it tries the release on a copy of the data.
     aegis
         .kill_daemon_at("database-data/.aegis-updates-copies/scratch")
         .await;
@@ -82,6 +88,7 @@ async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
     aegis
         .kill_daemon_at("database.locked-by-aegis-updates")
         .await;
+    // This file exists while the daemon stores client writes to replay them after the restart.
     aegis
         .kill_daemon_at("updater/data-checks/writes/release")
         .await;
@@ -96,6 +103,7 @@ async fn cluster_without_secrets_needs_no_flag_even_if_daemons_are_killed() {
         .assert_nothing_missing("after roll and rollback")
         .await;
     assert_output(&rolled_back, 0, &["restored documents", "on 0.2.6"]);
+    // No copy of the data is left behind.
     for host in &aegis.cluster.hosts {
         assert!(
             !host
@@ -127,6 +135,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     let Some(mut aegis) = AegisCluster::new(&[Model::Keys, Model::Documents]).await else {
         return;
     };
+    // Enable authentication by restarting the databases with an administrator account.
     let (user, password) = ("admin", "Correct-Horse-9-Battery");
     let credentials = aegis.cluster.directory().join("credentials");
     fs::write(&credentials, format!("{user}\n{password}\n")).unwrap();
@@ -173,6 +182,7 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     );
     assert_output(&aegis.roll_back(&[]).await, 0, &["restored documents"]);
     traffic.finish(&mut aegis.written).await;
+    // Log in at each node, because a token is valid only on the node that issued it.
     for node in &mut aegis.nodes {
         let session = node
             .post(

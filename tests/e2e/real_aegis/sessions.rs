@@ -1,5 +1,6 @@
-//! Logs in to Aegis behind a balancer. A token is valid only on the node that issued it, and only
-//! until that node restarts.
+//! Authenticates a test client to the Aegis database behind a load balancer. A token is valid only
+//! on the node that issued it, and only until that node restarts, so requests are retried and the
+//! client logs in again as needed.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -39,6 +40,7 @@ impl Sessions {
             if response.status() != StatusCode::UNAUTHORIZED {
                 return Ok(response);
             }
+            // The balancer names the node that responded in this header.
             let node = response.headers()["x-backend"].to_str().unwrap();
             // Log in at this node if the issuer rejected its own token, or after three responses in
             // a row from other nodes, which mean that the issuer is out of rotation.

@@ -1,4 +1,6 @@
-//! Writes to every data model of Aegis, and reads everything back by id and value.
+//! A test client and a background writer for the real Aegis database. They write numbered records
+//! to each of its data models (SQL, key-value and so on), and read them back to check that none was
+//! lost or changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -37,6 +39,7 @@ pub const STORED_MODELS: [Model; 5] = [
 /// The ids of the acknowledged writes.
 pub type AcknowledgedIds = BTreeMap<Model, BTreeSet<u64>>;
 
+/// A client of one Aegis node, or of the balancer.
 #[derive(Clone)]
 pub struct Client {
     pub address: String,
@@ -46,6 +49,8 @@ pub struct Client {
 }
 
 impl Client {
+    /// Sends a request to a path below `/api/v1`, and returns the JSON body of a successful
+    /// response.
     pub async fn send(
         &self,
         method: Method,
@@ -78,6 +83,7 @@ impl Client {
         self.send(Method::POST, path, Some(body)).await
     }
 
+    /// Writes the record `id` to this model.
     pub async fn write(&self, model: Model, id: u64) -> Result<Value, String> {
         let (name, text) = (id.to_string(), text(id));
         match model {
@@ -200,7 +206,8 @@ impl Traffic {
         let task = tokio::spawn(async move {
             let mut failures = Vec::new();
             for id in (first_id..).take_while(|_| !stopped.is_cancelled()) {
-                // Rotating the order keeps round-robin from sending one model to one node only.
+                // Rotate the order, or the round-robin balancer would always send a model to the
+                // same node.
                 for model in models
                     .iter()
                     .cycle()

@@ -1,5 +1,6 @@
-//! Background activity for some fault-injection rounds: state snapshots under writes, and repeated
-//! invalidation of a cached value. During a state snapshot, a write fence rejects writes with HTTP
+//! Background activity for some rounds (rolling updates with an injected fault): state snapshots
+//! under writes, and repeated invalidation of a cached value. A state snapshot is a digest of the
+//! cluster state that a majority signs. While it is open, a write fence rejects writes with HTTP
 //! 423.
 //!
 //! The responses are only recorded here, as events of the round's trace, and are checked later.
@@ -42,8 +43,8 @@ impl BackgroundActivity {
         }
     }
 
-    /// Stops the activity, and removes the scope that required approvals. Returns the recorded
-    /// responses and the result of a search for leaked secrets.
+    /// Stops the activity, and removes the approval requirement that `approvals` set up for this
+    /// round. Returns the recorded responses and the result of a search for leaked secrets.
     pub async fn finish(self, cluster: &Cluster) -> Vec<TraceEvent> {
         drop(self.stop);
         let mut events = self.snapshots.await.unwrap();
@@ -86,6 +87,7 @@ async fn try_request(
 async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<TraceEvent> {
     let (mut events, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
     for (iteration, member) in api.members.iter().cycle().enumerate() {
+        // Record the log index of each snapshot's fence. When stopping, cancel the open snapshots.
         let listed = try_request(&api, member, "GET", "/snapshots", None).await;
         let listed = listed.map(|listed| api::parse::<Snapshots>(listed).unwrap());
         let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
@@ -102,6 +104,8 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
                 .await;
             }
         }
+        // While running, write to every member, and propose a snapshot if none is open. When
+        // stopping, exit once none is open.
         if !stop.is_cancelled() {
             let proposes = async {
                 if is_idle {
@@ -118,6 +122,7 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
             break;
         }
         stop.run_until_cancelled(sleep(INTERVAL)).await;
+        // The sleep above returns at once when stopping, so this one limits the polling rate.
         sleep(INTERVAL / 10).await;
     }
     let fences = fences.into_iter();
@@ -126,7 +131,7 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
 }
 
 /// Repeatedly caches a value on every member, invalidates it through one, and reads it before and
-/// after.
+/// after. An epoch is a version number: an invalidation applies to values of an earlier epoch.
 async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) -> Vec<TraceEvent> {
     let (key, mut events) = (format!("row-{plan}"), Vec::new());
     let path = format!("/cache/{key}");

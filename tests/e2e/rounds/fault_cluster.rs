@@ -16,7 +16,9 @@ use aegis_updates_testbed::timings::Timings;
 use super::links::{Links, Proxy};
 
 pub struct FaultCluster {
+    /// The underlying testbed cluster.
     pub cluster: Cluster,
+    /// Controls the proxies.
     pub links: Links,
     /// How often a daemon exited on its own and was restarted, as systemd would do.
     pub restarts: u32,
@@ -40,6 +42,7 @@ pub const TIMINGS: Timings = Timings {
     ..Timings::DEMO
 };
 
+/// Returns the binaries, timings and clock for a new cluster.
 pub fn tools() -> Tools {
     Tools {
         updater: PathBuf::from(env!("CARGO_BIN_EXE_aegis-updates")),
@@ -119,11 +122,13 @@ impl FaultCluster {
         &self.cluster.api
     }
 
+    /// Kills the host's daemon.
     pub async fn kill(&mut self, name: &str) {
         // The daemon may already have exited.
         let _ = self.cluster.host_mut(name).unwrap().kill().await;
     }
 
+    /// Starts the host's daemon.
     pub async fn start(&mut self, name: &str) {
         self.cluster.start_daemon(name).unwrap();
         self.refresh_pids();

@@ -1,5 +1,5 @@
-//! Injects the faults of the fault-injection rounds. Each fault is applied to a host, lasts for a
-//! while, and is then removed. `FaultKind` describes them.
+//! Injects the fault of a round, which is one rolling update with one fault. Each fault is applied
+//! to a host, lasts for a while, and is then removed. `FaultKind` describes them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,11 +22,12 @@ use super::script::{FaultKind, Script};
 use super::{host_faults, membership};
 
 /// How long one daemon is frozen, or the links are delayed. Longer than the longest election and
-/// than the validity of a permit to drain or restart a node.
+/// than the validity of a permit (the leader's permission to drain or restart a node).
 const FREEZE_TIME: Duration = Duration::from_millis(5_000);
-/// Shorter than the quorum-loss grace period, including the election that follows.
+/// How long two daemons are frozen. Together with the election that follows, it is shorter than the
+/// quorum-loss grace period, after which the plan would roll back.
 const FREEZE_TWO_TIME: Duration = Duration::from_millis(2_500);
-/// Longer than the quorum-loss grace period.
+/// How long two daemons are frozen to force that rollback. Longer than the grace period.
 const QUORUM_LOSS_TIME: Duration = Duration::from_millis(8_500);
 /// How long a partition or a lowered file descriptor limit lasts.
 const CUT_TIME: Duration = Duration::from_millis(4_000);
@@ -40,7 +41,8 @@ const DISCONNECT_COUNT: u32 = 5;
 /// How many more file descriptors the daemon may open under the lowered limit.
 const DESCRIPTORS_LEFT: u64 = 3;
 
-/// Injects the script's fault at `target`, and returns its trace entry once the fault is over.
+/// Injects the script's fault at the host `target`, and returns a record of it once it is over.
+/// `sha256` is the digest of the release being installed.
 pub async fn inject_fault(
     test_cluster: &mut FaultCluster,
     observer: &Observer,
@@ -74,7 +76,7 @@ pub async fn inject_fault(
         names.iter().map(|name| (*name).clone()).collect()
     };
     let target = target.to_owned();
-    // The trace entry names the daemons and databases that the fault made unavailable.
+    // The record names the daemons and databases that the fault made unavailable.
     let (daemons, databases) = match script.fault {
         FaultKind::KillDaemon
         | FaultKind::KillAllOfOurs
@@ -158,7 +160,8 @@ async fn apply_fault(
     Ok(())
 }
 
-/// Kills the database's supervisor. Does nothing while no database process is running.
+/// Kills the supervisor, the parent process that runs the database. Does nothing while no database
+/// process is running.
 fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str) {
     let directory = &test_cluster.cluster.host(name).unwrap().directory;
     let database = observer
@@ -176,6 +179,7 @@ fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str)
     }
 }
 
+/// Suspends these hosts' daemons with SIGSTOP, then resumes them.
 async fn freeze(test_cluster: &FaultCluster, names: &[String], time: Duration) {
     let pids: Vec<u32> = names
         .iter()
@@ -188,11 +192,13 @@ async fn freeze(test_cluster: &FaultCluster, names: &[String], time: Duration) {
         .for_each(|pid| stage::signal(*pid, Signal::CONT));
 }
 
+/// Returns the links from `from` to each of `others`.
 fn one_way(from: &str, others: &[String]) -> Vec<(String, String)> {
     let pairs = others.iter();
     pairs.map(|to| (from.to_owned(), to.clone())).collect()
 }
 
+/// Returns the links in both directions between `from` and each of `others`.
 pub fn both_ways(from: &str, others: &[String]) -> Vec<(String, String)> {
     let mut pairs = one_way(from, others);
     pairs.extend(others.iter().map(|to| (to.clone(), from.to_owned())));
@@ -250,7 +256,7 @@ async fn fail_health_checks(test_cluster: &FaultCluster, name: &str) {
     set_fault("none").await;
 }
 
-/// Flips one bit of the host's staged binary.
+/// Flips one bit of the new binary that the host has staged (downloaded and verified).
 fn corrupt_staged_binary(test_cluster: &FaultCluster, name: &str, sha256: &str) {
     let directory = &test_cluster.cluster.host(name).unwrap().directory;
     let path = directory.join("updater/artifacts").join(sha256);
@@ -321,7 +327,7 @@ async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<()
         }
         sleep(Duration::from_millis(50)).await;
     }
-    Err(format!("{name} went on without its data directory"))
+    Err(format!("{name} kept running without its data directory"))
 }
 
 /// Waits until the member's API responds.

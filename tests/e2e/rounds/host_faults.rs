@@ -1,4 +1,5 @@
-//! Host-level faults: slow syncs, a read-only data directory, and clock jumps.
+//! Host-level faults that the tests inject into one daemon during a rolling update: slow disk
+//! syncs, a read-only data directory, and clock jumps.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +15,7 @@ use super::fault_cluster::FaultCluster;
 use super::faults::wait_for_api;
 use super::script::FaultKind;
 
-/// The strace option that delays each sync, in microseconds.
+/// The strace option that delays each sync by 1.5 s.
 const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
 const STALL_TIME: Duration = Duration::from_millis(7_000);
 const MOUNT_TRIES_MAX: u32 = 50;
@@ -108,6 +109,7 @@ pub async fn make_read_only(test_cluster: &mut FaultCluster, name: &str) -> Resu
 
 /// Runs the daemon under libfaketime, and makes its wall clock jump several times.
 pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
+    // libfaketime rereads the clock offset from this file.
     let offset = test_cluster
         .cluster
         .host(name)
@@ -131,6 +133,7 @@ pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(
     }
     test_cluster.restart_exited().await;
     wait_for_api(test_cluster, name).await?;
+    // Restart the daemon without libfaketime.
     test_cluster.kill(name).await;
     test_cluster.start(name).await;
     wait_for_api(test_cluster, name).await

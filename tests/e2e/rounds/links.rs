@@ -1,6 +1,6 @@
-//! A TCP proxy in front of each member's peer listener. It can block links in one or both
-//! directions, delay them, and close their connections. The traffic is encrypted, so the sender is
-//! identified by the process that owns the socket.
+//! Injects network faults with a TCP proxy in front of each cluster member's peer listener. It can
+//! block links in one or both directions, delay them, and close their connections. The traffic is
+//! encrypted, so the sender is identified by the process that owns the socket.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -110,9 +110,11 @@ impl Links {
 #[derive(Debug, Clone)]
 struct Link {
     links: Links,
+    /// The member behind the proxy.
     to: String,
     /// The node that opened the connection, once it is identified.
     from: Arc<OnceCell<String>>,
+    /// The source address of the connection.
     peer: SocketAddr,
 }
 
@@ -157,6 +159,7 @@ impl Link {
     }
 
     /// Returns once `break_all` has been called, which changes the count from `disconnects`.
+    /// Meanwhile identifies the sender of a long-lived connection.
     async fn until_broken(&self, disconnects: u64) {
         let (mut searched_pids, since) = (BTreeMap::new(), Instant::now());
         while self.links.rules().disconnects == disconnects {
@@ -202,6 +205,8 @@ impl Link {
 fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
     let table = fs::read_to_string("/proc/net/tcp").ok()?;
     let inode = table.lines().skip(1).find_map(|line| {
+        // Field 1 is the local address as `IP:PORT` in hexadecimal, and field 9 is the socket's
+        // inode.
         let mut fields = line.split_ascii_whitespace();
         let (_, local) = fields.nth(1)?.rsplit_once(':')?;
         let inode = fields.nth(7)?;
@@ -236,7 +241,7 @@ async fn one_way_cut_blocks_one_direction_until_healed() {
     assert_eq!(byte, *b"x");
     client.write_all(b"y").await.unwrap();
     let silent = tokio::time::timeout(Duration::from_millis(200), server.read_exact(&mut byte));
-    assert!(silent.await.is_err(), "a cut link carried {byte:?}");
+    assert!(silent.await.is_err(), "a blocked link delivered {byte:?}");
     links.heal();
     server.read_exact(&mut byte).await.unwrap();
     assert_eq!(byte, *b"y");

@@ -1,5 +1,5 @@
-//! Membership changes during a plan: adding a host, removing a host, and restarting a removed host
-//! under its old ID.
+//! Membership changes that the tests inject as faults during a rolling update: adding a host,
+//! removing a host, and restarting a removed host under its old member ID.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -63,8 +63,8 @@ pub async fn remove_extra_host(test_cluster: &mut FaultCluster) -> Result<(), St
 }
 
 /// Chooses the node to remove. It is never the node being updated or the first host, which holds
-/// the CA key. The leader is the last choice; it transfers leadership when it is stopped or
-/// removed.
+/// the key of the cluster's certificate authority. The leader is the last choice; it transfers
+/// leadership when it is stopped or removed.
 pub fn choose_node_to_remove(
     test_cluster: &FaultCluster,
     updating: &str,
@@ -122,7 +122,7 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     let after = members(test_cluster).await?;
     if before != after {
         return Err(format!(
-            "{name} under its old id: {before:?} became {after:?}"
+            "the membership changed while {name} ran under its old ID: {before:?} became {after:?}"
         ));
     }
     let text = fs::read_to_string(&log).unwrap_or_default();
@@ -130,6 +130,8 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     if !text.contains(NOT_A_MEMBER) {
         return Err(format!("{name} was not notified of its removal"));
     }
+    // The daemon may exit because it must not use its store. If it stays up, it must serve no
+    // reads.
     let host = test_cluster.cluster.host_mut(name).unwrap();
     if let Some(ended) = host.unexpected_exit() {
         return if ended.contains(STORAGE_EXIT) {
@@ -150,16 +152,18 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
             response.body
         ));
     }
+    // Retry, because an election counts as expected only once a later journal record shows its
+    // reason.
     retry_until_ok(async || {
         journal.fetch_new().await.map_err(|why| why.to_string())?;
         unexpected_election(&journal, first_record).map_or(Ok(()), Err)
     })
     .await
-    .map_err(|why| format!("{name} under its old id: {why}"))
+    .map_err(|why| format!("while {name} ran under its old ID: {why}"))
 }
 
-/// Describes a term opened since `begin` for any reason other than a leadership transfer before the
-/// leader's own update.
+/// Describes a Raft term opened since `first_record` of the journal (the audit log), unless it came
+/// from the leadership transfer that precedes the leader's own update.
 fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String> {
     let since = || journal.records[first_record..].iter();
     let opened = since().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
@@ -168,7 +172,8 @@ fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String>
             let terms = journal.records.iter().map(|record| record.term);
             let before = terms.filter(|term| *term < opened.term).max();
             let previous_leader = before.and_then(|term| journal.leader_of(term));
-            // After such a transfer, the new leader grants the previous leader's node its update.
+            // After such a transfer, the new leader allows the previous leader's node to update,
+            // which `Granted` records.
             !since().any(|record| match &record.fact {
                 Fact::Granted { node, .. } => {
                     record.term == opened.term && Some(node) == previous_leader
@@ -176,7 +181,7 @@ fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String>
                 _ => false,
             })
         })
-        .map(|opened| format!("term {} was opened for nothing", opened.term))
+        .map(|opened| format!("term {} was opened by an unexpected election", opened.term))
         .next()
 }
 
@@ -219,7 +224,9 @@ async fn join(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
         .post(path, &json!({}), &key, WAIT_TIMEOUT)
         .await;
     let token = token.map_err(|why| why.to_string())?;
-    let secret = token["secret"].as_str().ok_or("no join token was given")?;
+    let secret = token["secret"]
+        .as_str()
+        .ok_or("the response contains no join token")?;
     let file = host.directory.join("join-token");
     fs::write(&file, secret).map_err(|why| why.to_string())?;
     let (config, file) = (host.config_path(), file.to_string_lossy());
@@ -241,7 +248,7 @@ async fn join(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
         let text = String::from_utf8_lossy(&output.stderr);
         output.status.success().then_some(()).ok_or_else(|| {
             let status = output.status;
-            format!("{name} does not join: {status}, {text}")
+            format!("{name} failed to join: {status}, {text}")
         })
     })
     .await
