@@ -1,7 +1,9 @@
-//! Rejection cases for entries that the leader appends, typically because an earlier entry has made
-//! them stale.
+//! Test cases for log entries that the leader appends and the state machine must reject, typically
+//! because an earlier entry has made them stale.
 //!
-//! Each case returns an encoded entry, which `main.rs` appends to a real member's log.
+//! Each function is named for the rejection that it triggers. It returns a `Rig` (one real Raft
+//! member, with the ID `ME`, in a prepared state) and an encoded entry. `main.rs` appends the entry
+//! to that member's log and checks the rejection.
 
 use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::token::Permission;
@@ -17,6 +19,7 @@ use aegis_updates_testbed::in_process::rig::{ME, Rig};
 /// A prepared cluster, and an encoded entry that it must reject.
 pub type Case = (Rig, Vec<u8>);
 
+/// Encodes `command` as a log entry that `member` proposes.
 fn entry(member: MemberId, command: Command) -> Vec<u8> {
     encode_submission(&submission(member, command)).unwrap()
 }
@@ -32,6 +35,8 @@ pub async fn term_already_open() -> Case {
     (Rig::with_nodes(1).await, open)
 }
 
+/// Only the leader may propose `Tick`, which advances the replicated clock, and member 2 is not the
+/// leader.
 pub async fn not_the_leader() -> Case {
     let tick = entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
     (Rig::with_nodes(3).await, tick)
@@ -60,6 +65,7 @@ pub async fn token_revoked() -> Case {
 /// The grant, the leader's decision to update a node, names a revision that the plan does not have.
 pub async fn stale_decision() -> Case {
     let rig = Rig::staged().await;
+    // Grant the second node's update, with evidence that all three nodes are healthy.
     let grant = rig.grant(2, &[1, 2, 3]);
     let grant = Grant {
         revision: grant.revision + 1,

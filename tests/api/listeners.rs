@@ -1,8 +1,11 @@
-//! Tests access to the listeners.
+//! Tests who may connect to the daemon's listeners, and which addresses they may bind.
 //!
-//! The member listener rejects members of other clusters and removed members, and lets a caller
-//! without a certificate only join. The daemon does not serve plaintext on a non-loopback address
-//! by accident.
+//! The member listener, which serves other members, rejects members of other clusters and removed
+//! members, and lets a caller without a certificate only join. These tests call a `Rig`, one real
+//! Raft member in the test process.
+//!
+//! The last two tests run the real binary, to check that it does not serve plaintext on a
+//! non-loopback address by accident.
 
 use std::process::{Command, Stdio};
 
@@ -20,11 +23,13 @@ use crate::test_peer::{TestPeer, start_peer, start_peer_in_cluster};
 
 const OTHER_CLUSTER: &str = "rock";
 
+/// Sends a read-only request to the rig's member, whose ID is `ME`.
 async fn request_hosts(client_peer: &TestPeer) -> Result<HostsResponse, PeerCallError> {
     let peers = client_peer.member.peer_client();
     client::request(&peers, ME, wire::HOSTS, &(), TIMEOUT).await
 }
 
+/// Asserts that the peer's request is not processed and that the cluster state is unchanged.
 async fn assert_rejected(rig: &Rig, client_peer: TestPeer) {
     let before = rig.fingerprint();
     let response = request_hosts(&client_peer).await;
@@ -107,11 +112,13 @@ async fn caller_without_certificate_may_only_join() {
     rig.shutdown().await;
 }
 
-/// The member port is already in use, so the daemon exits before it probes a database.
+/// `serve --dev` prints an administrator token only when it forms the cluster. The test occupies
+/// the member port, so that each run exits before it probes a database.
 #[test]
 fn dev_mode_forms_cluster_once_and_requires_loopback() {
     let dir = tempfile::tempdir().unwrap();
     let occupied_port = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    // Runs the daemon with this member address, and returns its stdout and stderr.
     let serve = |members: &str| {
         let (root, file) = (dir.path().display(), dir.path().join("config.toml"));
         let text = format!(
@@ -131,11 +138,13 @@ fn dev_mode_forms_cluster_once_and_requires_loopback() {
         let output = output.unwrap();
         [output.stdout, output.stderr].map(|text_output| String::from_utf8(text_output).unwrap())
     };
+    // A non-loopback address is rejected.
     let [token, text_output] = serve("192.0.2.1:7461");
     assert!(
         token.is_empty() && text_output.contains("--dev runs a single-host cluster"),
         "{text_output}"
     );
+    // The first run on loopback forms the cluster and prints the token. The second prints none.
     let local = occupied_port.local_addr().unwrap().to_string();
     let [token, text_output] = serve(&local);
     assert!(token.starts_with("aut_"), "{text_output}");

@@ -40,11 +40,12 @@ use crate::test_peer::start_peer;
 
 const SECOND_MEMBER: MemberId = MemberId(2);
 
-/// A request to the member under test.
+/// A request to the member under test, which runs in a `Rig` and has the ID `ME`.
 pub enum MemberRequest {
     Join(JoinCluster),
     /// A permit request from the host of the second node.
     Permit(Permit),
+    /// A status report from a host, sent by the second member.
     Observe(Observation),
     /// A command from the member's own daemon.
     Local(Box<Command>),
@@ -62,7 +63,7 @@ impl MemberRequest {
                 };
                 match send_as_peer(rig, wire::PERMIT, &payload).await {
                     PermitResponse::Err(WriteError::Refused(refusal)) => refusal,
-                    other => panic!("not refused: {other:?}"),
+                    other => panic!("expected a rejection, got {other:?}"),
                 }
             }
             Self::Observe(observation) => {
@@ -77,20 +78,21 @@ impl MemberRequest {
                 };
                 match send_as_peer(rig, wire::SUBMIT, &payload).await {
                     SubmitResponse::Err(WriteError::Refused(refusal)) => refusal,
-                    other => panic!("not refused: {other:?}"),
+                    other => panic!("expected a rejection, got {other:?}"),
                 }
             }
             Self::Local(command) => {
                 let replica = rig.member_service.replica();
                 match replica.submit(replica.member_request(*command)).await {
                     Err(WriteError::Refused(refusal)) => refusal,
-                    other => panic!("not refused: {other:?}"),
+                    other => panic!("expected a rejection, got {other:?}"),
                 }
             }
         }
     }
 }
 
+/// Sends `payload` to the member listener with the second member's certificate.
 async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
     rig: &Rig,
     path: &str,
@@ -105,6 +107,7 @@ async fn send_as_peer<A: serde::Serialize, T: serde::de::DeserializeOwned>(
     response
 }
 
+/// Sends a join request without a certificate, and returns its rejection.
 async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
     let payload = JoinRequest {
         owned_by: None,
@@ -119,7 +122,7 @@ async fn join(rig: &Rig, joiner: JoinCluster) -> Refusal {
     let response = request_join(&rig.peer, ca, request, TIMEOUT).await.unwrap();
     match wire::decode(response.body()).unwrap() {
         JoinResponse::NotAdmitted(WriteError::Refused(refusal)) => refusal,
-        other => panic!("not refused: {other:?}"),
+        other => panic!("expected a rejection, got {other:?}"),
     }
 }
 
@@ -157,6 +160,7 @@ pub async fn bad_join_token() -> Case {
     (Rig::with_nodes(1).await, payload)
 }
 
+/// A different host, recognizable by its nonce, tries to join under the second node's name.
 pub async fn name_taken() -> Case {
     let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"secret");
@@ -180,6 +184,7 @@ pub async fn address_taken() -> Case {
     (rig, MemberRequest::Join(other))
 }
 
+/// Fills the cluster to `NODES_MAX` nodes. Node 9,999 has a valid join token but is one too many.
 pub async fn too_many_nodes() -> Case {
     let rig = Rig::with_nodes(1).await;
     let secret = |number: u64| Digest::of(&number.to_be_bytes());
@@ -198,6 +203,7 @@ pub async fn too_many_nodes() -> Case {
 /// state, here through the revert.
 pub async fn stale_generation() -> Case {
     let rig = Rig::granted().await;
+    // Build the first attempt's permit request before the revert makes it stale.
     let before = rig.permit(PermitKind::Drain, 1);
     let after = rig.node(2).generation;
     let revert = Command::RevertNode(RevertNode {

@@ -1,9 +1,11 @@
-//! Tests the endpoints that do in one request what the CLI does in several (drain, supersede,
-//! continue and scope operations), and those for holds, artifacts and journal export.
+//! Tests the HTTP endpoints that do in one request what the CLI does in several (drain, supersede,
+//! continue and scope operations), and those for holds, artifacts and the journal (the audit log).
+//! Each test runs a `Rig`: one real Raft member with its API, in the test process.
 //!
-//! `supersede` replaces an active plan with a successor, and `continue` creates a successor for a
-//! plan that has ended. A scope is a named group of nodes, and a cutover is a roll of one scope. A
-//! hold blocks rolls until it expires or is released.
+//! A plan describes one rolling update, or "roll". `supersede` replaces an active plan with a
+//! successor, and `continue` creates a successor for a plan that has ended. A scope is a named
+//! group of nodes, and a cutover is a roll of one scope. A hold blocks rolls until it expires or is
+//! released.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::digest::Digest;
@@ -44,10 +46,12 @@ async fn drain_is_immediate_idempotent_and_atomic() {
     let created = send_expecting(&rig, keyed_request.clone(), 201).await;
     assert_eq!(created["plan"]["status"], "InProgress");
     assert_eq!(created["plan"]["kind"], "drain");
+    // Repeating the request with the same idempotency key returns the same plan.
     assert_eq!(
         send_expecting(&rig, keyed_request, 200).await["plan"]["id"],
         "p-1"
     );
+    // A second drain is rejected while the first is active, and a drain cannot be superseded.
     assert_rejected(&rig, drain("node-3"), 409, "plan_live").await;
     let supersede = post_release("/plans/p-1/supersede", json!({}));
     assert_rejected(&rig, supersede, 409, "wrong_status").await;
@@ -61,15 +65,18 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
     let first = json!({ "nodes": ["node-2"], "strategy": { "deadlines": { "soak": "7s" } } });
     send_expecting(&rig, plan_request(first), 201).await;
     rig.execute_plan().await;
+    // An active plan cannot be continued, and a rejected successor must not cancel it.
     assert_rejected(&rig, plan_action("continue"), 409, "wrong_status").await;
     let supersede = |changed| post_release("/plans/p-1/supersede", changed);
     let elsewhere = json!({ "binary_url": "https://other.example/x" });
     assert_rejected(&rig, supersede(elsewhere), 422, "url_not_allowed").await;
+    // A valid successor replaces `p-1`. Repeating the request returns that successor.
     let keyed_request = supersede(json!({ "version": "1.2.0" })).header("idempotency-key", "once");
     send_expecting(&rig, keyed_request.clone(), 201).await;
     assert_eq!(rig.state().plans[&PLAN].status, Status::Cancelled);
     let second = send_expecting(&rig, keyed_request, 200).await;
 
+    // Cancel the successor and continue it as a third plan.
     send_expecting(&rig, ApiRequest::post("/plans/p-2/cancel", json!({})), 200).await;
     let third = send_expecting(
         &rig,
@@ -90,6 +97,7 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_plan_waits_for_node_in_progress() {
+    // The second node's update has started, so `p-1` cannot end immediately.
     let rig = Rig::permitted().await;
     rig.send_health_samples();
     let supersede = post_release("/plans/p-1/supersede", json!({ "version": "1.2.0" }));
@@ -134,6 +142,7 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
         .await;
     }
     let body = send_expecting(&rig, ApiRequest::get("/scopes/west/partitions"), 200).await;
+    // The records are listed newest first.
     let facts = body["records"].as_array().unwrap().iter();
     assert!(
         facts
@@ -148,6 +157,7 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
     .await;
     assert_eq!(rig.state().plans[&PLAN].status, Status::RolledBack);
 
+    // If approvals are required, a cutover waits for them.
     require_approvals(&rig).await;
     assert_eq!(
         send_expecting(&rig, cutover(), 201).await["plan"]["status"],
@@ -204,6 +214,7 @@ async fn scope_rollback_rejects_plan_with_outside_nodes() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn releasing_one_hold_keeps_the_other() {
     let rig = Rig::with_nodes(1).await;
+    // The member places one hold, and an operator places another.
     rig.must_apply(ME, HoldRolls { ttl_ms: 60_000 }.into())
         .await;
     let hold = ApiRequest {
@@ -218,6 +229,7 @@ async fn releasing_one_hold_keeps_the_other() {
     );
     let both = ": incident (also held by the cluster)";
     assert!(detail.ends_with(both), "{detail}");
+    // Only the first release changes anything, and the member's hold remains.
     for changed in [true, false] {
         let ended = send_expecting(&rig, ApiRequest::delete("/holds/operator-1"), 200).await;
         assert_eq!(ended["changed"], changed);
@@ -253,6 +265,7 @@ async fn multi_page_journal_is_exported_and_verified() {
             HoldRolls { ttl_ms: 60_000 }.into(),
         )
     };
+    // Each hold adds a journal record, and 1,500 records exceed one page.
     rig.must_apply_all((0..1_500).map(|_| hold())).await;
     let head = rig.state().head.journal.clone();
     let body = send_expecting(&rig, ApiRequest::get("/journal/verify"), 200).await;

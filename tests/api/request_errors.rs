@@ -1,7 +1,8 @@
 //! Tests the errors that the HTTP layer returns before a command reaches the state machine.
 //!
-//! Every error `Kind` is triggered over HTTP against a real member. A `Kind` without a case does
-//! not compile. The last test covers the valid forms of `max_unavailable`.
+//! Every error `Kind` is triggered over HTTP against a `Rig`, one real Raft member in the test
+//! process. A `Kind` without a case does not compile. The last test covers the valid forms of
+//! `max_unavailable`, the number of nodes that a plan may update at a time.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -50,14 +51,17 @@ fn request(request: ApiRequest) -> Trigger {
     Trigger::Request(request)
 }
 
+/// Triggers the error with a GET of `path`.
 fn path(path: &str) -> Trigger {
     request(ApiRequest::get(path))
 }
 
+/// Triggers the error with a request to create a token.
 fn token(body: Value) -> Trigger {
     request(ApiRequest::post("/tokens", body))
 }
 
+/// Builds a valid request to pause plan `p-1`.
 fn pause() -> ApiRequest {
     ApiRequest::post("/plans/p-1/pause", json!({}))
 }
@@ -116,6 +120,7 @@ kinds! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_error_kind_returns_its_code_and_changes_nothing() {
+    // Create the plan `p-1` and the scope `payments`, which some cases refer to.
     let rig = Rig::with_nodes(1).await;
     rig.create_plan(spec(
         None,
@@ -246,6 +251,7 @@ fn assert_error(kind: Kind, status: u16, response: &HttpResponse) {
     }
 }
 
+/// Sends the first headers of a request to pause `p-1`, followed by `rest`.
 async fn send_raw(rig: &Rig, rest: &[u8]) -> HttpResponse {
     let head = format!(
         "POST /api/v1/updates/plans/p-1/pause HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\
@@ -255,6 +261,7 @@ async fn send_raw(rig: &Rig, rest: &[u8]) -> HttpResponse {
     exchange(rig, &[head.as_bytes(), rest].concat()).await
 }
 
+/// Writes `request` to a new connection to the API, and parses the response.
 async fn exchange(rig: &Rig, request: &[u8]) -> HttpResponse {
     let mut stream = TcpStream::connect(&rig.api).await.unwrap();
     stream.write_all(request).await.unwrap();

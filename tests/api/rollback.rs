@@ -1,7 +1,9 @@
-//! Rejection cases and tests for rollbacks and backup restores.
+//! Test cases for rejected requests to roll back a plan (a rolling update) or restore its database
+//! backups, and one test of the commands that the API suggests after a rollback.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
-//! sends the request over HTTP.
+//! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`,
+//! whose first plan is `PLAN` (`p-1`).
 
 use aegis_updates_api::plan::Plan;
 use aegis_updates_core::fleet::intent::PermitKind;
@@ -16,6 +18,7 @@ use aegis_updates_testbed::in_process::rig::{ME, Rig};
 
 use crate::client_rejections::{ApiRequest, Case, plan_action};
 
+/// The plan was cancelled before it changed any node.
 pub async fn nothing_to_roll_back() -> Case {
     let rig = Rig::pending().await;
     rig.must_apply(ME, Command::CancelPlan(CancelPlan { plan: PLAN }))
@@ -34,6 +37,7 @@ async fn completed() -> Rig {
         healthy: true,
         drained: false,
     };
+    // Each host reports its rollback target, and then that it has nothing to update.
     for number in 1..=3 {
         let rollback_target = old_binary();
         let preflight = Report::Preflight { rollback_target };
@@ -63,6 +67,7 @@ pub async fn rolled_again() -> Case {
         preview_digest: None,
     };
     rig.must_apply(ME, execute.into()).await;
+    // The second node's host reports that it has started on the new plan.
     let rollback_target = old_binary();
     rig.commit_report(
         2,
@@ -119,6 +124,7 @@ async fn finished_rollback_does_not_suggest_another_rollback() {
     let rig = completed().await;
     let state = rig.state();
     let mut plan = state.plans[&PLAN].clone();
+    // `next` lists the commands that an operator can run on the plan.
     assert_eq!(Plan::from_state(&plan, &state).next, ["rollback p-1"]);
     plan.kind = Kind::Rollback;
     assert_eq!(Plan::from_state(&plan, &state).next, [""; 0]);

@@ -1,8 +1,8 @@
-//! Rejection cases and tests for the safety checks (`gate` in the code) that must pass before a
-//! plan starts or a node is stopped.
+//! Test cases for the safety checks (`gate` in the code) that must pass before a plan (a rolling
+//! update) starts or a node is stopped.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
-//! sends the request over HTTP.
+//! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
 
 use aegis_updates_core::fleet::intent::PermitKind;
 use aegis_updates_core::plans::strategy::Strategy;
@@ -29,7 +29,8 @@ pub async fn gate_needed() -> Case {
     (Rig::running().await, ApiRequest::post(path, json!({})))
 }
 
-/// A hard fork must be able to roll back, so its release cannot be irreversible.
+/// A hard fork, in which all nodes restart together, must be able to roll back, so its release
+/// cannot be irreversible.
 pub async fn way_back_needed() -> Case {
     let fields = json!({ "irreversible": true, "strategy": { "hard_fork": true } });
     (Rig::with_nodes(3).await, plan_request(fields))
@@ -51,8 +52,8 @@ pub async fn epoch_fenced() -> Case {
     )
 }
 
-/// `basis` identifies the nodes and binaries that a preview saw. This one does not match the
-/// cluster.
+/// `basis` is a digest of the nodes and binaries that a plan preview saw. The request sends an
+/// unrelated digest, as if the cluster had changed since the preview.
 pub async fn preview_outdated() -> Case {
     let body = json!({ "plan_id": "p-1", "basis": old_binary().digest });
     (Rig::pending().await, ApiRequest::post("/execute", body))
@@ -62,6 +63,7 @@ pub async fn preview_outdated() -> Case {
 /// members' health samples show that they have applied the latest cache invalidation.
 #[tokio::test]
 async fn restart_permit_waits_for_cache_invalidation() {
+    // The second node holds its drain permit, and needs a restart permit next.
     let rig = Rig::permitted().await;
     let request_permit = async || {
         let (node, permit) = (node_name(2), rig.permit(PermitKind::Restart, 1));
@@ -69,12 +71,14 @@ async fn restart_permit_waits_for_cache_invalidation() {
             .handle_permit(rig.node(2).member, PermitRequest { node, permit })
             .await
     };
+    // These samples predate the invalidation.
     rig.send_health_samples();
     let keys = vec!["row".to_owned()];
     rig.must_apply(ME, InvalidateCache { keys, epoch: 1 }.into())
         .await;
     let refused = request_permit().await.unwrap_err().to_string();
     assert!(refused.contains("cache invalidation"), "{refused}");
+    // These samples show that it has been applied.
     rig.send_health_samples();
     request_permit().await.unwrap();
     rig.shutdown().await;

@@ -1,5 +1,6 @@
-//! Valid and invalid samples of the client and membership commands. `command_sweep` applies them to
-//! many cluster states, to check that a rejected command changes nothing.
+//! Valid and invalid samples of the state machine's client and membership commands. The tests in
+//! `command_sweep` apply them to many cluster states, to check that a rejected command changes
+//! nothing.
 //!
 //! Node, member and plan number 9 do not exist in those states.
 
@@ -53,6 +54,7 @@ pub fn operator_commands() -> Vec<Command> {
             ttl_ms: 1,
         }),
     ];
+    // Every plan command, for existing and unknown plans.
     for plan in PLANS {
         for revision in [None, Some(7)] {
             commands.push(Command::ExecutePlan(ExecutePlan {
@@ -95,6 +97,7 @@ pub fn operator_commands() -> Vec<Command> {
             commands.push(Command::SkipNode(SkipNode { plan, node }));
         }
     }
+    // Every node command. `ReleaseSlot` stops counting a node as being updated.
     for node in nodes() {
         commands.push(Command::ClearDrift(ClearDrift { node: node.clone() }));
         for (host_is_off, heard) in [(false, false), (false, true), (true, false), (true, true)] {
@@ -147,6 +150,7 @@ pub fn release_commands() -> Vec<Command> {
     let trust = Command::TrustRepository(TrustRepository {
         repository: repository.clone(),
     });
+    // Newer repository metadata that revokes the quarantined release.
     let metadata = &mut repository.metadata;
     metadata.versions.timestamp = 1;
     metadata.revoked.insert(sha256, revocation);

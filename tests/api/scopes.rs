@@ -1,8 +1,9 @@
-//! Rejection cases for scopes (named groups of nodes), holds (temporary blocks on rolls) and
-//! drains.
+//! Test cases for rejected requests about scopes (named groups of nodes), holds (temporary blocks
+//! on rolling updates) and drains.
 //!
-//! Each function prepares a cluster and returns it with a request that it must reject. `main.rs`
-//! sends the request over HTTP.
+//! Each function is named for the rejection that it triggers. It returns a `Rig` (one real Raft
+//! member, with the ID `ME`, in a prepared state) and the request. `main.rs` sends the request over
+//! HTTP and checks the response.
 
 use aegis_updates_core::state_machine::commands::{Command, HoldRolls};
 use aegis_updates_testbed::in_process::rig::{ME, Rig};

@@ -1,9 +1,10 @@
-//! Rejection cases for the operator-managed state (`records` in the API): state snapshots,
-//! restores, journal pruning and replacing an administrator. A state snapshot is a digest of that
-//! state, signed by a majority of members.
+//! Test cases for rejected requests about the operator-managed part of the cluster state (`records`
+//! in the API): state snapshots, restores, pruning the journal (the audit log) and replacing an
+//! administrator. A state snapshot is a digest of that state, signed by a majority of members, and
+//! is numbered by its epoch.
 //!
 //! A function that returns `Case` prepares a cluster and a request that it must reject. `main.rs`
-//! sends the request over HTTP.
+//! sends the request over HTTP. The cluster is a `Rig`: one real Raft member with the ID `ME`.
 
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::token::Permission;
@@ -33,6 +34,7 @@ async fn propose(rig: &Rig) {
     rig.must_apply(ME, Command::ProposeSnapshot(propose)).await;
 }
 
+/// A plan cannot be created while the write fence is in place.
 pub async fn writer_fenced() -> Case {
     (fenced().await, plan_request(json!({})))
 }
@@ -81,6 +83,7 @@ pub async fn old_epoch() -> Case {
 
 pub async fn too_many_snapshots() -> Case {
     let rig = fenced().await;
+    // The cluster already has one proposal, so this reaches the limit.
     for _ in 1..SNAPSHOTS_WAITING_MAX {
         propose(&rig).await;
     }

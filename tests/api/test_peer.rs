@@ -1,5 +1,5 @@
-//! A second Raft member that tests use only as a client, to call the member listener with a chosen
-//! certificate.
+//! A second Raft member that tests use only as a client. It lets them call the peer listener of the
+//! member under test, whose ID is `ME`, with a chosen certificate.
 
 use std::sync::{Arc, OnceLock};
 
@@ -43,6 +43,7 @@ pub async fn start_peer_in_cluster(
     let peers = PeerSettings {
         listener: TcpListener::bind("127.0.0.1:0").await.unwrap(),
         credentials: issue_credentials(authority, id, cluster),
+        // The peer has no service behind its own listener, and accepts no joins.
         handler: handler(Arc::new(OnceLock::new())),
         join_filter: Arc::new(|_| false),
         anonymous_join: false,

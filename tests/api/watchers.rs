@@ -1,4 +1,5 @@
-//! Measures how much clients that watch a plan reduce the log's write throughput. Run it with
+//! Measures how much the Raft log's write throughput drops while CLI clients and web pages watch a
+//! plan (a rolling update). It uses a `Rig`, one real Raft member in the test process. Run it with
 //! `cargo xtask measure watchers`.
 
 use std::time::Duration;
@@ -20,6 +21,7 @@ const NODES: u64 = 1_000;
 const WATCHERS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
 /// Every round measures every load, so that a slow period on the machine affects them equally.
 const ROUNDS: usize = 5;
+/// The number of concurrent writers.
 const CLIENTS: usize = 64;
 /// The number of create-and-revoke pairs that each client appends.
 const PAIRS: usize = 40;
@@ -35,6 +37,7 @@ async fn watchers() {
     let rig = Rig::with_nodes(NODES).await;
     rig.create_plan(spec(None, Strategy::default())).await;
     rig.execute_plan().await;
+    // Print the mean latency of each request that the web page sends.
     for path in PAGE_PATHS {
         let started = Instant::now();
         for _ in 0..20 {
@@ -42,6 +45,7 @@ async fn watchers() {
         }
         println!("{path} takes {:?}", started.elapsed() / 20);
     }
+    // Measure the write rate under each load, and then print the medians.
     let mut rates = WATCHERS.map(|_| Vec::new());
     for round in 0..ROUNDS {
         for (watchers, rates) in WATCHERS.iter().zip(&mut rates) {
@@ -71,6 +75,7 @@ fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> 
     for number in 0..pages {
         let api = rig.api.clone();
         watching.spawn(async move {
+            // Spread the pages' requests evenly over the polling interval.
             sleep(PAGE_POLL_INTERVAL.mul_f64(number as f64 / pages as f64)).await;
             loop {
                 for path in PAGE_PATHS {

@@ -1,8 +1,9 @@
-//! Tests replacing (rotating) the certificate authority (CA) of a running cluster. Afterwards, the
-//! members must reject certificates signed with the old CA's key.
+//! Tests replacing (rotating) the certificate authority (CA) of a `TestCluster`, whose real members
+//! run in the test process. Afterwards, the members must reject certificates signed with the old
+//! CA's key.
 //!
 //! A rotation has three phases. The members trust the new CA, then present certificates from it,
-//! and then drop the old CA.
+//! and then drop the old CA. Members report their progress to the leader in their health samples.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use super::support::{
     wall_now,
 };
 
+/// Returns the phase of the rotation in progress, if there is one.
 fn phase(member_service: &MemberService) -> Option<Phase> {
     let state = member_service.replica().state();
     state
@@ -36,6 +38,7 @@ fn phase(member_service: &MemberService) -> Option<Phase> {
 }
 
 async fn start_rotation(member_service: &MemberService) {
+    // The command is never sent. It only provides an administrator's identity.
     let actor = admin_call(create_token("x")).actor;
     let result = member_service.rotate_ca(actor, None, None).await;
     assert_eq!(result, Ok(Reply::Done));
@@ -58,6 +61,7 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let at = listener.local_addr().unwrap().to_string();
+    // The 9 only names the node.
     let member = cluster
         .start_member(Host::new(9, id, &at, &keys), listener)
         .await;
@@ -66,6 +70,7 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
     member
 }
 
+/// Sends a read-only request from the impostor to member 1.
 async fn request_hosts(impostor: &TestMember) -> Result<HostsResponse, PeerCallError> {
     let peers = impostor.member_service.replica().member().peer_client();
     peer::request(&peers, MemberId(1), wire::HOSTS, &(), WAIT_TIMEOUT).await
@@ -85,7 +90,7 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
         let response = request_hosts(impostor).await;
         assert!(
             response.is_ok(),
-            "the old CA is still trusted: {response:?}"
+            "the old CA must be trusted before the rotation: {response:?}"
         );
     }
     cluster
@@ -94,9 +99,11 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
         .for_each(TestMember::start_sampling);
     let term = cluster.member_service(0).consensus().term;
     let old = cluster.member_service(0).identity().ca_fingerprint;
+    // Start the rotation at a follower. Write to each member in turn until the rotation has
+    // finished and more than 20 writes have succeeded.
     start_rotation(cluster.member_service((cluster.leader() + 1) % 4)).await;
     let written = AtomicUsize::new(0);
-    eventually("it is replaced", async || {
+    eventually("the CA is replaced", async || {
         let number = written.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}", number);
         let result = cluster.write_at(number % 4, create_token(&name)).await;
@@ -113,19 +120,22 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
     assert_eq!(
         cluster.member_service(0).consensus().term,
         term,
-        "an election"
+        "the rotation caused an election"
     );
     let new = cluster.member_service(0).identity().ca_fingerprint;
     assert_ne!(new, old);
     for member in &cluster.members {
         assert_eq!(member.member_service.identity().ca_fingerprint, new);
     }
+    // Certificates from the old CA are now rejected, whether they were issued before or after the
+    // rotation.
     let after = impostor(&cluster, &cluster.authority, 98).await;
     for impostor in before.into_iter().chain([after]) {
         let response = request_hosts(&impostor).await;
         assert!(response.is_err(), "{response:?}");
         impostor.shutdown().await;
     }
+    // A new member can still join, and every member has only the new CA on disk.
     cluster.join(5).await;
     for member in cluster.members {
         let host = member.shutdown().await;
@@ -152,6 +162,7 @@ async fn ca_replacement_waits_for_stopped_member() {
         .iter_mut()
         .for_each(TestMember::start_sampling);
     start_rotation(cluster.member_service(0)).await;
+    // In each phase, stop a follower, check that the rotation waits for it, and restart it.
     for expected_phase in [Phase::Trust, Phase::Present, Phase::DropOld] {
         let at = cluster
             .members
@@ -170,7 +181,7 @@ async fn ca_replacement_waits_for_stopped_member() {
         .await;
         let host = cluster.members.remove(at).shutdown().await;
         let stopped_node = format!("node-{}", host.number);
-        eventually("only it is waited for", async || {
+        eventually("the leader waits only for the stopped member", async || {
             let waits = leader_service.explain().await.unwrap_or_default();
             let wait = waits.into_iter().find(|wait| wait.code == "replacing_ca");
             wait.is_some_and(|wait| wait.detail.ends_with(&format!("yet: {stopped_node}")))
@@ -186,7 +197,7 @@ async fn ca_replacement_waits_for_stopped_member() {
         cluster.restart(host).await;
         cluster.members.iter_mut().last().unwrap().start_sampling();
     }
-    eventually("it is replaced", async || {
+    eventually("the CA is replaced", async || {
         phase(cluster.member_service(0)).is_none()
     })
     .await;

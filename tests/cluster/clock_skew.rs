@@ -1,5 +1,8 @@
-//! Tests that the replicated wall time follows the majority's clocks, even if the leader's clock is
-//! wrong.
+//! Tests that the wall time in the replicated state follows the majority's clocks, even if the
+//! leader's clock is wrong. The leader learns the other members' clocks from their health samples.
+//!
+//! The module also provides the adjustable clock and the health sample that `TestCluster`, the
+//! in-process cluster, uses.
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
@@ -56,6 +59,7 @@ async fn replicated_time_ignores_skewed_leader_clock() {
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
     let started_ms = SystemClock::new().unwrap().now().wall_ms;
+    // Set the leader's clock ten years ahead, and then ten years behind.
     for (number, ahead_ms) in [TEN_YEARS_MS, -TEN_YEARS_MS].into_iter().enumerate() {
         let leader = cluster.leader();
         let clock = &cluster.members[leader].clock;

@@ -1,5 +1,5 @@
-//! Helpers shared by the in-process cluster tests and the replay suite: client calls, a stub host
-//! and polling.
+//! Helpers shared by the in-process cluster tests and their deterministic variant, the replay
+//! suite: client calls, a stub host and polling.
 
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use aegis_updates_server::control::service::WriteRequest;
 use futures_util::future::BoxFuture;
 use tokio::time::Instant;
 
+/// The name of the test cluster.
 pub const CLUSTER: &str = "paper";
 /// The default timeout for anything that a test waits for.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -74,7 +75,10 @@ pub fn create_token(name: &str) -> Command {
 pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let end = Instant::now() + WAIT_TIMEOUT;
     while !condition().await {
-        assert!(Instant::now() < end, "not within {WAIT_TIMEOUT:?}: {what}");
+        assert!(
+            Instant::now() < end,
+            "timed out after {WAIT_TIMEOUT:?} waiting until {what}"
+        );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }

@@ -1,7 +1,11 @@
 //! Cluster tests that run several members in one process.
 //!
 //! The members use the real state machine, openraft, RocksDB and mutual TLS on loopback, over a
-//! network that tests can partition. Only `chaos` also runs agents, with model hosts and databases.
+//! network that tests can partition. Only `chaos`, which injects random faults, also runs rolling
+//! updates, on model hosts and databases.
+//!
+//! The `replay` feature builds only the chaos tests, and runs them deterministically on a simulated
+//! network, disk and clock.
 
 #[cfg(not(feature = "replay"))]
 mod ca_replacement;

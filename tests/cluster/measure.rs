@@ -20,6 +20,7 @@ use tokio::time::Instant;
 
 use super::support::TestCluster;
 
+/// The numbers of concurrent writers to measure.
 const WRITERS: [usize; 3] = [1, 64, 256];
 /// The two systems are measured in alternating intervals, because a machine's speed varies over
 /// time.
@@ -30,6 +31,7 @@ const WARM_UP: Duration = Duration::from_millis(300);
 /// The payload size, which is about that of a host's report for one step.
 const BYTES: usize = 300;
 
+/// Each write is a cache invalidation, which needs a new cache epoch.
 static NEXT_EPOCH: AtomicU64 = AtomicU64::new(1);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -40,6 +42,7 @@ async fn commits() {
     let leader = cluster.leader();
     let etcd = std::env::var("ETCD").ok();
     for writers in WRITERS {
+        // A writer is a closure that performs one write. Padding its key gives the payload size.
         let our_writers = (0..writers).map(|writer| {
             let service = cluster.members[leader].member_service.clone();
             let key = format!("{writer:0>BYTES$}");
@@ -53,6 +56,7 @@ async fn commits() {
                 }
             }
         });
+        // If `ETCD` is not set, there are no etcd writers.
         let mut etcd_writers = Vec::new();
         for (writer, etcd) in (0..writers).zip(etcd.iter().cycle().cloned()) {
             let connection = connect(&etcd).await;
@@ -120,6 +124,7 @@ async fn connect(etcd: &str) -> SendRequest<Full<Bytes>> {
 /// with the key in field 1 and the value in field 2.
 async fn put(mut connection: SendRequest<Full<Bytes>>, etcd: String, writer: usize) {
     let key = format!("{writer:0>16}");
+    // The tag of field 1, then the key's length.
     let mut message = vec![0x0a, 16];
     message.extend_from_slice(key.as_bytes());
     // The tag of field 2, then the length 300 as a varint.

@@ -1,5 +1,6 @@
 //! Tests cluster formation and membership changes, and that any member accepts writes and serves
-//! reads.
+//! reads. Each test uses a `TestCluster`, whose real Raft members run in the test process and are
+//! addressed by index.
 
 use aegis_updates_api::member::{Consistency, Order};
 use aegis_updates_core::base::limits::QUORUM_ACK_AGE_MAX;
@@ -31,6 +32,7 @@ async fn write_at_follower_is_readable_at_every_member() {
         assert_eq!(reading.stale_ms, None);
         assert!(reading.state.tokens.contains_key("written-at-a-follower"));
     }
+    // The journal (the audit log) at the other follower must be an unbroken hash chain.
     let journal = cluster
         .member_service(other)
         .journal(Order::Oldest, None, 1_000)
@@ -51,12 +53,14 @@ async fn write_at_follower_is_readable_at_every_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn third_member_adds_voters_and_leadership_transfers() {
     let mut cluster = TestCluster::new(2).await;
+    // With two members, only the founder votes.
     let seen = cluster.member_service(0).consensus();
     assert_eq!((seen.voters.len(), seen.learners.len()), (1, 1));
     cluster.join(3).await;
     cluster.wait_for_voters(3).await;
     let to = (cluster.leader() + 1) % 3;
     let name = cluster.member_service(to).identity().node;
+    // The command is never sent. It only provides an administrator's identity.
     let actor = admin_call(create_token("x")).actor;
     // Send the request to the third member, which must forward it to the leader.
     let third_member = cluster.member_service((to + 1) % 3);
@@ -84,6 +88,7 @@ async fn removed_member_name_can_be_reused() {
     let state = leader.read(Consistency::Linearizable).await.unwrap().state;
     assert!(!state.nodes.contains_key(&name));
     assert_eq!(state.head.membership.open_change, None);
+    // Stop the removed member, and join a new host under its name.
     let old = cluster.members.remove(removed_index);
     let old_id = old.id();
     old.shutdown().await;
@@ -170,6 +175,7 @@ async fn membership_change_that_loses_quorum_is_rejected() {
             Err(WriteError::Refused(Refusal::WouldLoseQuorum { .. }))
         );
         assert!(expected, "{refused:?}");
+        // Removing the stopped member is safe, and the cluster still accepts writes.
         assert_eq!(
             change(stopped_name, MembershipAction::Remove).await,
             Ok(Reply::Done)
@@ -197,7 +203,7 @@ async fn leader_finishes_abandoned_joint_change() {
     );
     // Poll the change only once, so that its second entry is never proposed.
     assert!(futures_util::poll!(&mut change).is_pending());
-    eventually("the first half is applied", async || {
+    eventually("the joint configuration is applied", async || {
         member_service.replica().state().head.membership.joint
     })
     .await;

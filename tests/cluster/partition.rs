@@ -1,5 +1,8 @@
-//! Tests network partitions: the majority elects a new leader, and an isolated member responds to
-//! every request in time and with an accurate error.
+//! Tests network partitions of a `TestCluster`, whose three real Raft members run in the test
+//! process. The majority elects a new leader, and an isolated member responds to every request in
+//! time and with an accurate error.
+//!
+//! Each write creates a token with a unique name, so that it can be looked up afterwards.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,17 +50,14 @@ async fn majority_continues_when_leader_is_partitioned() {
         .await;
     assert!(is_unavailable(&late), "{late:?}");
     cluster.partitions.heal();
-    eventually(
-        "the old leader has what was written without it",
-        async || {
-            let local = cluster
-                .member_service(old)
-                .read(Consistency::Local)
-                .await
-                .unwrap();
-            local.state.tokens.contains_key("after")
-        },
-    )
+    eventually("the old leader catches up", async || {
+        let local = cluster
+            .member_service(old)
+            .read(Consistency::Local)
+            .await
+            .unwrap();
+        local.state.tokens.contains_key("after")
+    })
     .await;
     let state = cluster
         .member_service(old)
@@ -91,6 +91,8 @@ async fn isolated_follower_responds_in_time_and_reads_locally() {
 /// other.
 async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     let cluster = Arc::new(cluster);
+    // Start the writers, wait until the last has made progress, and then cut the member off from
+    // both others.
     let (cut, is_cut) = watch::channel(false);
     let writers = (0..CLIENTS).map(|client| {
         tokio::spawn(write_until_partitioned(
@@ -102,7 +104,7 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     });
     let writers: Vec<_> = writers.collect();
     let last = format!("busy-{}-5", CLIENTS - 1);
-    eventually("the clients are well under way", async || {
+    eventually("the clients have made several writes", async || {
         cluster.has_token(isolated, &last)
     })
     .await;
@@ -111,6 +113,8 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     }
     cut.send_replace(true);
 
+    // Every request that is sent after the partition must complete in time, and no write may
+    // succeed.
     let after = (0..REQUESTS).map(|number| {
         tokio::spawn(write(
             cluster.clone(),
@@ -132,9 +136,10 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     }
     assert!(
         written.len() > REQUESTS && written.iter().any(|one| one.was_in_flight),
-        "no request was in flight at the loss"
+        "no request was in flight when the quorum was lost"
     );
 
+    // A local read still works, and reports that it is stale.
     let local = cluster
         .member_service(isolated)
         .read(Consistency::Local)
@@ -142,6 +147,7 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
         .unwrap();
     assert!(local.state.tokens.contains_key("busy-0-0"));
     assert!(local.stale_ms.is_some_and(|age| age >= 1_000), "{local:?}");
+    // After healing, each response must be consistent with the final state.
     cluster.partitions.heal();
     let reading = read_with_retries(&cluster, isolated).await;
     for one in &written {
@@ -212,9 +218,11 @@ fn actor() -> Principal {
     admin_call(create_token("x")).actor
 }
 
+/// A write and its response.
 #[derive(Debug)]
 struct Write {
     name: String,
+    /// Whether the write completed after the partition began.
     was_in_flight: bool,
     response: Result<Reply, WriteError>,
 }
@@ -287,7 +295,7 @@ fn is_unavailable(response: &Result<Reply, WriteError>) -> bool {
 
 async fn read_with_retries(cluster: &TestCluster, index: usize) -> StateRead {
     let mut reading = None;
-    eventually("a linearizable read is answered again", async || {
+    eventually("a linearizable read succeeds again", async || {
         reading = cluster
             .member_service(index)
             .read(Consistency::Linearizable)

@@ -1,5 +1,5 @@
-//! Test fixture: a cluster of real Raft members in one process, without agents or databases. Tests
-//! can join, stop, restart and partition its members.
+//! Provides `TestCluster`, a cluster of real Raft members in one process, without databases or the
+//! agents that update them. Tests can join, stop, restart and partition its members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -235,7 +235,6 @@ impl TestCluster {
             peer,
             zone: None,
             key: None,
-            // `watched` means observe-only.
             observe_only: false,
             settings: Settings {
                 url_allow: vec!["https://".to_owned()],
@@ -246,6 +245,7 @@ impl TestCluster {
         };
         let form = replica.member_request(Command::FormCluster(founder));
         eventually("the cluster is formed", async || {
+            // This fails until the member has elected itself.
             let _ = replica.submit(form.clone()).await;
             replica.state().head.cluster.is_some()
         })
@@ -261,6 +261,7 @@ impl TestCluster {
     /// Like `join`, but derives the join token from `token_seed`. Reusing a node name requires a
     /// new token.
     pub async fn join_as(&mut self, number: usize, token_seed: &str) -> MemberId {
+        // Create a join token, exchange it for a certificate, and start the member with that.
         let secret = Digest::of(token_seed.as_bytes());
         let token = Command::CreateToken(CreateToken {
             id: format!("join-{}", token_seed.replace(' ', "-")),
@@ -304,7 +305,7 @@ impl TestCluster {
         };
         let host = Host::new(number, id.0, &peer, &keys);
         let test_member = self.start_member(host, listener).await;
-        eventually("the joiner is a member", async || {
+        eventually("the new member knows the leader", async || {
             test_member.member_service.consensus().leader.is_some()
         })
         .await;
@@ -322,6 +323,7 @@ impl TestCluster {
     /// Starts a member on `host` without adding it to `members`.
     pub async fn start_member(&self, host: Host, listener: TcpListener) -> TestMember {
         let (number, id, keys) = (host.number, host.id, host.keys());
+        // Open the store and start the Raft member.
         let owner = store::Identity {
             cluster: CLUSTER.to_owned(),
             member: id,
@@ -355,6 +357,7 @@ impl TestCluster {
         let member = Member::start(settings, store, machine, peers)
             .await
             .unwrap();
+        // Build the service on top of it, and hand that to the peer listener through the cell.
         let samples = Arc::new(SampleStore::default());
         let clock = Arc::new(OffsetClock::new());
         let timeouts = Timeouts::default();
@@ -371,6 +374,7 @@ impl TestCluster {
         let member_service = MemberService::new(replica.clone(), identity, keys, local_host);
         let member_service = Arc::new(member_service);
         assert!(service_cell.set(member_service.clone()).is_ok());
+        // Start the background loops, which act while this member is the leader.
         let (stop, stopped) = watch::channel(false);
         let mut work = JoinSet::new();
         work.spawn(reconciler::run(replica.clone(), samples, stopped.clone()));
@@ -400,10 +404,13 @@ impl TestCluster {
     /// Waits until every member sees `count` voters and no membership change in progress.
     pub async fn wait_for_voters(&self, count: usize) {
         for test_member in &self.members {
-            eventually("all vote", async || {
-                let view = test_member.member_service.consensus();
-                view.voters.len() == count && !view.changing
-            })
+            eventually(
+                "the member sees the expected number of voters",
+                async || {
+                    let view = test_member.member_service.consensus();
+                    view.voters.len() == count && !view.changing
+                },
+            )
             .await;
         }
     }

@@ -1,5 +1,6 @@
-//! A three-node cluster that is operated through released interfaces only, so that any build can
-//! run it.
+//! Runs a cluster of three real daemons for the compatibility tests. It uses only the CLI, the HTTP
+//! API and configuration keys that have been released, so that both an old release and the current
+//! build can run it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -20,7 +21,8 @@ use tokio::process::{Child, Command};
 pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
 pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_aegis-updates");
 pub const TIMEOUT: Duration = Duration::from_secs(90);
-/// Member addresses and release URLs are part of the stored state, so they are fixed.
+/// The address of the release server. Member addresses and release URLs are part of the stored
+/// state, so they are fixed.
 pub const ORIGIN: &str = "127.0.35.100:7400";
 
 pub struct Cluster {
@@ -34,6 +36,7 @@ pub struct Cluster {
     _lock: File,
 }
 
+/// Returns the address of `port` on the node's own loopback IP. The HTTP API uses port 7460.
 pub fn address(node: &str, port: u16) -> String {
     format!("127.0.35.{}:{port}", position(node) + 1)
 }
@@ -47,7 +50,7 @@ fn position(node: &str) -> usize {
     NODES.iter().position(|name| *name == node).unwrap()
 }
 
-/// The binary of the released commit that `cargo xtask` built.
+/// Returns the path of the released binary that `cargo xtask` built.
 pub fn released_build() -> PathBuf {
     let path = std::env::var_os("RELEASED_BUILD");
     path.expect("run this test through `cargo xtask`").into()
@@ -75,10 +78,13 @@ impl Cluster {
         }
     }
 
+    /// Resolves a path in the cluster's directory, which has a subdirectory for each node.
     pub fn path(&self, relative: impl AsRef<Path>) -> PathBuf {
         self.directory.path().join(relative)
     }
 
+    /// Builds a command that runs `program` for a node. A test can write a label to the node's
+    /// `fail-point` file to make the process kill itself there.
     pub fn command(&self, node: &str) -> Command {
         let mut command = Command::new(&self.program);
         command
@@ -148,7 +154,8 @@ impl Cluster {
         String::from_utf8(output.stdout).unwrap()
     }
 
-    /// One request with the administrator's token. Returns the body of a successful response.
+    /// Sends one GET request with the administrator's token. Returns the body of a successful
+    /// response.
     pub async fn try_get(&self, node: &str, path: &str) -> Option<Value> {
         let token = fs::read_to_string(self.path("admin.token")).unwrap();
         let api = Api {
@@ -163,6 +170,7 @@ impl Cluster {
         response.ok()?.into_success(path).ok()
     }
 
+    /// Retries a GET request until it succeeds, and returns the body.
     pub async fn get(&self, node: &str, path: &str) -> Value {
         let what = format!("GET {path} succeeds on {node}");
         let get = async || self.try_get(node, path).await;
@@ -180,6 +188,7 @@ impl Cluster {
             .await
     }
 
+    /// Polls until `check` returns a value. On timeout, panics with the output of `status`.
     pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
         match wait::wait_for(TIMEOUT, what, check).await {
             Ok(found) => found,
@@ -233,7 +242,7 @@ impl Drop for Cluster {
     }
 }
 
-/// Uses only keys that the first release has.
+/// Returns a node's configuration file. It uses only keys that the first release has.
 fn configuration(node: &str, home: &Path) -> String {
     let home = home.display();
     let [api, members, probes, agent_check] =

@@ -1,8 +1,9 @@
-//! Compares the encodings of log entries and state rows with `encodings.json`.
+//! Compares the encodings of Raft log entries and of the cluster state's stored rows with the
+//! golden file `encodings.json`.
 //!
 //! Members of different builds read each other's data, so a change here changes the storage format.
-//! It must be deliberate, and needs `Apply::since` or a default value. Run with `UPDATE=1` to
-//! accept it.
+//! It must be deliberate. A new field needs a default value, or its command must declare the
+//! cluster version that introduced it (`Apply::since`). Run with `UPDATE=1` to accept the change.
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::access::token::Permission;
@@ -24,6 +25,7 @@ use serde_json::{Map, Value};
 const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compat/encodings.json");
 const ME: MemberId = MemberId(1);
 
+/// Wraps a command in a log entry with fixed metadata.
 fn submission(name: &str, command: Command) -> Submission {
     Submission {
         elapsed_ms: 3,
@@ -39,6 +41,7 @@ fn submission(name: &str, command: Command) -> Submission {
     }
 }
 
+/// Returns the sample log entries, each with its name in the golden file.
 fn entries() -> Vec<(&'static str, Submission)> {
     let founder = FormCluster {
         cluster: "c".to_owned(),
@@ -116,16 +119,17 @@ fn rows() -> Vec<table::Stored> {
     let rows = persistence::all_rows(&state).unwrap();
     for kind in ["head", "node/", "token/", "request/"] {
         let of_kind = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
-        assert!(rows.iter().any(of_kind), "no row {kind}");
+        assert!(rows.iter().any(of_kind), "no row has the key prefix {kind}");
     }
     rows
 }
 
+/// Encodes the samples with this build, and converts the MessagePack to JSON for the golden file.
 fn current_encodings() -> Value {
     let read = |bytes: &[u8]| rmp_serde::from_slice::<Value>(bytes).unwrap();
     let entries = entries().into_iter().map(|(name, entry)| {
         let bytes = encode_submission(&entry).unwrap();
-        assert_eq!(bytes[0], 1, "the layout");
+        assert_eq!(bytes[0], 1, "the first byte is the encoding version");
         (format!("entry {name}"), read(&bytes[1..]))
     });
     let rows = rows().into_iter().map(|(key, value)| {

@@ -1,4 +1,8 @@
-//! The layout of a fixture, and how a test unpacks one.
+//! Describes and unpacks the fixtures of the compatibility tests.
+//!
+//! A fixture is an archive of the data that a released build wrote for a three-node cluster. It
+//! holds one copy of the data, called a *scene*, for each status of an unfinished plan (a rolling
+//! update).
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -10,13 +14,17 @@ use serde_json::{Map, Value};
 
 use crate::cluster::{CURRENT_BUILD, Cluster};
 
+/// The commit of the release that wrote storage format 1. A fixture is named for its commit.
 pub const FORMAT_1: &str = "35a038b9";
+/// The commit of the release that wrote storage format 2.
 pub const FORMAT_2: &str = "4e5226d1";
 pub const MANIFEST: &str = "manifest.json";
-/// Pending, except in [`Scene::Paused`] and later, where it is cancelled.
+/// A plan that was never executed. It is pending in `Scene::InProgress`, and cancelled in the other
+/// scenes.
 pub const PENDING_PLAN: &str = "p-5";
 pub const JOURNAL: &str = "/journal?limit=1000";
-/// The responses that a fixture keeps from the build that recorded it, if that build has the route.
+/// The API routes whose responses a fixture keeps from the build that recorded it, if that build
+/// has the route.
 pub const COMPARED_ROUTES: [&str; 8] = [
     "/plans",
     "/tokens",
@@ -28,7 +36,8 @@ pub const COMPARED_ROUTES: [&str; 8] = [
     JOURNAL,
 ];
 
-/// Stored format 1 allows one live plan, so a fixture has a copy of the data for each live status.
+/// The status of the fixture's active plan. Storage format 1 allows only one active plan, so each
+/// status needs its own copy of the data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scene {
     InProgress,
@@ -46,12 +55,14 @@ impl Scene {
     }
 }
 
+/// What was recorded about a scene, besides the data itself.
 #[derive(Serialize, Deserialize)]
 pub struct Manifest {
     /// Seconds since the Unix epoch.
     pub recorded_at: i64,
+    /// The ID of the active plan.
     pub open_plan: String,
-    /// By route, from just before the daemons were stopped.
+    /// The API's responses by route, from just before the daemons were stopped.
     pub responses: Map<String, Value>,
 }
 

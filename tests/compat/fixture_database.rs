@@ -1,8 +1,9 @@
-//! A minimal database for the stored-format fixtures.
+//! A minimal stand-in for a database, used in the compatibility fixtures (archived data of released
+//! builds).
 //!
 //! Stored state names binaries by digest, so a fixture must contain the binaries that it was
-//! recorded with. The reference node is too large for that. This program only serves a health
-//! endpoint at the address in its first argument.
+//! recorded with. The database that the other tests use is too large for that. This program only
+//! serves a health endpoint at the address in its first argument.
 //!
 //! A release is this executable followed by a line with its version. A version that ends in `-bad`
 //! never becomes healthy.
@@ -12,6 +13,7 @@ use std::net::{TcpListener, TcpStream};
 
 fn main() -> io::Result<()> {
     let address = std::env::args().nth(1).unwrap_or_default();
+    // The daemon runs a new binary with `--help` to check that it is executable.
     if address == "--help" {
         return Ok(());
     }
@@ -26,6 +28,7 @@ fn main() -> io::Result<()> {
 }
 
 fn respond(mut stream: &TcpStream, version: &str) -> io::Result<()> {
+    // Skip the request's headers. Every request gets the health response.
     for header in BufReader::new(stream).lines() {
         if header?.is_empty() {
             break;

@@ -1,4 +1,9 @@
-//! Kills the migration before each system call that changes a file, and resumes it.
+//! Tests that the migration of a data directory from storage format 1 survives a crash at any
+//! point.
+//!
+//! The daemon migrates when it starts. The test uses `strace` to kill it at each system call that
+//! changes a file, starts it again, and compares the result with that of an uninterrupted
+//! migration.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,7 +17,7 @@ use rocksdb::{DB, IteratorMode, Options};
 use crate::cluster::{CURRENT_BUILD, Cluster, address};
 use crate::fixture::{self, FORMAT_1, Scene};
 
-/// The first host also has the CA key.
+/// The node to migrate. Only the first host has the CA key, so it has the most files.
 const NODE: &str = "db1";
 const SYSTEM_CALLS: [&str; 8] = [
     "mkdir",
@@ -24,6 +29,7 @@ const SYSTEM_CALLS: [&str; 8] = [
     "unlink",
     "unlinkat",
 ];
+/// The files in the data directory that are compared.
 const FILES: [&str; 6] = [
     "member.json",
     "raft/format",
@@ -40,6 +46,7 @@ async fn migration_resumes_after_a_kill_at_every_write() {
     let _occupied = TcpListener::bind(address(NODE, 7460)).unwrap();
     let (data, original) = (cluster.path(NODE).join("updater"), cluster.path("original"));
     fs::rename(&data, &original).unwrap();
+    // Restores the format 1 data directory.
     let reset = || {
         let copied = Command::new("cp")
             .arg("-a")
@@ -48,6 +55,8 @@ async fn migration_resumes_after_a_kill_at_every_write() {
             .status();
         assert!(copied.unwrap().success());
     };
+    // Runs the migration to its end, and returns and deletes the result. The `resident` directory
+    // exists only until the migration has finished.
     let migrate = || {
         let output = serve(&cluster, Command::new(CURRENT_BUILD));
         let stderr = String::from_utf8_lossy(&output.stderr);
@@ -60,6 +69,8 @@ async fn migration_resumes_after_a_kill_at_every_write() {
     reset();
     let expected = migrate();
 
+    // Kill the daemon at the first call of each kind, then at the second, and so on, until the kill
+    // no longer falls within the migration.
     let mut kills = 0;
     for call in SYSTEM_CALLS {
         for nth in 1.. {
@@ -82,13 +93,14 @@ async fn migration_resumes_after_a_kill_at_every_write() {
     assert!(kills >= 30, "only {kills} kills");
 }
 
+/// Appends the arguments of `serve` to `command`, and runs it until it exits.
 fn serve(cluster: &Cluster, mut command: Command) -> Output {
     command.args(["serve", "--config"]);
     command.arg(cluster.path(NODE).join("config.toml"));
     command.output().expect("strace is installed")
 }
 
-/// Every row of the store and every migrated file.
+/// Returns every row of the store, keyed by column and key, and every migrated file, keyed by name.
 fn contents(data: &Path) -> BTreeMap<(&'static str, Vec<u8>), Vec<u8>> {
     let mut contents = BTreeMap::new();
     for file in FILES {

@@ -1,4 +1,7 @@
-//! Migrates a running cluster of the format 1 release. `cargo xtask upgrade` runs this.
+//! Tests upgrading the daemons of a running three-node cluster from the release with storage format
+//! 1 to the current build, which migrates their data. A plan (a rolling update of the databases)
+//! that the old release started must still complete. `cargo xtask upgrade` builds that release and
+//! runs these tests.
 
 use crate::cluster::{CURRENT_BUILD, Cluster, NODES, released_build};
 use crate::open::{assert_members_agree, assert_serving};
@@ -12,12 +15,14 @@ async fn databases_keep_running_when_all_daemons_are_upgraded() {
     let plan = scenario::start_roll(&cluster).await;
     cluster.run("db1", &format!("plan pause {plan}")).await;
     cluster.stop_all().await;
+    // `run-database` is the supervisor process that keeps a database running.
     let (databases, supervisors) = (cluster.database_pids(), cluster.pids("run-database"));
     assert!(
         databases.iter().all(|pids| pids.len() == 1),
         "{databases:?}"
     );
 
+    // The new daemons replace the supervisors, but must not restart the databases.
     cluster.program = CURRENT_BUILD.into();
     cluster.start_all().await;
     let are_replaced = async || {
@@ -49,6 +54,7 @@ async fn upgrading_host_by_host_also_converges() {
     scenario::form(&mut cluster).await;
     let plan = scenario::start_roll(&cluster).await;
     let leader = cluster.get("db1", "/cluster").await["leader"].take();
+    // Upgrade the leader last.
     let mut order = NODES;
     order.sort_by_key(|node| leader == *node);
 
@@ -88,6 +94,7 @@ async fn migration_is_refused_while_the_old_daemon_runs() {
     let output = cluster.serve_command("db1").output().await.unwrap();
     let stderr = String::from_utf8_lossy(&output.stderr);
     assert!(stderr.contains("stop that daemon first"), "{stderr}");
+    // The format 1 `resident` directory is untouched, and the old daemon still responds.
     assert!(cluster.path("db1/updater/resident").exists());
     cluster.get("db1", "/cluster").await;
 }

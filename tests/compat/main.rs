@@ -1,7 +1,7 @@
-//! Stored data of every release must open in this build.
+//! Tests that the current build can read the data that every release has stored.
 //!
 //! A fixture is the data of a three-node cluster, written by a released build. `record` creates
-//! one, and the other modules open it. See `docs/compatibility.md`.
+//! one, and most other modules start real daemons on it. See `docs/compatibility.md`.
 
 mod cluster;
 mod encodings;

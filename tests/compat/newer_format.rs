@@ -1,5 +1,8 @@
-//! Format numbers: a newer one is rejected, and none that the previous release rejects is written
-//! before `cluster finalize`.
+//! Tests the format numbers in stored data, using real daemons.
+//!
+//! The current build must reject data in a newer format. It must also not write a number that the
+//! previous release rejects until an operator runs `cluster finalize`, which raises the cluster
+//! version and rules out a downgrade.
 
 use std::fs;
 use std::process::Output;
@@ -12,8 +15,10 @@ use crate::cluster::{CURRENT_BUILD, Cluster, NODES, TIMEOUT, address};
 use crate::fixture::{self, FORMAT_2, Scene};
 use crate::scenario;
 
+/// The ownership marker, a file beside the database's binary that names the managing cluster.
 const MARKER: &str = ".database.aegis-updates-cluster";
 const NEWER: &str = r#"{"format":99,"unknown":true}"#;
+/// The daemon's exit code for stored data that it cannot use.
 const EXIT_STORAGE: i32 = 70;
 
 fn assert_rejected(output: &Output, what: &str) {
@@ -81,6 +86,8 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
         members: Vec::new(),
         token: token.trim().to_owned(),
     };
+    // Restore a minimal backup through `/records`. Cluster version 3 is too new, and version 2
+    // succeeds without an error code.
     for (version, code) in [(3, json!("cluster_version")), (2, Value::Null)] {
         let settings =
             json!({ "cluster": null, "version": version, "next_plan": 1, "cache_floor": 0 });
@@ -99,6 +106,7 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
 async fn marker_and_store_get_their_format_number_at_finalize() {
     let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
     cluster.start_all().await;
+    // Returns the format numbers in a node's ownership marker and Raft store.
     let formats = |node: &str| {
         let read = |file| fs::read_to_string(cluster.path(node).join(file)).unwrap();
         let marker: Value = serde_json::from_str(&read(MARKER)).unwrap();

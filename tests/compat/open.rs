@@ -1,4 +1,9 @@
-//! Starts this build on each fixture, checks the contents, and finishes the open plan.
+//! Starts the current build on each fixture (archived data of a three-node cluster that a released
+//! build wrote). Each test checks that the API still reports the recorded contents, and finishes
+//! the plan (a rolling update, or "roll") that was active.
+//!
+//! `FORMAT_1` and `FORMAT_2` select the release by its storage format, and `Scene` selects the
+//! status of the active plan.
 
 use std::fs;
 
@@ -9,8 +14,8 @@ use crate::cluster::{Cluster, NODES};
 use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene};
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
-/// Response fields that are not stored: text for people, and values derived from the current
-/// state. `drain_then` is `in_flight` now.
+/// Response fields that are not compared: display text, values derived from the current state, and
+/// `drain_then`, which was renamed to `in_flight`.
 const NOT_COMPARED: [&str; 9] = [
     "told",
     "next",
@@ -48,6 +53,8 @@ async fn format_1_rollback_in_progress_completes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn format_2_roll_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::InProgress).await;
+    // The fixture invalidated `prices` at cache epoch 12, and all keys at epoch 5. A value from an
+    // earlier epoch must still be rejected.
     for (key, floor) in [("prices", 12), ("other", 5)] {
         let set = |epoch: u64| format!("cache set {key} value --epoch {epoch}");
         let stale = cluster.try_run("db1", &set(floor - 1)).await;
@@ -73,6 +80,7 @@ async fn format_2_rollback_in_progress_completes() {
 async fn format_2_export_verifies_and_backup_restores() {
     let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::InProgress).await;
     cluster.run("db1", "journal verify journal.jsonl").await;
+    // Replace db1's data with a new cluster, and restore the fixture's backup into that.
     fs::remove_dir_all(cluster.path("db1/updater")).unwrap();
     fs::remove_file(cluster.path("db1/.database.aegis-updates-cluster")).unwrap();
     scenario::init(&mut cluster).await;
@@ -91,6 +99,7 @@ async fn format_2_export_verifies_and_backup_restores() {
     );
 }
 
+/// Starts the daemons on a fixture, and checks its contents on every node.
 async fn open(commit: &str, scene: Scene) -> (Cluster, Manifest) {
     let (mut cluster, manifest) = fixture::unpack(commit, scene).await;
     let snapshots = fs::read_dir(cluster.path("db1/updater/raft/images")).unwrap();
@@ -125,12 +134,14 @@ async fn roll_back(cluster: &Cluster, manifest: &Manifest) {
     cluster.run("db1", "journal verify new.jsonl").await;
 }
 
-/// Everything that the released build reported is still reported.
+/// Asserts that the node still reports everything that the released build reported.
 async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, scene: Scene) {
     let recorded = |route: &str| manifest.responses.get(route);
     for plan in recorded("/plans").unwrap()["plans"].as_array().unwrap() {
         let id = plan["id"].as_str().unwrap();
         let now = cluster.get(node, &format!("/plans/{id}")).await["plan"].take();
+        // The paused scene ends with a cancellation that the followers had not applied. The active
+        // plan is compared only while it is paused, because it otherwise advances.
         if id == PENDING_PLAN && scene == Scene::Paused {
             assert_eq!(now["status"], "Cancelled", "the unapplied entry is applied");
         } else if id != manifest.open_plan || scene == Scene::Paused {
@@ -176,10 +187,12 @@ async fn assert_tokens_work(cluster: &Cluster) {
     let list = |token: &str| format!("plan list {}", scenario::with_token(token));
     cluster.run("db1", &list("viewer")).await;
     let revoked = cluster.try_run("db1", &list("revoked")).await;
+    // Exit code 4 means that the token was not accepted.
     assert_eq!(revoked.status.code(), Some(4), "{revoked:?}");
 }
 
-/// Every member has the same state digest at the same index, and an intact journal.
+/// Asserts that every member has the same state digest at the same log index, and an intact journal
+/// (the audit log).
 pub async fn assert_members_agree(cluster: &Cluster) {
     let at_same_index = async || {
         let path = "/cluster?consistency=local&digest=true";
@@ -208,7 +221,7 @@ pub async fn assert_members_agree(cluster: &Cluster) {
     }
 }
 
-/// Asks each database itself for its version.
+/// Asserts that each database itself reports `version`.
 pub async fn assert_serving(cluster: &Cluster, version: &str) {
     for node in NODES {
         assert_eq!(
@@ -219,7 +232,8 @@ pub async fn assert_serving(cluster: &Cluster, version: &str) {
     }
 }
 
-/// Format 1 issued certificates for 90 days, and kept the CA key on the first host only.
+/// Waits until every node has the CA key and a certificate that lasts as long as the CA. Format 1
+/// issued certificates for 90 days, and kept the CA key on the first host only.
 async fn assert_credentials_are_migrated(cluster: &Cluster) {
     for node in NODES {
         let tls = cluster.path(node).join("updater/tls");

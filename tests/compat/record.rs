@@ -1,4 +1,8 @@
-//! Records a fixture with a released build. `cargo xtask fixture COMMIT` runs this.
+//! Records a compatibility fixture: an archive of the data that a released build writes for a
+//! three-node cluster. `cargo xtask fixture COMMIT` runs this.
+//!
+//! The data is saved three times, once for each `Scene`: while a plan (a rolling update) is in
+//! progress, paused and rolling back.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +14,8 @@ use crate::cluster::{Cluster, NODES, released_build};
 use crate::fixture::{self, Manifest, Scene};
 use crate::scenario;
 
-/// Not part of the stored data, or specific to the machine that recorded it.
+/// Files that are left out, because they are not stored data or are specific to the machine that
+/// recorded them.
 const EXCLUDED: [&str; 7] = [
     "*.sock",
     "LOG*",
@@ -27,6 +32,7 @@ async fn record_fixture() {
     let commit = released_commit();
     let output = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::new(released_build()).await;
+    // Build a Raft snapshot every 100 entries, so that the fixture contains one.
     cluster
         .environment
         .push(("AEGIS_UPDATES_IMAGE_EVERY", "100".to_owned()));
@@ -71,7 +77,8 @@ async fn record_fixture() {
     println!("recorded {}", archive.display());
 }
 
-/// Stops the daemons, copies the cluster's files, and starts the daemons again.
+/// Saves one scene: records the API's responses, stops the daemons, copies the cluster's files, and
+/// starts the daemons again.
 async fn save(cluster: &mut Cluster, plan: &str, output: &Path, scene: Scene) {
     let mut responses = Map::new();
     for path in fixture::COMPARED_ROUTES {
@@ -110,11 +117,13 @@ async fn save(cluster: &mut Cluster, plan: &str, output: &Path, scene: Scene) {
 }
 
 /// Cancels the pending plan, and kills both followers after they append that entry and before they
-/// apply it. The next build then applies an entry that the leader applied with this one.
+/// apply it. The build that opens the fixture must then apply the entry with the same result as the
+/// released leader did.
 async fn leave_an_entry_unapplied(cluster: &Cluster) {
     let leader = cluster.get("db1", "/cluster").await["leader"].take();
     let leader = leader.as_str().unwrap();
     let followers = || NODES.into_iter().filter(|node| *node != leader);
+    // This fail point makes a daemon kill itself just before it stores applied state.
     for node in followers() {
         fs::write(cluster.path(node).join("fail-point"), "state.before").unwrap();
     }
@@ -138,7 +147,8 @@ fn released_commit() -> String {
     std::env::var("RELEASED_COMMIT").unwrap()
 }
 
-/// The flag that makes a command return without following its plan. The first release never follows.
+/// Returns the flag that makes a command return without waiting for its plan. The first release
+/// never waits, and has no such flag.
 fn detach() -> &'static str {
     if released_commit() == fixture::FORMAT_1 {
         ""

@@ -44,6 +44,7 @@ fn publish(cluster: &Cluster, version: &str) -> String {
     format!("{version} --url http://{ORIGIN}/{version} --sha256 {digest}")
 }
 
+/// Runs a CLI command on `db1`, and writes its standard output to `file`.
 pub async fn save_output(cluster: &Cluster, file: &str, arguments: &str) {
     fs::write(cluster.path(file), cluster.run("db1", arguments).await).unwrap();
 }
@@ -56,12 +57,14 @@ pub fn with_token(name: &str) -> String {
     )
 }
 
+/// Creates a plan, and returns its ID.
 pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
     let create = format!(
         "plan create {arguments} {FAST} -o json {}",
         with_token("admin")
     );
     let created: Value = serde_json::from_str(&cluster.run("db1", &create).await).unwrap();
+    // The output has the plan either under `plan` or at the top level, depending on the build.
     let plan = created.get("plan").unwrap_or(&created);
     plan["id"].as_str().unwrap().to_owned()
 }
@@ -119,11 +122,11 @@ pub async fn form(cluster: &mut Cluster) {
         let voters = cluster.try_get("db1", "/cluster").await?["voters"].take();
         (voters.as_array()?.len() == NODES.len()).then_some(())
     };
-    cluster.wait_for("all members vote", all_vote).await;
+    cluster.wait_for("every member is a voter", all_vote).await;
 }
 
 /// Creates tokens, and one plan each that is completed, rolled back, failed, cancelled and pending.
-/// Ends on [`OLD_VERSION`].
+/// The databases end on `OLD_VERSION`.
 pub async fn add_history(cluster: &Cluster) {
     save_output(
         cluster,
@@ -183,9 +186,10 @@ pub async fn add_format_2_features(cluster: &Cluster) {
     save_output(cluster, "journal.jsonl", "journal export").await;
 }
 
-/// Starts a roll to [`NEW_VERSION`], and returns its id when one node is updated and the next is
+/// Starts a roll to `NEW_VERSION`, and returns its ID when one node is updated and the next is
 /// draining.
 pub async fn start_roll(cluster: &Cluster) -> String {
+    // The approver's token exists only after `add_format_2_features`.
     let is_signed = cluster.path("approver.token").exists();
     let release = if is_signed {
         NEW_VERSION.to_owned()

@@ -1,6 +1,8 @@
-//! Flips one bit in a host's staged binary, its backup of the previous binary, or its ledger (the
-//! durable record of its progress). A corrupt binary must never be installed, and a file that can
-//! be downloaded or rebuilt must be repaired.
+//! Flips one bit in a host's staged (downloaded) binary, its backup of the previous binary, or its
+//! ledger (the durable record of its progress). A corrupt binary must never be installed, and a
+//! file that can be downloaded or rebuilt must be repaired.
+//!
+//! `HostFiles` runs the daemon's file operations for an update or rollback, without a cluster.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -33,13 +35,15 @@ fn flipped_bit_is_detected_before_use() {
             let name = format!("{victim:?}");
             match run_case(victim, position) {
                 Ok(installed) => tally.record(&name, Ok(installed.to_owned())),
-                Err(why) => tally.record(&name, Err(format!("place {position}: {why}"))),
+                Err(why) => tally.record(&name, Err(format!("position {position}: {why}"))),
             }
         }
     }
     tally.finish();
 }
 
+/// Updates a new host, corrupts one file, and checks the next operation. Returns which binary is
+/// installed at the end.
 fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
     let root = tempfile::tempdir().unwrap();
     let host_files = HostFiles::create(root.path());
@@ -66,6 +70,7 @@ fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
             expect_installed(&host_files, &baseline, "new")
         }
         Victim::Ledger => {
+            // One corrupt copy is repaired, but two make the operation fail.
             flip(&file(root.path(), "ledger", "ledger.json"), position);
             runtime.block_on(host_files.run(Operation::Update, &url))?;
             for name in ["ledger.json", "ledger.json.mirror"] {
@@ -80,7 +85,7 @@ fn run_case(victim: Victim, position: usize) -> Result<&'static str, String> {
 fn expect_failure(outcome: Result<(), String>) -> Result<(), String> {
     match outcome {
         Err(_) => Ok(()),
-        Ok(()) => Err("the damage was not noticed".to_owned()),
+        Ok(()) => Err("the corruption was not detected".to_owned()),
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests cancellation safety by dropping the future of an update or rollback after each poll in
 //! turn. Work in progress may or may not finish. The old or the new binary must be installed, and a
 //! second run must complete the operation.
+//!
+//! `HostFiles` runs the daemon's file operations on one host, without a cluster.
 
 use std::future::Future;
 use std::path::Path;
@@ -51,23 +53,26 @@ fn rollback_is_atomic_when_dropped_at_any_await() {
     sweep("awaits-rollback", Operation::RollBack);
 }
 
+/// Drops the operation after one poll, then after two, and so on, until it finishes before the
+/// drop.
 fn sweep(suite: &'static str, operation: Operation) {
     let mut tally = Tally::new(suite);
-    // The origin gets its own runtime, which outlives the runtimes that are dropped.
+    // The release server (the origin) gets its own runtime, which outlives the runtimes that are
+    // dropped.
     let origin_runtime = Runtime::new().unwrap();
     let origin = origin_runtime.block_on(Origin::start());
     let url = origin.serve("release", release("new"), Mode::Normal);
     for polls in 1..POLLS_MAX {
         match run_case(operation, &url, polls) {
             Ok(None) => {
-                assert!(polls > 3, "it was dropped only {polls} times");
+                assert!(polls > 3, "the operation finished after only {polls} polls");
                 return tally.finish();
             }
             Ok(Some(left)) => tally.record("drop", Ok(left.to_owned())),
             Err(why) => tally.record("drop", Err(format!("after {polls} polls: {why}"))),
         }
     }
-    panic!("no end within {POLLS_MAX} polls");
+    panic!("the operation did not finish within {POLLS_MAX} polls");
 }
 
 /// Returns which binary was installed after the drop, or `None` if the operation finished first.
@@ -100,7 +105,9 @@ fn run_case(operation: Operation, url: &str, polls: usize) -> Result<Option<&'st
     };
     let after = host_files.check_installed(&baseline)?;
     if after != wanted {
-        return Err(format!("recovery left {after}"));
+        return Err(format!(
+            "the {after} binary is installed after the second run"
+        ));
     }
     host_files.check_no_leftovers()?;
     Ok(Some(left))

@@ -1,6 +1,6 @@
 //! Starts a real daemon on corrupted files. It must either exit and name what it cannot read, or
 //! recover and agree with the other members. Its database must keep running throughout. `FLIPS=n`
-//! tests more positions in each file.
+//! tests `n` positions in each file instead of one.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,6 +45,7 @@ async fn daemon_reports_or_repairs_corrupt_files() {
     let flips: u64 = std::env::var("FLIPS").map_or(1, |text| text.parse().unwrap());
     let mut tally = Tally::new("damaged-host");
     let mut cluster = control::cluster().await;
+    // The observer records every database process that runs.
     let observer = stage::observe(&cluster).await;
     let leader_name = leader(&cluster).await;
     let names = cluster.names();
@@ -66,6 +67,8 @@ async fn daemon_reports_or_repairs_corrupt_files() {
     tally.finish();
 }
 
+/// Stops a daemon, corrupts one of its files and starts it again. Returns "healed" if the daemon
+/// recovered, and "refused" if it exited and named the file.
 async fn run_case(
     cluster: &mut Cluster,
     observer: &Observer,
@@ -74,6 +77,7 @@ async fn run_case(
     position: (u64, u64),
 ) -> Result<String, String> {
     cluster.host_mut(name).unwrap().kill().await.unwrap();
+    // Copy the data directory, so that it can be restored if the daemon refuses to start.
     let updater = host(cluster, name).directory.join("updater");
     let intact_copy = host(cluster, name).directory.join("updater.whole");
     let copied = Command::new("cp")
@@ -108,7 +112,7 @@ async fn run_case(
         }
         Some(why) => {
             return Err(format!(
-                "{why}, and does not say what is damaged: {log_text}"
+                "{why}, and the log does not name the corrupt file: {log_text}"
             ));
         }
     };
@@ -123,7 +127,7 @@ async fn run_case(
 async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
-    wait_for(WAIT_TIMEOUT, "the daemon answers or ends", async || {
+    wait_for(WAIT_TIMEOUT, "the daemon responds or exits", async || {
         if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
             return Some(Some(why));
         }

@@ -1,5 +1,8 @@
 //! Runs an update on disks of every size from "nothing fits" to "everything fits". The old or the
 //! new binary must be installed afterwards, and the update must succeed once there is space.
+//!
+//! The disk is a tmpfs mount, so the test needs root. `HostFiles` runs the daemon's file operations
+//! on it, without a cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -26,7 +29,7 @@ impl Tmpfs {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self(mount_point.to_owned()));
         }
-        println!("skipped: needs root, and leave to mount");
+        println!("skipped: needs root and permission to mount");
         None
     }
 
@@ -51,8 +54,8 @@ impl Drop for Tmpfs {
 fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
     let file = release("new").len().div_ceil(PAGE_SIZE) * PAGE_SIZE;
-    // An update needs space for five binaries (installed, origin, staged, backup, prepared) and the
-    // host's progress record.
+    // An update needs space for the host's progress record and five binaries: the installed one,
+    // the download source, the downloaded copy, the backup, and the copy prepared for the swap.
     for bytes in (2 * file..7 * file).step_by(PAGE_SIZE) {
         match run_case(bytes) {
             Ok(None) => return,
@@ -86,11 +89,16 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
         }
         Err(_) => "refused",
     };
+    // With enough space, a second attempt must succeed.
     disk.resize(64 << 20);
     runtime.block_on(host_files.run(Operation::Update, &url))?;
     match host_files.check_installed(&baseline)? {
         "new" => host_files.check_no_leftovers()?,
-        other => return Err(format!("with room, {other} is installed")),
+        other => {
+            return Err(format!(
+                "the {other} binary is installed although there is enough space"
+            ));
+        }
     }
     Ok(Some(format!("{installed}-{ended}")))
 }

@@ -1,4 +1,5 @@
-//! Helpers for the crash tests: look up a host or the leader, and start a plan for a single node.
+//! Helpers for the crash tests: look up a host or the leader, and start a plan (a rolling update)
+//! for a single node.
 
 use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::plans::strategy::OnNodeFailure;

@@ -21,10 +21,11 @@ use rustix::fs::{XattrFlags, getxattr, setxattr};
 /// How long to wait for the host's lock. A trial run of the new binary (the probe) may hold it
 /// briefly after its parent was killed.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(20);
+/// An extended attribute of the installed file, which an update must preserve like its mode.
 const ATTRIBUTE: &str = "user.origin";
 const MODE: u32 = 0o750;
 
-/// What is done to the host.
+/// The operation to run on the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Update,
@@ -98,7 +99,7 @@ impl HostFiles {
             Ok("new")
         } else {
             Err(format!(
-                "I9: neither old nor new: {found:?}, laid {:?}",
+                "I9: the installed file is neither the old nor the new release: {found:?}, originally {:?}",
                 baseline.0
             ))
         }
@@ -112,10 +113,13 @@ impl HostFiles {
             .collect();
         match entries.as_slice() {
             [only] if only == "database" => Ok(()),
-            _ => Err(format!("left beside the install path: {entries:?}")),
+            _ => Err(format!(
+                "unexpected files beside the install path: {entries:?}"
+            )),
         }
     }
 
+    /// Runs the operation under the host's lock. An update downloads the new release from `url`.
     pub async fn run(&self, operation: Operation, url: &str) -> Result<(), String> {
         let path = self.dir("ledger").join("executor.lock");
         let lock = ExecutorLock::acquire_or_kill(&path, LOCK_TIMEOUT)
@@ -141,6 +145,8 @@ impl HostFiles {
         file.save(&ledger).map_err(format_error)
     }
 
+    /// Downloads, verifies and trial-runs the new binary, backs up the old one, and installs the
+    /// new one.
     async fn update(&self, lock: &ExecutorLock, url: &str) -> Result<(), String> {
         let origins = Origins::parse(["file://", "http://"]).unwrap();
         let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(10))
@@ -178,6 +184,8 @@ impl HostFiles {
         self.swap(&backup, &old_digest()).await
     }
 
+    /// Copies `source` next to the install path and renames it into place. Skips the steps that an
+    /// interrupted run has completed.
     async fn swap(&self, source: &Path, digest: &Digest) -> Result<(), String> {
         let path = self.install_path();
         if is_durably_installed(&path, digest)

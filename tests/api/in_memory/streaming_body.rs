@@ -1,4 +1,5 @@
-//! Tests that a route can read its request body as a stream and respond before the body ends.
+//! Tests that an HTTP route can read its request body as a stream and respond before the body ends.
+//! The test defines its own route and calls the handler directly, without a socket.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -30,6 +31,7 @@ impl RequestBody for StreamingBody {
     }
 }
 
+/// A handler that reads one chunk of the body. It uses `changed` to report that a chunk arrived.
 async fn read_first_chunk(_: Call, parts: StreamingBody) -> Result<WriteOutcome, Problem> {
     let first = parts.0.into_data_stream().next().await;
     let changed = first.is_some_and(|first| first.is_ok());
@@ -38,7 +40,7 @@ async fn read_first_chunk(_: Call, parts: StreamingBody) -> Result<WriteOutcome,
 
 #[tokio::test]
 async fn route_can_respond_before_body_ends() {
-    let summary = "Look at the first part";
+    let summary = "Read the first chunk of the body";
     let route = Route::new(
         Method::POST,
         "/parts",
@@ -46,6 +48,7 @@ async fn route_can_respond_before_body_ends() {
         summary,
         read_first_chunk,
     );
+    // The request context that the router would normally build.
     let call = Call {
         api: TestServer::new().api,
         arrived: Instant::now(),
@@ -61,6 +64,7 @@ async fn route_can_respond_before_body_ends() {
         reason: None,
         idempotency_key: None,
     };
+    // The body yields one chunk and then never ends.
     let first = Ok::<_, Infallible>(Bytes::from_static(b"first"));
     let endless = stream::iter([first]).chain(stream::pending());
     let response = (route.handle)(call, Body::from_stream(endless));

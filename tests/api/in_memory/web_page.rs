@@ -1,5 +1,6 @@
-//! Tests the web page's static files, its sign-in, what a browser may do with the session cookie,
-//! the `Host` header check, and the response cache that the page uses when it polls.
+//! Tests how the HTTP API serves the built-in web page: static files, sign-in, what a browser may
+//! do with the session cookie, the `Host` header check, and the response cache that the page uses
+//! when it polls. Requests go directly to the router of an in-memory `TestServer`.
 
 use std::time::Duration;
 
@@ -65,6 +66,7 @@ async fn static_files_are_public_with_strict_csp() {
         assert_eq!(response.status(), StatusCode::OK);
         assert!(policy.to_str().unwrap().starts_with("default-src 'none'"));
     }
+    // The script must never insert text as HTML.
     assert!(!include_str!("../../../crates/server/src/dashboard/page.js").contains("innerHTML"));
 }
 
@@ -80,9 +82,11 @@ async fn cookie_writes_require_same_origin() {
     let (_, over_tls) = server.sign_in(("origin", "https://localhost:7460")).await;
     assert!(over_tls.ends_with("; Secure"), "{over_tls}");
 
+    // The cookie alone is enough for a read.
     let cookie = ("cookie", cookie.as_str());
     assert_eq!(server.status("GET", "/whoami", &[HOST, cookie]).await, 200);
     assert_eq!(server.status("GET", "/whoami", &[HOST]).await, 401);
+    // A write needs both the custom header and a matching `Origin`.
     let elsewhere = ("origin", "https://elsewhere.example");
     let opaque_origin = ("origin", "null");
     for others in [
@@ -109,11 +113,13 @@ async fn cookie_is_not_a_token_and_can_be_revoked() {
         server.sign_in(SAME_ORIGIN).await,
         server.sign_in(SAME_ORIGIN).await,
     );
+    // The cookie does not contain the token, and is not accepted as one.
     assert!(!first.contains(&secret_of(Role::Operator)), "{first}");
     let as_token = format!("Bearer {}", first.split_once('=').unwrap().1);
     let as_token = [("authorization", as_token.as_str())];
     assert_eq!(server.status("GET", "/whoami", &as_token).await, 401);
 
+    // Signing out ends the first session and closes its event stream.
     let first = [HOST, SAME_ORIGIN, PAGE_HEADER, ("cookie", &first)];
     let second = [HOST, ("cookie", &second)];
     let mut stream = server.browse("GET", "/journal/events", &first).await;
@@ -125,6 +131,7 @@ async fn cookie_is_not_a_token_and_can_be_revoked() {
         "the stream is still open after sign-out"
     );
 
+    // The second session lasts until the token that created it is revoked.
     assert_eq!(server.status("GET", "/whoami", &second).await, 200);
     let whoami = server
         .send(Some(Role::Operator), "GET", "/whoami", "")
@@ -168,10 +175,13 @@ async fn host_header_is_checked_only_for_browsers() {
             server.status("POST", "/session", &[host, token]).await,
         ];
         assert_eq!(statuses, [status; 3], "{name}");
+        // A request with a bearer token is not subject to the check.
         assert_eq!(server.status("GET", "/whoami", &[host, token]).await, 200);
     }
+    // The port is ignored, so the page works through a tunnel.
     let tunnel = [("host", "localhost:17460")];
     assert_eq!(server.status("GET", "/", &tunnel).await, 200);
+    // With TLS, the certificate check replaces the host name check.
     server.api = ApiState::new(server.service.clone(), AllowedHosts::CheckedByTls);
     assert_eq!(
         server.status("GET", "/", &[("host", "any.example")]).await,
@@ -182,6 +192,7 @@ async fn host_header_is_checked_only_for_browsers() {
 #[tokio::test]
 async fn response_cache_is_opt_in_authenticated_and_expires() {
     let server = TestServer::new();
+    // Returns the number of plans in the response, or `None` if the request fails.
     let plans = async |role, header| {
         let response = server
             .send_with_header(role, "GET", "/plans", "", header)
@@ -190,14 +201,17 @@ async fn response_cache_is_opt_in_authenticated_and_expires() {
     };
     let (viewer, page) = (Some(Role::Viewer), Some(("cache-control", "max-age=1")));
     let (second, started) = (Duration::from_secs(1), Instant::now());
+    // Cache the empty list, and then create a plan.
     assert_eq!(plans(viewer, page).await, Some(0));
     let cached_at = Instant::now();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
+    // Another role gets the cached response, unless the test was so slow that it has expired.
     let shared = plans(Some(Role::Operator), page).await;
     assert!(
         shared == Some(0) || started.elapsed() >= second,
         "{shared:?}"
     );
+    // The cache serves neither an unauthenticated caller nor a request without the header.
     assert_eq!(plans(None, page).await, None);
     assert_eq!(plans(viewer, None).await, Some(1));
     sleep_until(cached_at + second).await;

@@ -1,4 +1,5 @@
-//! Copies a member's directory and restores it later, like a nightly backup of the host.
+//! Copies a member's directory and restores it later, like a nightly backup of the host. The chaos
+//! tests use this to start a member on outdated data.
 
 use std::fs;
 use std::path::Path;
@@ -12,6 +13,8 @@ use crate::support::WAIT_TIMEOUT;
 
 pub struct Backup {
     files: TempDir,
+    /// The part of the Raft store that is outside the directory. Only the replay suite, which keeps
+    /// its stores in memory, has one.
     store: Copied,
 }
 
@@ -23,6 +26,7 @@ impl Backup {
         Self { files, store }
     }
 
+    /// Replaces the contents of `dir` with the backup.
     pub fn restore(self, dir: &Path) {
         for entry in fs::read_dir(dir).unwrap() {
             let path = entry.unwrap().path();
@@ -52,6 +56,7 @@ pub async fn wait_until_store_closed(dir: &Path) {
     }
 }
 
+/// Copies a directory recursively.
 fn copy(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap() {

@@ -33,6 +33,7 @@ impl ChaosCluster {
     /// Starts the first member and forms the cluster.
     pub async fn start_founder(self: Arc<Self>) {
         let (name, address) = self.new_host().await;
+        // The founder's certificate is issued directly, because there is no member to ask.
         let request = Request::create().unwrap();
         let host = [address.ip().to_string()];
         let issued = self
@@ -49,6 +50,7 @@ impl ChaosCluster {
         self.clone()
             .start_member(name.clone(), id, address, credentials, authority)
             .await;
+        // Initialize a Raft group of one member, and then commit `FormCluster`.
         let entry = RaftNode {
             name: name.to_string(),
             peer_addr: address.to_string(),
@@ -91,6 +93,7 @@ impl ChaosCluster {
     /// Adds a new host, which retries its join through random members until it is admitted.
     pub async fn join(self: Arc<Self>) -> NodeName {
         let (name, address) = self.new_host().await;
+        // Build a join token, and a join request that uses it.
         let secret = Digest::of(format!("ticket of {name}").as_bytes());
         let token = Command::CreateToken(CreateToken {
             id: format!("join-{name}"),
@@ -116,6 +119,7 @@ impl ChaosCluster {
             csr_pem: request.csr_pem,
             supports: Some(Supported::THIS_BUILD),
         };
+        // Each attempt creates the token and then sends the request, because either can fail.
         let began = Instant::now();
         let admitted = loop {
             assert!(
@@ -145,6 +149,7 @@ impl ChaosCluster {
         name
     }
 
+    /// Sends one join request to the member `contact`. Returns `None` unless the host is admitted.
     async fn request_join(
         &self,
         contact: &NodeName,
@@ -166,6 +171,7 @@ impl ChaosCluster {
         }
     }
 
+    /// Allocates a name and a peer address, and adds a model database host with that name.
     async fn new_host(&self) -> (NodeName, SocketAddr) {
         let number = self.next_number();
         let name: NodeName = format!("node-{number}").parse().unwrap();

@@ -1,5 +1,7 @@
-//! Wraps the real state machine to check invariants as entries are applied. Each entry is checked
-//! once, when the first member applies it.
+//! Wraps the real state machine in a chaos round (a seeded run with random faults), to check
+//! invariants as log entries are applied. Each entry is checked once, when the first member applies
+//! it. The checks read the resulting state and the entry's *facts*, the events that it adds to the
+//! journal (the audit log).
 //!
 //! Violations are labelled with their numbers from `docs/internals/invariants.md`:
 //!
@@ -39,6 +41,7 @@ const DIGEST_EVERY: u64 = 4;
 /// One member's state machine, which reports every applied entry to the `LogChecker`.
 pub struct CheckedMachine {
     pub inner: StateMachine,
+    /// Gives access to the state after each entry.
     pub published: Arc<PublishedState>,
     pub me: MemberId,
     pub checker: Arc<LogChecker>,
@@ -50,6 +53,7 @@ pub struct CheckedMachine {
 /// Checks the entries that the members of one round apply, and collects violations.
 pub struct LogChecker {
     state: Mutex<CheckerState>,
+    /// The model database hosts, which need to know when a node is removed.
     fleet: Arc<Fleet>,
     coverage: Arc<Coverage>,
     /// The member, log index and time of every applied entry.
@@ -58,6 +62,7 @@ pub struct LogChecker {
 
 #[derive(Default)]
 struct CheckerState {
+    /// The first state digest seen at each log index.
     digests: BTreeMap<u64, Digest>,
     /// The highest log index that has been checked.
     last_checked_index: u64,
@@ -141,6 +146,7 @@ impl LogChecker {
         if index.is_multiple_of(DIGEST_EVERY) {
             self.compare(me, state);
         }
+        // The remaining checks run only for the first member that applies the entry.
         let mut checker_state = self.state.lock().unwrap();
         if index <= checker_state.last_checked_index {
             return;
@@ -175,6 +181,7 @@ impl LogChecker {
         }
     }
 
+    /// Runs the checks that are specific to one kind of fact, and counts it for coverage.
     fn check_fact(&self, checker_state: &mut CheckerState, state: &State, fact: &Fact) {
         match fact {
             Fact::PlanStatus { plan, to, .. } => {
@@ -186,6 +193,7 @@ impl LogChecker {
                     checker_state.violations.push(format!("I10: {detail}"));
                 }
             }
+            // Only a loss of the voters' quorum leaves a gap between commits.
             Fact::QuorumLost { cause, .. } if cause.contains("voters") => {
                 let cluster = state.head.cluster.as_ref();
                 let grace = cluster.map_or(0, |checker_state| {

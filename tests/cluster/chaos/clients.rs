@@ -1,5 +1,7 @@
-//! Simulated clients that read, write tokens and control plans (rolling updates) as operators do.
-//! Each sends one request at a time to a random member and records the response in the history.
+//! The simulated clients of a chaos round (a seeded run with random faults). They read the state,
+//! create tokens and control plans (rolling updates) as operators do. Each sends one request at a
+//! time to a random member, and records the response in the history that is checked after the
+//! round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -77,6 +79,7 @@ impl Client {
 
     /// Sends a random plan command that suits `state`.
     async fn send_plan_command(&mut self, state: &State) {
+        // `percentile` selects the command. Prefer the active plan, then a pending one.
         let percentile = self.random.between(0, 99);
         if let Some(plan) = state.active_plan() {
             let chosen = match plan.status {
@@ -107,6 +110,7 @@ impl Client {
             };
             return self.submit_plan_command(id, event, command).await;
         }
+        // Otherwise roll back the last plan, or create a new one.
         let last = state.plans.values().next_back();
         match last {
             Some(plan) if percentile < 20 && plan.status.is_final() => {
@@ -123,6 +127,7 @@ impl Client {
         }
     }
 
+    /// Creates a plan for a new release. In a round with faults, 40% of the releases are faulty.
     async fn create_plan(&mut self) {
         let (number, bad) = (self.cluster.next_number(), self.random.percent(40));
         let bad = bad && !self.cluster.config.calm;
@@ -152,6 +157,7 @@ impl Client {
         percentile: u64,
     ) -> Option<(&'static str, Command)> {
         match percentile {
+            // Resume, and always name a direction after a quorum loss.
             0..=49 => {
                 let back = of == Direction::Back || self.random.percent(20);
                 let asked = if back {
@@ -218,7 +224,7 @@ impl Client {
         Some(("skip", Command::SkipNode(SkipNode { plan, node })))
     }
 
-    /// Submits a plan command and records its outcome in the history.
+    /// Submits a plan command and records its outcome in the history. `event` names the command.
     pub async fn submit_plan_command(&self, plan: PlanId, event: &'static str, command: Command) {
         let history = &self.cluster.history;
         let began_ns = history.now_ns();
@@ -226,6 +232,7 @@ impl Client {
             Ok(response) => response,
             Err(WriteError::OutcomeUnknown) => {
                 if let Some(kind) = unknown_outcome(event) {
+                    // `false` means that the outcome is unknown.
                     history.record_write(plan, began_ns, false, kind);
                 }
                 return;
@@ -240,6 +247,7 @@ impl Client {
         self.cluster.coverage.count(event);
         let kind = match event {
             "create" => OpKind::Created("Pending"),
+            // Rolling back a finished plan creates a new plan.
             "rollback" if id != plan => OpKind::Created("InProgress"),
             "execute" => OpKind::Executed { known: true },
             _ => OpKind::Controlled {
@@ -264,6 +272,8 @@ fn unknown_outcome(event: &'static str) -> Option<OpKind> {
     }
 }
 
+/// Maps a command's name to the event in the linearizability model, which treats a retry and a skip
+/// alike.
 fn history_event(event: &'static str) -> &'static str {
     match event {
         "retry" | "skip" => "node",
@@ -271,6 +281,7 @@ fn history_event(event: &'static str) -> &'static str {
     }
 }
 
+/// Builds a command that retries the first failed or skipped node, if there is one.
 fn retry(plan: &Plan) -> Option<(&'static str, Command)> {
     let stuck = |status: &progress::Status| {
         matches!(

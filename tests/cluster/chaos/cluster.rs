@@ -34,19 +34,21 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 pub struct ChaosCluster {
     pub config: RoundConfig,
     pub network: Arc<FaultyNetwork>,
+    /// The model database hosts.
     pub fleet: Arc<Fleet>,
     pub checker: Arc<LogChecker>,
     pub coverage: Arc<Coverage>,
     pub history: History,
     pub members: Mutex<BTreeMap<NodeName, MemberEntry>>,
-    /// Daemons that exited because their disk stalled. `supervise` restarts them.
+    /// Daemons that exited because their disk stalled. `faults::supervise` restarts them.
     pub stalled: Mutex<Vec<NodeName>>,
     random: Mutex<Random>,
+    /// The cluster's certificate authority.
     pub authority: Authority,
     counter: AtomicU64,
 }
 
-/// A member's host and its daemon, which is `None` while it is dead.
+/// A member's host and the current run of its daemon, which is `None` while it is dead.
 pub struct MemberEntry {
     pub host: Arc<MemberHost>,
     pub daemon: Option<Life>,
@@ -58,6 +60,7 @@ impl ChaosCluster {
     /// Forms the cluster and waits until every member is a voter.
     pub async fn form(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
         let mut random = Random::new(seed);
+        // Every model database starts on a healthy release, 1.0.0.
         let old = Digest::of(b"1.0.0");
         let release = Release {
             binary: aegis_updates_core::plans::spec::Binary {
@@ -89,7 +92,7 @@ impl ChaosCluster {
             cluster.clone().join().await;
         }
         let members = cluster.config.members;
-        eventually("all vote", async || {
+        eventually("every member is a voter", async || {
             let entries = cluster.members.lock().unwrap();
             entries
                 .values()
@@ -103,6 +106,7 @@ impl ChaosCluster {
         cluster
     }
 
+    /// Returns a new random generator, derived from the round's seed.
     pub fn random(&self) -> Random {
         self.random.lock().unwrap().split()
     }

@@ -1,6 +1,7 @@
-//! Assembles one daemon for a chaos round: the Raft member, the leader's loops and the host driver.
-//! The driver carries out updates on its host and records its progress in a local file, the
-//! *ledger*. The `member` module decides how the daemon is run, frozen and killed.
+//! Assembles one daemon for a chaos round (a seeded run with random faults): the Raft member, the
+//! leader's loops and the host driver. The driver carries out updates on its host and records its
+//! progress in a local file, the *ledger*. The `member` module decides how the daemon is run,
+//! frozen and killed.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -62,13 +63,14 @@ const SNAPSHOT_POLICY: RaftSnapshotPolicy = RaftSnapshotPolicy {
 const DISK_STALL_ERROR: &str = "a Raft store operation has been blocked";
 const REOPEN_DELAY: Duration = Duration::from_millis(20);
 
-/// Starts the daemon's consensus and agent tasks on the current runtime. The database is a model.
-/// Fatal errors are ignored once `dying` is set.
+/// Starts the daemon's consensus and driver tasks on the current runtime. The database is a model.
 pub async fn open(
     member_host: Arc<MemberHost>,
     world: Arc<ChaosCluster>,
     dying: Arc<AtomicBool>,
 ) -> (Arc<MemberService>, Arc<PublishedState>) {
+    // Ignore a fatal error while the daemon is being killed (`dying`). Request a restart after a
+    // disk stall, and report any other error as a violation.
     let (hook_cluster, hook_host) = (world.clone(), member_host.clone());
     let fatal = Fatal::new(move |reason| {
         if dying.load(Ordering::SeqCst) {
@@ -86,6 +88,8 @@ pub async fn open(
                 .report_violation(format!("member {member_id} failed: {reason}"));
         }
     });
+    // Start the Raft member and build the service on top of it. The peer listener finds the service
+    // through this cell once it is set.
     let service_cell: ServiceCell = Arc::new(OnceLock::new());
     let (member, published) = start_member(&member_host, &world, fatal, &service_cell).await;
     let samples = Arc::new(SampleStore::default());
@@ -139,6 +143,8 @@ pub async fn open(
     (member_service, published)
 }
 
+/// Opens the store and starts the Raft member, with the checked state machine and the faulty
+/// network.
 async fn start_member(
     member_host: &MemberHost,
     world: &ChaosCluster,
@@ -180,6 +186,7 @@ async fn start_member(
     (member, published)
 }
 
+/// Builds the host driver from the saved ledger, and connects it to the model host.
 fn driver(
     member_host: &MemberHost,
     cluster: &ChaosCluster,
@@ -194,6 +201,8 @@ fn driver(
     }
     let file = LedgerFile::new(&ledgers, &supervisor);
     let ledger = file.load(&member_host.name).unwrap();
+    // The switch is the readiness that a load balancer would see. It starts as the ledger recorded
+    // it.
     let switch = if ledger.ready {
         ReadinessSwitch::new(State::Ready, "as before this daemon started")
     } else {
@@ -233,7 +242,7 @@ async fn open_store(member_host: &MemberHost, owner: store::Identity, fatal: &Fa
         );
         match Store::open_with_clock(&dir, owner, Presence::MayBeNew, fatal, clock) {
             Ok(store) => return store,
-            Err(error) => assert!(Instant::now() < end, "still in use: {error}"),
+            Err(error) => assert!(Instant::now() < end, "the store is still in use: {error}"),
         }
         sleep(REOPEN_DELAY).await;
     }

@@ -1,6 +1,9 @@
-//! Injects random faults into the members, the network and the databases while plans (rolling
-//! updates) run. The injector that starts a fault in a member or the network also ends it, at the
-//! latest when the round's fault phase is over. Database and download faults expire by time.
+//! Injects random faults into the members, the network and the databases of a chaos test while
+//! plans (rolling updates) run. The injector that starts a fault in a member or the network also
+//! ends it, at the latest when the round's fault phase is over. Database and download faults expire
+//! by time.
+//!
+//! Each fault is counted by name in `coverage`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,6 +30,7 @@ const SUPERVISOR_DELAY: Duration = Duration::from_millis(100);
 pub struct FaultInjector {
     pub cluster: Arc<ChaosCluster>,
     pub random: Random,
+    /// Becomes true when the fault phase is over.
     pub stop: watch::Receiver<bool>,
     /// Whether this injector may still add and remove a member. Only one injector does so, once per
     /// round.
@@ -89,6 +93,7 @@ impl FaultInjector {
         }
     }
 
+    /// Kills a random member's daemon, and restarts it after a random downtime.
     async fn kill(&mut self) {
         let Some(name) = self.reserve_member() else {
             return;
@@ -107,6 +112,7 @@ impl FaultInjector {
         self.release_member(&name);
     }
 
+    /// Suspends a random member's daemon for a random time.
     async fn freeze(&mut self) {
         let Some(name) = self.reserve_member() else {
             return;
@@ -132,6 +138,7 @@ impl FaultInjector {
         }
     }
 
+    /// Partitions a random member from the others for a random time.
     async fn partition(&mut self) {
         let ids: Vec<u64> = {
             let members = self.cluster.members.lock().unwrap();
@@ -144,6 +151,8 @@ impl FaultInjector {
         let Some(other) = self.random.pick(&others).copied() else {
             return;
         };
+        // Choose the blocked `(from, to)` directions: all inbound, all outbound, the link to one
+        // other member, or everything.
         let (what, directions): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
             0 => (
                 "cut_one_way",
@@ -161,6 +170,7 @@ impl FaultInjector {
             }
         };
         self.cluster.coverage.count(what);
+        // In 30% of partitions, messages fail immediately instead of being dropped.
         self.cluster
             .network
             .cut(directions, self.random.percent(30));
@@ -173,6 +183,7 @@ impl FaultInjector {
         self.cluster.network.heal();
     }
 
+    /// Drops, delays, duplicates and reorders a random percentage of messages for a while.
     async fn degrade_network(&mut self) {
         let upto = |random: &mut Random, max| random.between(0, max);
         self.cluster.network.set_rates(FaultRates {
@@ -185,6 +196,7 @@ impl FaultInjector {
         self.cluster.network.set_rates(FaultRates::default());
     }
 
+    /// Asks a random member to transfer leadership to another random member.
     async fn transfer(&mut self) {
         let to = self.cluster.pick_member();
         // The command is never sent. It only provides an administrator's identity.

@@ -1,5 +1,7 @@
-//! Records the clients' requests, with their times and responses. At the end of a round, the
-//! history is checked for lost writes (invariant I12) and linearizability (invariant I13).
+//! Records the clients' requests in a chaos round (a seeded run with random faults), with their
+//! times and responses. At the end of the round, the history is checked for lost writes (invariant
+//! I12) and linearizability (invariant I13). Clients read the state, create tokens and control
+//! plans (rolling updates).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -20,9 +22,12 @@ pub struct History {
 
 #[derive(Default)]
 struct Records {
+    /// Every successful read and write, with its log index.
     requests: Vec<IndexedRequest>,
     reads: Vec<Read>,
+    /// The writes that control a plan.
     writes: Vec<(PlanId, Op)>,
+    /// The outcome of each write that creates a token, by the token's name.
     tokens: BTreeMap<String, WriteOutcome>,
 }
 
@@ -97,17 +102,26 @@ impl History {
         };
         let present = state.tokens.keys().cloned().collect();
         check_result("I12", durability::check(&records.tokens, &present));
-        check_result("I13 by place", real_time_order::check(&records.requests));
+        check_result(
+            "I13 (real-time order)",
+            real_time_order::check(&records.requests),
+        );
         for plan in records.plans() {
             let found = linearizability::check(&records.history_of(plan));
             check_result("I13", found.map_err(|detail| format!("{plan}: {detail}")));
             if !state.plans.contains_key(&plan) {
-                check_result("I12", Err(format!("{plan} was seen and is lost")));
+                check_result(
+                    "I12",
+                    Err(format!(
+                        "{plan} was observed, but is missing from the final state"
+                    )),
+                );
             }
         }
         violations
     }
 
+    /// Formats the whole history, so that two runs can be compared.
     pub fn trace(&self) -> String {
         let records = self.records.lock().unwrap();
         format!(
@@ -122,6 +136,7 @@ impl History {
 }
 
 impl Records {
+    /// Returns every plan that a read or an acknowledged write has shown to exist.
     fn plans(&self) -> BTreeSet<PlanId> {
         let read = self.reads.iter().flat_map(|(_, _, plans)| plans.keys());
         let known = |(plan, op): &(PlanId, Op)| (op.ended_ns < u64::MAX).then_some(*plan);

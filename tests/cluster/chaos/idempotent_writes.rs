@@ -1,5 +1,5 @@
-//! Client writes that test durability and idempotency. Each creates a token with a unique name,
-//! which is also its idempotency key.
+//! The writes with which a chaos test's simulated clients check durability and idempotency. Each
+//! creates an API token with a unique name, which is also its idempotency key.
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::state_machine::commands::Command;
@@ -37,6 +37,7 @@ impl Client {
         self.cluster.history.record_token(name, outcome);
     }
 
+    /// Repeats an acknowledged write, and reports a violation if the reply differs from the first.
     async fn check_repeat(&self, name: &str, first: &CommittedWrite) {
         let repeated_reply = match self.write(Some(name), create_token(name)).await {
             Ok(repeated) => Ok(repeated.reply),
@@ -46,7 +47,7 @@ impl Client {
         let first_reply = &first.reply;
         if repeated_reply.as_ref() != Ok(first_reply) {
             let message = format!(
-                "{name} was answered {first_reply:?}, and under the same key {repeated_reply:?}"
+                "{name} returned {first_reply:?}, but a repeat with the same key returned {repeated_reply:?}"
             );
             self.cluster.checker.report_violation(message);
         }

@@ -1,5 +1,5 @@
-//! Runs a daemon in its own Tokio runtime, so that a test can treat it like a process: kill it at
-//! any await, freeze it, and restart it from its disk.
+//! Runs a daemon of the chaos suite in its own Tokio runtime, so that a test can treat it like a
+//! process: kill it at any await, freeze it, and restart it from its disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex};
@@ -18,6 +18,7 @@ pub struct Life {
     pub published: Arc<PublishedState>,
     runtime: Runtime,
     gate: Arc<FreezeLatch>,
+    /// Set before a kill, so that the daemon ignores the fatal errors that the kill causes.
     dying: Arc<AtomicBool>,
 }
 
@@ -29,6 +30,7 @@ struct FreezeLatch {
 }
 
 impl Life {
+    /// Starts the daemon, and returns once its service is available.
     pub async fn begin(place: Arc<MemberHost>, world: Arc<ChaosCluster>) -> Self {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

@@ -1,5 +1,5 @@
-//! Membership changes during a chaos round: one member joins and another is removed, sometimes
-//! after it was restored from an old copy of its directory.
+//! Changes the membership during a chaos round (a seeded run with random faults). One member joins
+//! and another is removed, sometimes after it was restored from an old copy of its directory.
 
 use std::path::Path;
 use std::time::Duration;
@@ -72,6 +72,7 @@ impl FaultInjector {
                 return;
             }
             tracing::warn!(%leaving, ?removed, "not removed yet");
+            // After the fault phase, act as an operator to unblock the removal, up to a deadline.
             if self.is_over() {
                 let fault_phase_end = fault_phase_end.get_or_insert_with(Instant::now);
                 if fault_phase_end.elapsed() > SETTLE_TIMEOUT {
@@ -123,6 +124,7 @@ impl FaultInjector {
         }
         // An earlier plan may also have installed a bad release, so try each. Only one rollback can
         // start.
+        // `permitted` means that the plan was allowed to take the node out of rotation.
         let changed = |plan: &&Plan| {
             plan.status.is_active() || plan.nodes.values().any(|node| node.permitted)
         };
@@ -164,6 +166,8 @@ impl FaultInjector {
             return false;
         }
         self.cluster.coverage.count("put_back");
+        // Wait while the member asks the others whether its store is current. A timeout counts as
+        // outdated.
         let participation = {
             let members = self.cluster.members.lock().unwrap();
             let daemon = members.get(name).and_then(|entry| entry.daemon.as_ref());
@@ -181,7 +185,7 @@ impl FaultInjector {
         is_outdated
     }
 
-    /// Kills the daemon, runs `act` on its directory and restarts it. Returns `None` if another
+    /// Kills the daemon, runs `action` on its directory and restarts it. Returns `None` if another
     /// fault is already affecting the member.
     async fn while_dead<T>(&self, name: &NodeName, action: impl FnOnce(&Path) -> T) -> Option<T> {
         let member_host = {

@@ -1,8 +1,8 @@
-//! Implements the agent's actions (`HostEffects`), such as drain, stop, swap and start, on a model
-//! host. Each action has a random delay before and after its effect, so a daemon can be killed on
-//! either side of it.
+//! Implements the actions with which a daemon updates its database (`HostEffects`), such as drain,
+//! stop, swap and start, on a chaos test's in-memory model of a host. Each action has a random
+//! delay before and after its effect, so a daemon can be killed on either side of it.
 //!
-//! The module also answers health probes, and saves the *ledger*, the agent's record of its
+//! The module also serves health probes, and saves the *ledger*, the daemon's record of its
 //! progress, to a real file.
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,11 +28,13 @@ use tokio_util::sync::CancellationToken;
 
 use super::model_hosts::{Fleet, Hosts};
 
+/// The actions of the daemon on the host `name`.
 pub struct ModelEffects {
     pub name: NodeName,
     pub fleet: Arc<Fleet>,
     pub file: LedgerFile,
     pub random: Mutex<Random>,
+    /// The number of actions started so far, which gives each action its ID.
     pub action_count: AtomicU64,
 }
 
@@ -141,6 +143,7 @@ impl ModelEffects {
         sleep(Duration::from_millis(ms)).await;
     }
 
+    /// Models the download of a release, which fails while the release server (the origin) is down.
     async fn stage(&self, digest: Digest) -> Result<EffectOutput, Failure> {
         self.sleep_random(5, 120).await;
         self.fleet.with(|hosts| {
@@ -174,7 +177,10 @@ impl ModelEffects {
             .with(|hosts| hosts.host_mut(&self.name).host.process.is_some())
         {
             if now_ms() > end {
-                return Err(Failure::new(FailureKind::TimedOut, "it does not stop"));
+                return Err(Failure::new(
+                    FailureKind::TimedOut,
+                    "the database did not stop in time",
+                ));
             }
             sleep(Duration::from_millis(10)).await;
         }
@@ -182,6 +188,7 @@ impl ModelEffects {
     }
 }
 
+/// Applies an action that takes no time in the model.
 fn apply_effect(
     hosts: &mut Hosts,
     name: &NodeName,
@@ -214,6 +221,7 @@ fn apply_effect(
             }
             require(host.backups.contains(digest), "nothing to back up from")
         }
+        // Preparing copies a binary next to the install path, ready for the swap.
         Effect::Prepare { digest, from, .. } => {
             let process = host.process.as_ref();
             let kept = host.staged.contains(digest) || host.backups.contains(digest);
@@ -244,7 +252,7 @@ fn apply_effect(
     }
 }
 
-/// Installs the prepared binary, unless the leader's permit for the restart expired at
+/// Installs the prepared binary, unless the leader's permission to restart the database expired at
 /// `not_after_ms`.
 fn swap(
     hosts: &mut Hosts,
@@ -272,6 +280,7 @@ fn swap(
     Ok(EffectOutput::Nothing)
 }
 
+/// Starts the database unless it is running, and checks that it runs the binary `digest`.
 fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOutput, Failure> {
     if hosts.host_mut(name).host.process.is_none() {
         if hosts.host_mut(name).host.installed != Some(digest) {
@@ -293,11 +302,12 @@ fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOut
         }),
         _ => Err(Failure::new(
             FailureKind::Transient,
-            "it runs something else",
+            "the database is not running the expected binary",
         )),
     }
 }
 
+/// Succeeds if `condition` holds, and otherwise fails permanently with `message`.
 fn require(condition: bool, message: &str) -> Result<EffectOutput, Failure> {
     if condition {
         Ok(EffectOutput::Nothing)

@@ -1,15 +1,16 @@
-//! Models of the database hosts, shared by all daemons of a chaos round.
+//! In-memory models of the database hosts, shared by all daemons of a chaos round (a seeded run
+//! with random faults).
 //!
 //! The databases keep running whatever happens to the daemons, and a model supervisor restarts any
-//! that crash. A host's *ledger* is its agent's saved record of progress, and a *generation*
+//! that crash. A host's *ledger* is its daemon's saved record of progress, and a *generation*
 //! numbers the orders that the host receives.
 //!
 //! The models know what really happened on each host, so these invariants are checked here:
 //!
-//! - I2: plans take at most `max_unavailable` databases out of service.
+//! - I2: plans (rolling updates) take at most `max_unavailable` databases out of service.
 //! - I5: only verified binaries are started.
 //! - I7: a host runs one action at a time, and never one for an older generation.
-//! - I8: a swap or stop is not repeated within a generation, except for an allowed retry.
+//! - I8: a binary swap or a stop is not repeated within a generation, except for an allowed retry.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -30,6 +31,7 @@ const BACKOFF_MS: u64 = 300;
 /// The interval of a database's heartbeats to its peers.
 const HEARTBEAT_MS: u64 = 100;
 
+/// All model hosts, behind one lock.
 pub struct Fleet(pub Mutex<Hosts>);
 
 pub struct Hosts {
@@ -48,6 +50,7 @@ pub struct Hosts {
 /// A model host, and the bookkeeping needed to check invariants on it.
 pub struct TrackedHost {
     pub host: Host,
+    /// The readiness that the daemon reports to the load balancer. `None` until a daemon starts.
     switch: Option<ReadinessSwitch>,
     /// When the database process will exit, if it is due to.
     pub exits_at_ms: Option<u64>,
@@ -58,6 +61,7 @@ pub struct TrackedHost {
     /// Whether the database was healthy at the last probe before the current action started. The
     /// agent based the action on that probe.
     healthy_before_action: bool,
+    /// Whether a plan took the database out of service. Only such databases count towards I2.
     down_by_plan: bool,
     /// Whether the database has been stopped since it was taken out of rotation.
     was_stopped: bool,
@@ -130,6 +134,7 @@ impl Hosts {
         self.all.get_mut(name).expect("a daemon has a host")
     }
 
+    /// Connects a newly started daemon to its host.
     pub fn attach(&mut self, name: &NodeName, switch: ReadinessSwitch) {
         let tracked = self.host_mut(name);
         tracked.switch = Some(switch);
@@ -161,6 +166,7 @@ impl Hosts {
     /// Advances every database to the current time and observes its readiness.
     pub fn tick(&mut self) {
         let now = now_ms();
+        // Restart the crashed databases whose backoff has passed.
         let due: Vec<NodeName> = self
             .all
             .iter_mut()
@@ -169,6 +175,7 @@ impl Hosts {
         for name in due {
             self.start(&name);
         }
+        // Find the nodes that an update has taken out of rotation since the last tick.
         let mut newly_drained = Vec::new();
         for (name, tracked) in &mut self.all {
             if tracked.host.is_healthy(now) {
@@ -187,6 +194,8 @@ impl Hosts {
                 newly_drained.push(name.clone());
             }
             tracked.host.ready = ready;
+            // A restored ledger stops mattering once the daemon has loaded it and the node is
+            // ready.
             tracked.restored_ledger = tracked
                 .restored_ledger
                 .filter(|is_loaded| !(*is_loaded && ready));
@@ -217,12 +226,13 @@ impl Hosts {
         }
         let down = self.all.iter().filter(|(_, tracked)| tracked.down_by_plan);
         let down: Vec<&str> = down.map(|(name, _)| name.as_str()).collect();
-        tracing::debug!(?down, "taken away");
+        tracing::debug!(?down, "databases taken down by plans");
         if let Err(detail) = max_unavailable::check_down_count(&down, self.max_unavailable) {
             self.violations.push(format!("I2: {detail}"));
         }
     }
 
+    /// Starts the installed binary, and checks that it was verified (I5).
     pub fn start(&mut self, name: &NodeName) {
         let catalog = self.releases.clone();
         let old = self.initial_digest;
@@ -253,6 +263,7 @@ impl Hosts {
         self.host_mut(name).ledger = (ledger.newest_generation, ledger.recovery.is_some());
     }
 
+    /// Records the start of an action, and checks I7.
     pub fn record_action_start(&mut self, name: &NodeName, number: u64, effect: &Effect) {
         let tracked = self.host_mut(name);
         let (generation, _) = tracked.ledger;
@@ -328,6 +339,7 @@ impl Hosts {
     /// Returns the other healthy databases, with the time at which each last saw this one.
     pub fn peers_of(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let now = now_ms();
+        // Round down to the last heartbeat.
         let last_seen_ms = self
             .all
             .get(name)

@@ -1,5 +1,5 @@
-//! The faulty network between members. It decides for each message whether to block, drop, delay,
-//! duplicate or reorder it.
+//! The faulty network between the members of a chaos test. It decides for each message whether to
+//! block, drop, delay, duplicate or reorder it.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -51,6 +51,7 @@ impl FaultyNetwork {
     /// Blocks each `(from, to)` direction. If `refuses` is true, messages fail immediately instead
     /// of being dropped.
     pub fn cut(&self, directions: BTreeSet<(u64, u64)>, refuses: bool) {
+        // A simulated network can drop the messages itself.
         if !refuses && platform::cut(&directions) {
             return;
         }
@@ -85,6 +86,7 @@ impl Faults for FaultyNetwork {
             duplicated,
             reordered,
         } = state.rates;
+        // Each fault owns a consecutive range of the values 0 to 99, as wide as its rate.
         let percentile = state.random.between(0, 99);
         let delay = Duration::from_millis(state.random.between(5, 400));
         let (what, action) = match percentile {

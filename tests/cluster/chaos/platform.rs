@@ -1,5 +1,7 @@
-//! The environment of the chaos suite: real sockets, disks and clocks. The replay suite replaces
-//! this module with a simulated one.
+//! The environment of the chaos suite, which runs a cluster with random faults: real sockets, disks
+//! and clocks. The replay suite runs the same tests deterministically, and replaces this module
+//! with a simulated one that has the same interface. Some functions do nothing here for that
+//! reason.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -61,7 +63,7 @@ pub async fn listen(address: SocketAddr) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
-            Err(error) => assert!(Instant::now() < end, "still in use: {error}"),
+            Err(error) => assert!(Instant::now() < end, "the port is still in use: {error}"),
         }
         sleep(BIND_RETRY_DELAY).await;
     }
@@ -73,6 +75,7 @@ pub fn cut(_: &BTreeSet<(u64, u64)>) -> bool {
     false
 }
 
+/// Does nothing, because `cut` partitions nothing.
 pub fn heal() {}
 
 /// A copy of the store outside the member's directory. It is empty, because the directory holds the

@@ -59,7 +59,7 @@ async fn rounds() {
     while let Some(ended) = running.join_next().await {
         let (seed, ended) = ended.unwrap();
         let violations_found = match ended {
-            Ok(Err(_)) => vec![format!("it did not end within {ROUND_TIMEOUT:?}")],
+            Ok(Err(_)) => vec![format!("the round did not finish within {ROUND_TIMEOUT:?}")],
             Ok(Ok(ended)) => {
                 eprintln!("seed {seed}: {}", ended.summary);
                 ended.violations
@@ -77,18 +77,23 @@ async fn rounds() {
         }
     }
     let (violations, seconds) = (failed.len(), began.elapsed().as_secs());
+    // Print the summary line for `cargo xtask suites`.
     eprintln!("net cluster-chaos: runs={count} violations={violations} seconds={seconds} {counts}");
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     if count >= COVERAGE_ROUNDS_MIN {
         eprintln!("{}", Coverage::format_minimums(count));
         let shortfalls = counts.shortfalls(count);
-        assert!(shortfalls.is_empty(), "too little was met: {shortfalls:#?}");
+        assert!(
+            shortfalls.is_empty(),
+            "insufficient fault coverage: {shortfalls:#?}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn round_without_faults_completes_plans() {
     let counts = Arc::new(Coverage::default());
+    // Seed 1, with three members and no faults.
     let violations_found = super::round::run(1, RoundConfig::calm(3), counts.clone())
         .await
         .violations;

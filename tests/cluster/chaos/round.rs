@@ -1,8 +1,10 @@
-//! Runs one chaos round: forms a cluster, runs plans (rolling updates) while injecting faults,
-//! stops the faults, waits for the cluster to settle, and checks the recorded history.
+//! Runs one round of the chaos suite: forms a cluster, runs plans (rolling updates) while injecting
+//! random faults, stops the faults, waits for the cluster to settle, and checks the recorded
+//! history.
 //!
-//! A cluster that does not settle violates invariant I11, and members with different states at one
-//! log index violate I14.
+//! A cluster has settled when no plan or membership change is running, every healthy node is in
+//! rotation, and all members have applied the same log index. A cluster that does not settle
+//! violates invariant I11, and members with different states at one log index violate I14.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,9 +49,11 @@ pub struct RoundResult {
 
 pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> RoundResult {
     let began = Instant::now();
+    // The XOR gives this generator a different sequence from the cluster's.
     let mut random = Random::new(seed ^ 0x5eed);
     let cluster = ChaosCluster::form(seed, config, coverage).await;
     let formed = began.elapsed();
+    // The fault phase: the clients and two fault injectors run until `stop` is set.
     let (stop, stopped) = watch::channel(false);
     let mut background = JoinSet::new();
     background.spawn(tick_databases(cluster.clone()));
@@ -78,16 +82,17 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
     let mut violations = Vec::new();
     while let Some(ended) = tasks.join_next().await {
         if let Err(panicked) = ended {
-            violations.push(format!("a task of the test: {panicked}"));
+            violations.push(format!("a test task panicked: {panicked}"));
         }
     }
+    // The settling phase. Some rounds resume a paused plan, and the others leave it paused.
     let faults_ended = began.elapsed();
     if random.percent(60) {
         resume_paused_plan(&cluster).await;
     }
     if let Err(unsettled_reason) = wait_until_settled(&cluster).await {
         violations.push(format!(
-            "I11: not at rest within {SETTLE_TIMEOUT:?}: {unsettled_reason}"
+            "I11: the cluster did not settle within {SETTLE_TIMEOUT:?}: {unsettled_reason}"
         ));
     }
     let settled = began.elapsed();
@@ -96,8 +101,8 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
     let requests = cluster.history.size();
     stop_members(&cluster).await;
     let told = format!(
-        "{} members, formed {formed:.1?}, troubles over {faults_ended:.1?}, at rest {settled:.1?}, \
-         {requests} requests, {} wrong",
+        "{} members, formed {formed:.1?}, faults ended {faults_ended:.1?}, settled {settled:.1?}, \
+         {requests} requests, {} violations",
         cluster.config.members,
         violations.len()
     );
@@ -161,6 +166,7 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
         event: "resume",
         revision,
     };
+    // Record the write in the history, with a known (`true`) or unknown (`false`) outcome.
     match response.await {
         Some(Ok(Reply::Plan { revision, .. })) => {
             cluster.coverage.count("resumed_in_the_end");
@@ -187,7 +193,7 @@ async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
             return Err(unsettled_reason);
         }
         if waited > told {
-            eprintln!("no rest after {waited:.0?}: {unsettled_reason}");
+            eprintln!("not settled after {waited:.0?}: {unsettled_reason}");
             told += REPORT_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;
@@ -199,7 +205,7 @@ async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
 async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
     let Some(state) = read(cluster).await else {
         return Some(format!(
-            "a member does not answer\n{}",
+            "a member does not respond\n{}",
             cluster.describe_members()
         ));
     };
@@ -216,7 +222,7 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         ));
     }
     if let Some(change) = &state.head.membership.open_change {
-        return Some(format!("membership changes: {change:?}"));
+        return Some(format!("a membership change is in progress: {change:?}"));
     }
     if let Some(left_out) = cluster.fleet.with(|hosts| hosts.find_stuck_drain()) {
         let nodes: Vec<_> = state.nodes.values().collect();
@@ -236,11 +242,12 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
         return None;
     }
     Some(format!(
-        "members are apart: {applied_indexes:?}\n{}",
+        "members have different applied indexes: {applied_indexes:?}\n{}",
         cluster.describe_members()
     ))
 }
 
+/// Performs a linearizable read at a random member, and records it in the history.
 async fn read(cluster: &Arc<ChaosCluster>) -> Option<Arc<State>> {
     let began_ns = cluster.history.now_ns();
     let target = cluster.pick_member();
@@ -265,6 +272,7 @@ async fn kill_removed_member(cluster: &Arc<ChaosCluster>, state: &State) {
     }
 }
 
+/// Formats what the cluster reports that it is waiting for.
 async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
     let target = cluster.pick_member();
     let explained = cluster.call(&target, async |member_service| {

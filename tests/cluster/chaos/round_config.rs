@@ -1,5 +1,6 @@
-//! Derives a round's configuration from its seed: the cluster size, the update strategy, and the
-//! good and bad releases that clients roll out. Deadlines are short, so that a plan takes seconds.
+//! Derives the configuration of a chaos round (a run with random faults) from its seed: the cluster
+//! size, the update strategy, and the good and bad releases that clients roll out. Deadlines are
+//! short, so that a rolling update takes seconds.
 
 use std::collections::BTreeMap;
 
@@ -58,6 +59,7 @@ impl RoundConfig {
 }
 
 fn strategy(random: &mut Random, members: usize) -> Strategy {
+    // A cluster of five sometimes updates two nodes at a time.
     let wide = members >= 5 && random.percent(40);
     let chance = |random: &mut Random, first: u64| random.percent(first);
     Strategy {
@@ -108,8 +110,8 @@ fn strategy(random: &mut Random, members: usize) -> Strategy {
     }
 }
 
-/// Registers a new release with the model hosts. A `bad` release misbehaves either on all hosts or
-/// on one.
+/// Registers release `1.NUMBER.0` with the model hosts. A `bad` release misbehaves either on all
+/// hosts or on one.
 pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: bool) -> Release {
     let version = format!("1.{number}.0");
     let fault = *random

@@ -1,5 +1,6 @@
-//! Runs a daemon on a turmoil host. A test can kill it at any await, sometimes with a power cut,
-//! and restart it from what its disk kept.
+//! Runs a daemon of the deterministic replay suite on a host of the `turmoil` network simulator. A
+//! test can kill it at any await, sometimes with a power cut, and restart it from what its disk
+//! kept.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -26,12 +27,15 @@ pub struct Life {
     pub published: Arc<PublishedState>,
     handle: Handle,
     address: IpAddr,
+    /// The directory of the Raft store, which identifies its in-memory disk.
     disk: PathBuf,
+    /// Set before a kill, so that the daemon ignores the fatal errors that the kill causes.
     dying: Arc<AtomicBool>,
     cluster: Arc<ChaosCluster>,
 }
 
 impl Life {
+    /// Starts the daemon, and returns once its service is available.
     pub async fn begin(host: Arc<MemberHost>, cluster: Arc<ChaosCluster>) -> Self {
         let address = host.address.ip();
         platform::register_address(host.id, address);
@@ -78,6 +82,7 @@ impl Life {
         }
     }
 
+    /// Stops the daemon at the end of the round, without a power cut.
     pub async fn end(self) {
         self.stop().await;
     }

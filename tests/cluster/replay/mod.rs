@@ -1,10 +1,13 @@
-//! The replay suite: the chaos rounds, made exactly reproducible from a seed.
+//! The replay suite: the chaos suite's rounds (runs of a cluster with random faults), made exactly
+//! reproducible from a seed.
 //!
-//! Three or five members run the real openraft, store, network code, reconcilers and drivers on
-//! turmoil hosts in one thread. All randomness and time derive from the seed. The faults and checks
-//! are the chaos suite's modules, and only `member`, `platform` and `support` differ.
+//! Three or five members run the real openraft, store, network code, leader loops and host drivers
+//! in one thread, on hosts of the `turmoil` network simulator. All randomness and time derive from
+//! the seed. The faults and checks are the chaos suite's modules, and only `member`, `platform` and
+//! `support` differ.
 //!
-//! `SEEDS` sets the number of seeds and `FROM` the first. `TRACE=1` prints a summary of each seed.
+//! `SEEDS` sets the number of seeds, `FROM` the first, and `THREADS` how many run at a time.
+//! `TRACE=1` prints a summary of each seed with its *trace*, a digest of the whole run.
 
 pub mod member;
 pub mod platform;
@@ -58,6 +61,7 @@ fn seeds() {
     let next = AtomicU64::new(from);
     let (sender, receiver) = channel();
     let mut failed = Vec::new();
+    // Each worker thread takes the next unused seed, and this thread collects the results.
     std::thread::scope(|scope| {
         for _ in 0..env_number("THREADS", 1) {
             let (sender, coverage, next) = (sender.clone(), coverage.clone(), &next);
@@ -91,6 +95,7 @@ fn seeds() {
         }
     });
     let (violations, seconds) = (failed.len(), started.elapsed().as_secs());
+    // Print the summary line for `cargo xtask suites`.
     eprintln!("net replay: runs={count} violations={violations} seconds={seconds} {coverage}");
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     if count >= COVERAGE_SEEDS_MIN {
@@ -119,6 +124,7 @@ fn same_seed_produces_same_trace() {
     let first = traces();
     assert_eq!(first.len(), 3, "{first:?}");
     assert_eq!(first, traces());
+    // Each line starts with `seed N: trace DIGEST`.
     let hashes = first.iter().map(|line| line.split_whitespace().nth(3));
     let mut hashes: Vec<_> = hashes.collect();
     hashes.dedup();

@@ -1,5 +1,6 @@
-//! The environment of the replay suite: turmoil's addresses and links, in-memory directories and
-//! simulated clocks. It replaces the chaos suite's `platform` module.
+//! The environment of the replay suite, which runs the chaos tests deterministically: addresses and
+//! links of the `turmoil` network simulator, in-memory directories and simulated clocks. It
+//! replaces the chaos suite's `platform` module, and has the same interface.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,9 @@ use aegis_updates_raft::platform::replayed::now_ms;
 use aegis_updates_raft::store::{ClockReading, HostClock};
 use tempfile::TempDir;
 
-/// Every kind of fault, with the minimum number of occurrences per 100 seeds of a long run.
+/// Every kind of fault, with the minimum number of occurrences per 100 seeds of a long run. "hold"
+/// is a frozen daemon, "cut" a partition, "image" a Raft snapshot installation, and "put_back" a
+/// restore from a backup.
 pub const FAULTS: &[(&str, u64)] = &[
     ("kill", 30),
     ("power_cut", 2),
@@ -36,7 +39,7 @@ pub const FAULTS: &[(&str, u64)] = &[
     ("database_dies", 5),
 ];
 
-/// The name under which `Life::freeze` is counted. Turmoil can hold a host's messages but cannot
+/// The name under which freezing a daemon is counted. Turmoil can hold a host's messages but cannot
 /// stop its clock.
 pub const STILL: &str = "hold";
 
@@ -65,6 +68,7 @@ impl Links {
     }
 }
 
+/// Forgets the previous run's addresses and partitions.
 pub fn reset() {
     LINKS.set(Links::new());
 }
@@ -129,7 +133,7 @@ pub fn empty_dir() -> TempDir {
     } else {
         TempDir::new()
     };
-    created.expect("a directory")
+    created.expect("a temporary directory can be created")
 }
 
 pub struct Clock {

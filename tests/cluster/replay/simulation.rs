@@ -1,4 +1,5 @@
-//! Runs one round in a turmoil simulation.
+//! Runs one chaos round (a seeded run of a cluster with random faults) deterministically, in the
+//! `turmoil` network simulator.
 //!
 //! The round is a turmoil client. Only code outside the simulation can start or crash a host, so
 //! the round queues a `HostCommand`, which is carried out between two simulation steps.
@@ -39,6 +40,7 @@ const LATENCY_MAX: Duration = Duration::from_millis(12);
 const SIMULATION_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 thread_local! {
+    /// The panics of the current run, or `None` if this thread is not running a seed.
     static PANICS: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
     static COMMANDS: RefCell<VecDeque<HostCommand>> = const { RefCell::new(VecDeque::new()) };
 }
@@ -67,6 +69,7 @@ pub fn run_seed(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Roun
         Ok(Ok(result)) if violations.is_empty() => return result,
         Ok(Ok(result)) => violations.extend(result.violations),
         Ok(Err(error)) => violations.push(error.to_string()),
+        // The panic hook has already recorded this panic.
         Err(_) => {}
     }
     RoundResult {
@@ -118,6 +121,7 @@ impl Hosts {
                     // The requester may have been dropped.
                     let _ = done.send(());
                 }
+                // Restart a known host with its new code, or register a new host.
                 HostCommand::Start(address, host_main) => match self.0.get(&address) {
                     Some(next) => {
                         next.replace(Some(host_main));

@@ -1,5 +1,5 @@
-//! The replay suite's version of the cluster tests' `support` module, which does not read the real
-//! clock.
+//! Replaces the cluster tests' `support` module in the replay suite, which must be deterministic
+//! and so cannot read the real clock.
 
 use std::time::{Duration, SystemTime};
 

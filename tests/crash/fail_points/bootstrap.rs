@@ -40,13 +40,16 @@ async fn init_and_join_recover_from_each_fail_point() {
     tally.finish();
 }
 
+/// Crashes `cluster init` when it reaches `label` for the given time, and then repeats it.
 async fn init(label: &str, nth: u32) -> Result<String, String> {
     let mut single_host = SingleHost::new().await;
     let directory = single_host.host.directory.clone();
     control::arm(&directory, label, nth);
     let output = single_host.init().await;
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
-        return Err(format!("`cluster init` did not die there: {output:?}"));
+        return Err(format!(
+            "`cluster init` did not crash at the fail point: {output:?}"
+        ));
     }
     let token = token(&single_host.init().await)?;
     single_host.serve();
@@ -54,6 +57,7 @@ async fn init(label: &str, nth: u32) -> Result<String, String> {
     Ok("formed".to_owned())
 }
 
+/// Crashes the first `serve` after `cluster init`, and then repeats it.
 async fn first_serve(label: &str) -> Result<String, String> {
     let mut single_host = SingleHost::new().await;
     let directory = single_host.host.directory.clone();
@@ -66,6 +70,7 @@ async fn first_serve(label: &str) -> Result<String, String> {
     Ok("served".to_owned())
 }
 
+/// Crashes `cluster join` on a second host, and then repeats it.
 async fn join(label: &str) -> Result<String, String> {
     let mut founder = SingleHost::new().await;
     let token = token(&founder.init().await)?;
@@ -83,20 +88,26 @@ async fn join(label: &str) -> Result<String, String> {
     let flag = ["--join-token-file", &file.to_string_lossy()].map(str::to_owned);
     let output = joiner.run_cluster_command("join", &flag).await;
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
-        return Err(format!("`cluster join` did not die there: {output:?}"));
+        return Err(format!(
+            "`cluster join` did not crash at the fail point: {output:?}"
+        ));
     }
     let retry = joiner.run_cluster_command("join", &flag).await;
     let stderr = String::from_utf8_lossy(&retry.stderr).into_owned();
     if !retry.status.success() && !stderr.contains("is already a member of cluster") {
-        return Err(format!("the second try: {stderr}"));
+        return Err(format!("the repeated join failed: {stderr}"));
     }
     joiner.serve();
     let member = joiner.host.ports.api.address();
-    wait_for(WAIT_TIMEOUT, "the joiner is a member", async || {
-        let path = "/cluster?consistency=local";
-        let response = api.request(&member, "GET", path, None, None).await.ok()?;
-        response.body["leader"].as_str().map(drop)
-    })
+    wait_for(
+        WAIT_TIMEOUT,
+        "the new member knows the leader",
+        async || {
+            let path = "/cluster?consistency=local";
+            let response = api.request(&member, "GET", path, None, None).await.ok()?;
+            response.body["leader"].as_str().map(drop)
+        },
+    )
     .await;
     let nodes = api.get("/nodes", WAIT_TIMEOUT).await;
     let nodes = nodes.map_err(|error| error.to_string())?;
@@ -108,12 +119,13 @@ async fn join(label: &str) -> Result<String, String> {
     }
 }
 
+/// Extracts the administrator token from the output of `cluster init`.
 fn token(output: &Output) -> Result<String, String> {
     let body: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
     let token = body.get("token").and_then(Value::as_str);
     token
         .map(str::to_owned)
-        .ok_or_else(|| format!("`cluster init` gave no token: {output:?}"))
+        .ok_or_else(|| format!("`cluster init` printed no token: {output:?}"))
 }
 
 /// A single host. All of its processes are killed on drop.

@@ -16,14 +16,14 @@ use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::Value;
 
-/// The control file. It is relative to the host's directory, which is the working directory of its
-/// daemon and CLI.
+/// The file that names the armed fail point. It is relative to the host's directory, which is the
+/// working directory of its daemon and CLI.
 const FILE: &str = "fail-point";
 /// The prefix of the error for a daemon that did not reach its fail point.
-pub const NOT_REACHED: &str = "it never came past";
+pub const NOT_REACHED: &str = "the daemon never reached the fail point";
 
-/// Returns testbed settings that enable fail points, and that build Raft snapshots several times
-/// per roll.
+/// Returns testbed settings that enable fail points, and that build a Raft snapshot every 15
+/// entries, which is several times per rolling update.
 pub fn tools() -> Tools {
     let variable = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     Tools {
@@ -38,12 +38,13 @@ pub fn tools() -> Tools {
     }
 }
 
+/// Forms a cluster of real daemons with those settings.
 pub async fn cluster() -> Cluster {
     let formed = Cluster::form(tools(), &Recipe::healthy("1.0.0")).await;
     formed.unwrap_or_else(|error| panic!("the cluster was not formed: {error}"))
 }
 
-/// Makes the host's next process that reaches `label` for the `nth` time kill itself there.
+/// Makes a process on the host kill itself when it has reached `label` `hit_count` times.
 pub fn arm(directory: &Path, label: &str, nth: u32) {
     let _ = fs::remove_file(reached_path(directory));
     // Write the file atomically, so that a daemon never reads a partial line.
@@ -62,6 +63,7 @@ pub fn was_reached(directory: &Path, label: &str) -> bool {
     text.split_whitespace().next() == Some(label)
 }
 
+/// Returns the file to which a process writes the label before it kills itself.
 fn reached_path(directory: &Path) -> PathBuf {
     directory.join(FILE).with_extension("reached")
 }
@@ -89,7 +91,9 @@ pub fn check_installed(host: &Host, allowed: &[&str]) -> Result<String, String> 
     let digest = digest_of(&path);
     if !allowed.contains(&digest.as_str()) {
         let name = &host.name;
-        return Err(format!("I9: {name} holds {digest}, none of {allowed:?}"));
+        return Err(format!(
+            "I9: {name} has the binary {digest}, expected one of {allowed:?}"
+        ));
     }
     let mode = fs::metadata(&path).unwrap().permissions().mode() & 0o7777;
     match mode {
@@ -120,8 +124,9 @@ pub async fn wait_until_members_agree(cluster: &Cluster) {
     .await;
 }
 
-/// Extracts the fields to compare. `asked` describes the responding member, and `run_ms` is the
-/// replicated clock. `journal` holds a hash that covers all earlier journal entries.
+/// Extracts the fields to compare, or returns `None` if one is missing. `asked` describes the
+/// responding member, and `run_ms` is the replicated clock. `journal` holds a hash that covers all
+/// earlier entries of the audit log.
 fn state_of(body: &Value) -> Option<Vec<Value>> {
     let parts = [
         "/asked/applied",

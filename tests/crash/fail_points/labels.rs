@@ -1,6 +1,9 @@
 //! Lists every fail point (a labelled place at which a test build can kill itself) in the source,
 //! with the scenario in which a process reaches it. In the labels, `image` is a Raft snapshot and
 //! `ledger` is the host's durable record of its progress.
+//!
+//! The module also selects the fail points that a run covers, and tests that the list matches the
+//! source.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -109,7 +112,8 @@ pub const LABELS: [(&str, Scenario); 76] = [
     ("start.after", Roll(1)),
 ];
 
-/// The fail points that a normal run covers. `LABELS=all` adds the rest.
+/// The fail points that a normal run covers. `LABELS=all` adds the rest, and `LABELS=a,b` selects
+/// by name.
 const DEFAULT_LABELS: [&str; 12] = [
     "log.truncate.written",
     "log.append.written",
@@ -153,6 +157,7 @@ fn label_list_matches_the_source() {
             *found.entry(label.to_owned()).or_default() += 1;
         }
     }
+    // Each label must occur exactly once in the source.
     let listed: BTreeMap<String, usize> = LABELS
         .iter()
         .map(|(label, _)| ((*label).to_owned(), 1))
@@ -166,6 +171,7 @@ fn label_list_matches_the_source() {
     );
 }
 
+/// Returns every Rust file under `directory`.
 fn sources(directory: &Path) -> Box<dyn Iterator<Item = PathBuf>> {
     let entries = fs::read_dir(directory).unwrap();
     Box::new(entries.flat_map(|entry| {

@@ -44,6 +44,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
         cluster.leader().await.ok()
     })
     .await;
+    // Kill the followers and send a write, so that only the leader has its entry.
     let others: Vec<String> = cluster
         .names()
         .into_iter()
@@ -70,6 +71,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
             "I22: acknowledged without a quorum: {response:?}"
         );
     }
+    // Kill the leader, and let the others elect a new one and commit a different entry.
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
     for name in &others {
         cluster.start_daemon(name).unwrap();
@@ -78,6 +80,7 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     let body = json!({ "role": "viewer" });
     let committed_write = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
     committed_write.map_err(|error| error.to_string())?;
+    // The former leader must now truncate its log. Crash it there, and then let it recover.
     let directory = cluster.host(&leader).unwrap().directory.clone();
     control::arm(&directory, label, 1);
     cluster.start_daemon(&leader).unwrap();

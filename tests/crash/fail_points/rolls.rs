@@ -1,6 +1,6 @@
-//! Crashes a daemon at each fail point (a labelled place at which it kills itself) that it reaches
-//! during a node's update. After a restart of the daemon, the plan must complete in time (invariant
-//! I11).
+//! Crashes a real daemon at each fail point (a labelled place at which it kills itself) that it
+//! reaches during a node's update. After a restart of the daemon, the plan (the rolling update)
+//! must complete in time (invariant I11).
 
 use std::time::Duration;
 
@@ -25,7 +25,8 @@ const PLAN_TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of cases to run on one cluster before forming a new one, because logs and saved
 /// binaries accumulate.
 const CASES_PER_CLUSTER: usize = 25;
-/// A probe process that exits before it is recorded skips its fail points, so the test retries.
+/// The trial run of a new binary may exit before the daemon records its process, which skips some
+/// fail points. The test then retries.
 const TRIES_MAX: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,6 +44,7 @@ async fn roll_recovers_from_each_fail_point() {
     tally.finish();
 }
 
+/// Runs the cases in turn, and reuses the cluster for as long as they succeed.
 async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
     let mut reusable = None;
     // Every attempt uses a higher version.
@@ -61,7 +63,10 @@ async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
                 Ok(_) => reusable = Some(cluster),
                 Err(why) if why.starts_with(control::NOT_REACHED) => continue,
                 // After a violation, further results from this cluster would be meaningless.
-                Err(_) => println!("its directory: {}", cluster.keep_directory().display()),
+                Err(_) => println!(
+                    "the cluster's directory is kept at {}",
+                    cluster.keep_directory().display()
+                ),
             }
             break;
         }
@@ -76,6 +81,7 @@ async fn run_case(
     scenario: Scenario,
     number: usize,
 ) -> Result<String, String> {
+    // Publish a new release, and note where the journal (the audit log) ends.
     let observer = stage::observe(cluster).await;
     let (updated_node, crashing_node) = choose_nodes(cluster, scenario, number).await;
     let version = format!("1.0.{}", number + 1);
@@ -88,6 +94,7 @@ async fn run_case(
         .await
         .map_err(|error| error.to_string())?;
     let first_record = journal.records.len();
+    // Arm the fail point, start the plan, and wait for the crash.
     let directory = host(cluster, &crashing_node).directory.clone();
     let nth = match scenario {
         Scenario::Roll(nth) => nth,
@@ -110,6 +117,8 @@ async fn run_case(
         WAIT_TIMEOUT,
     )
     .await?;
+    // The crash must leave the old or the new binary installed. Restart the daemon, and wait for
+    // the journal event (`Fact`) that ends or pauses the plan.
     let both = [old.as_str(), release.sha256.as_str()];
     control::check_installed(host(cluster, &updated_node), &both)?;
     cluster.start_daemon(&crashing_node).unwrap();
@@ -122,14 +131,15 @@ async fn run_case(
         _ => false,
     };
     let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
-    let ended =
-        ended.map_err(|last| format!("I11: no end within {PLAN_TIMEOUT:?}; last: {last}"))?;
+    let ended = ended.map_err(|last| {
+        format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last: {last}")
+    })?;
     let Fact::PlanStatus { to, detail, .. } = ended.fact else {
-        return Err("another fact".to_owned());
+        return Err("the journal event is not a plan status".to_owned());
     };
     // The crash of one daemon must never make a plan abandon a good release.
     if to != "Completed" {
-        return Err(format!("ended {to}: {detail:?}"));
+        return Err(format!("the plan ended as {to}: {detail:?}"));
     }
     control::check_installed(host(cluster, &updated_node), &[&release.sha256])?;
     stage::wait_all_healthy(cluster, &observer).await;

@@ -1,5 +1,8 @@
-//! Checks write durability (invariant I12). An acknowledged write must be present and a write
-//! reported as not written must be absent. A write with an unknown outcome may be either.
+//! Checks write durability (invariant I12) at the end of a chaos test. An acknowledged write must
+//! be present and a write reported as not written must be absent. A write with an unknown outcome
+//! may be either.
+//!
+//! Each write creates an API token with a unique name, so it can be looked up in the final state.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -12,13 +12,15 @@ use aegis_updates_core::plans::plan::EDGES;
 /// A plan's revision and status as a client sees them, or `None` before it is created.
 pub type ObservedPlan = Option<(u64, &'static str)>;
 
+/// What an operation did and what it returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OpKind {
     Read(ObservedPlan),
     /// The plan was created, in this status.
     Created(&'static str),
-    /// An operator's command that raised the plan to `revision` or left it there. `None` means that
-    /// the outcome is unknown, so the command may never have been applied.
+    /// An operator's command, such as pause or resume, that raised the plan to `revision` or left
+    /// it there. `None` means that the outcome is unknown, so the command may never have been
+    /// applied.
     Controlled {
         event: &'static str,
         revision: Option<u64>,
@@ -30,6 +32,7 @@ pub enum OpKind {
     },
 }
 
+/// One client request, with the times at which it was sent and completed.
 #[derive(Debug, Clone)]
 pub struct Op {
     pub began_ns: u64,
@@ -39,6 +42,7 @@ pub struct Op {
 }
 
 impl Op {
+    /// Returns whether the outcome is unknown, so that the search may leave the operation out.
     const fn is_optional(&self) -> bool {
         matches!(
             self.kind,
@@ -71,9 +75,12 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
     // The search tries the operation that ended first, and writes with unknown outcomes last.
     ops.sort_by_key(|op| std::cmp::Reverse(op.ended_ns));
     let mut seen = BTreeSet::new();
+    // A configuration is the set of operations ordered so far, and the plan's state after them.
     let mut stack: Vec<(BTreeSet<usize>, ModelState)> = vec![(BTreeSet::new(), None)];
     let mut furthest = 0;
     while let Some((done, state)) = stack.pop() {
+        // Find the earliest end among the remaining required operations. If none remains, the order
+        // is complete.
         let required = |index: &usize| !done.contains(index) && !ops[*index].is_optional();
         let Some(end) = (0..ops.len())
             .filter(required)
@@ -85,11 +92,12 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
         furthest = furthest.max(done.len());
         if seen.len() > VISITED_MAX {
             eprintln!(
-                "a search for an order of {} requests was given up",
+                "gave up the search for a linearization of {} requests",
                 ops.len()
             );
             return Ok(());
         }
+        // Any operation that started by then may come next.
         let next =
             (0..ops.len()).filter(|index| !done.contains(index) && ops[*index].began_ns <= end);
         for index in next {
@@ -110,7 +118,7 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
         .take(REPORTED_OPS_MAX);
     let reported: Vec<String> = reported.map(|op| format!("{op:?}")).collect();
     Err(format!(
-        "no order explains it; {furthest} of {} were placed:\n{}",
+        "no sequential order explains the history; ordered {furthest} of {} operations:\n{}",
         ops.len(),
         reported.join("\n")
     ))
@@ -147,6 +155,8 @@ fn next_states(state: &ModelState, kind: &OpKind) -> Vec<ModelState> {
     }
 }
 
+/// Returns the states that can follow an operator's command, which either changed nothing or raised
+/// the revision by one.
 fn controlled(state: &ModelState, event: &str, revision: Option<u64>) -> Vec<ModelState> {
     let Some(known) = state else {
         return Vec::new();
@@ -187,6 +197,7 @@ fn next_statuses(status: &'static str, event: &str) -> Vec<&'static str> {
 fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> ModelState {
     let mut statuses: BTreeSet<&'static str> = from.into_iter().collect();
     loop {
+        // `EDGES` lists the plan's status transitions as `(from, event, to)`.
         let more: Vec<&'static str> = EDGES
             .iter()
             .filter(|(from, event, _)| statuses.contains(from) && !OPERATOR_EVENTS.contains(event))

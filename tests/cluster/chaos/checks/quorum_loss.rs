@@ -1,5 +1,6 @@
-//! Checks that the cluster records a quorum loss only after a real outage: there must be a recent
-//! gap between two commits of about `quorum_loss_grace` or more.
+//! Checks that the cluster records a quorum loss only after a real outage. There must be a recent
+//! gap between two commits of about `quorum_loss_grace` or more, the setting for how long an outage
+//! is tolerated.
 //!
 //! This is one part of invariant I22 (`docs/internals/invariants.md`), which says that a shorter
 //! outage must not disturb an update.
@@ -30,6 +31,7 @@ impl CommitGaps {
             .retain(|(_, end_ms)| now_ms - end_ms <= RETENTION_MS);
     }
 
+    /// Returns an error if no recent gap is long enough to justify a quorum loss.
     pub fn check_quorum_loss(&self, grace_ms: u64) -> Result<(), String> {
         let longest = self.recent.iter().map(|(gap_ms, _)| *gap_ms).max();
         quorum_loss::check_quorum_loss(longest.unwrap_or_default(), SLACK_MS, grace_ms)

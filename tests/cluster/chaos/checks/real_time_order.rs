@@ -1,9 +1,11 @@
-//! Checks real-time order by log index. If a request starts after another has finished, its index
-//! must not be lower, and a write's index must be higher.
+//! Checks that the responses to client requests respect real-time order, using the Raft log index
+//! of each. If a request starts after another has finished, its index must not be lower, and a
+//! write's index must be higher.
 
 /// A completed request, with its start and end times and the log index that its response reflects.
 #[derive(Debug, Clone)]
 pub struct IndexedRequest {
+    /// Names the request in error messages.
     pub what: String,
     pub began_ns: u64,
     pub ended_ns: u64,
@@ -18,6 +20,7 @@ pub fn check(requests: &[IndexedRequest]) -> Result<(), String> {
     let mut by_end = by_begin.clone();
     by_end.sort_by_key(|request| request.ended_ns);
     let mut ended = by_end.into_iter().peekable();
+    // Of the requests that ended before the current one started, the one with the highest index.
     let mut newest: Option<&IndexedRequest> = None;
     for request in by_begin {
         while let Some(before) = ended.next_if(|before| before.ended_ns < request.began_ns) {
