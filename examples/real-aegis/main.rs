@@ -3,8 +3,7 @@
 //!
 //! By default it runs the fixed scenarios in the module `acts`. With `--rounds`, it runs the
 //! endurance test in `rounds`. The cluster setup, load generator, monitoring and report come from
-//! the
-//! testbed crate, which the demo also uses.
+//! the testbed crate, which the demo also uses.
 //!
 //! CI does not run this example, because it needs programs from outside this repository.
 

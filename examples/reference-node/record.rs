@@ -1,6 +1,5 @@
 //! Encodes and decodes the data file of the reference node, the stand-in database for tests. The
-//! file
-//! is a header line followed by records. `store.rs` does the I/O.
+//! file is a header line followed by records. `store.rs` does the I/O.
 //!
 //! A record consists of the payload length (4 bytes, little-endian), the first 8 bytes of the
 //! payload's SHA-256, and the JSON payload. The file is only appended to, so an incomplete or

@@ -24,8 +24,7 @@ pub trait Application: Send + Sync + 'static {
 
     /// Returns the rows that `apply` deferred because the next entry might change them again. The
     /// store writes them atomically with the last applied log index, after each batch of entries
-    /// or,
-    /// under heavy load, after several batches.
+    /// or, under heavy load, after several batches.
     fn take_rows(&mut self) -> Vec<Row> {
         Vec::new()
     }

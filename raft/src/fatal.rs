@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
 /// Records the first fatal error and calls a hook, which is called tripping. The daemon's hook
-/// exits
-/// with code 70 (`EX_SOFTWARE`, an internal error). Until the process exits, every store operation
-/// fails.
+/// exits with code 70 (`EX_SOFTWARE`, an internal error). Until the process exits, every store
+/// operation fails.
 #[derive(Clone)]
 pub struct Fatal(Arc<Inner>);
 

@@ -43,7 +43,7 @@ struct PinnedVerifier {
 
 /// Why a set of trusted certificates could not be loaded.
 #[derive(Debug, thiserror::Error)]
-pub enum CertificateError {
+pub enum TrustError {
     #[error("failed to parse a PEM certificate: {0}")]
     Malformed(#[from] rustls::pki_types::pem::Error),
     #[error("no PEM certificate found")]
@@ -54,13 +54,13 @@ pub enum CertificateError {
 
 impl TrustedCertificates {
     /// Trusts the certificates in `pem` in addition to the system's authorities.
-    pub fn with_system_roots(pem: &[u8]) -> Result<Self, CertificateError> {
+    pub fn with_system_roots(pem: &[u8]) -> Result<Self, TrustError> {
         Self::with_roots(rustls_native_certs::load_native_certs().certs, pem, None)
     }
 
     /// Trusts only the certificates in `pem`. `name` is the name in the server's certificate, if it
     /// differs from the host in the URL.
-    pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, CertificateError> {
+    pub fn from_pem(pem: &[u8], name: Option<&str>) -> Result<Self, TrustError> {
         Self::with_roots(Vec::new(), pem, name)
     }
 
@@ -68,10 +68,10 @@ impl TrustedCertificates {
         authorities: Vec<CertificateDer<'static>>,
         pem: &[u8],
         name: Option<&str>,
-    ) -> Result<Self, CertificateError> {
+    ) -> Result<Self, TrustError> {
         let certificates = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
         if certificates.is_empty() {
-            return Err(CertificateError::Empty);
+            return Err(TrustError::Empty);
         }
         let mut roots = RootCertStore::empty();
         let all = certificates.iter().cloned().chain(authorities);

@@ -144,8 +144,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
 fn violations(result: &ScenarioResult, trace: &Trace) -> Vec<String> {
     let bad = check_all(result).into_iter().filter(|verdict| !verdict.ok);
     // Ignore the verdict that the process list was scanned often enough, because the trace rules
-    // allow
-    // for gaps between observations.
+    // allow for gaps between observations.
     let bad = bad.filter(|verdict| verdict.name != "observer");
     let mut messages: Vec<String> = bad
         .map(|verdict| format!("{}: {}", verdict.name, verdict.detail))

@@ -1,7 +1,6 @@
 //! The `--rounds N` endurance test of rolling updates on the real `aegis-server` database. Each
-//! round
-//! has two legs: a rolling update to the new version, and the return to the old one. Every second
-//! round kills the leader's daemon. A violation is any failed check.
+//! round has two legs: a rolling update to the new version, and the return to the old one. Every
+//! second round kills the leader's daemon. A violation is any failed check.
 //!
 //! Rounds share one cluster until one of them fails. After the last round, a sample of all
 //! acknowledged writes is read back again. The test then measures how many writes the database

@@ -38,8 +38,7 @@ pub struct Script {
 
 impl Script {
     /// Returns the parameters for round `number`. Odd rounds have a kill, and 18 consecutive rounds
-    /// kill
-    /// at each update step once.
+    /// kill at each update step once.
     pub fn for_round(number: usize) -> Self {
         // Rounds come in pairs: one without a kill, then one with. Each parameter cycles with a
         // different period, so that the combinations vary.
@@ -48,8 +47,7 @@ impl Script {
             .get(pair % Step::UPDATE_STEPS.len())
             .map(|step| Kill {
                 // Switch legs every two pairs. Staging (the download) is always interrupted on the
-                // forward leg,
-                // because a rollback has no such step.
+                // forward leg, because a rollback has no such step.
                 on_return_leg: !(pair / 2).is_multiple_of(2) && *step != Step::Staging,
                 step: *step,
                 // All nodes stage at the same time. For other steps, cycle through the three nodes.

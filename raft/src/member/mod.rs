@@ -139,10 +139,8 @@ impl Member {
     }
 
     /// Returns the time of the last log append that shows that the cluster was making progress. The
-    /// first
-    /// application entry of a term (`Payload::opening`) counts only once it is applied. A leader's
-    /// blank
-    /// entry never counts.
+    /// first application entry of a term (`Payload::opening`) counts only once it is applied. A
+    /// leader's blank entry never counts.
     pub fn idle_since(&self) -> Option<AppendTime> {
         self.disk().and_then(|disk| disk.idle_since())
     }
@@ -156,8 +154,7 @@ impl Member {
     }
 
     /// Returns up to `limit` rows of the journal (the application's audit log) with `from <= key <
-    /// to`, in
-    /// ascending key order or, if `backwards`, descending.
+    /// to`, in ascending key order or, if `backwards`, descending.
     pub fn journal(
         &self,
         from: &[u8],
@@ -200,10 +197,8 @@ impl Member {
     }
 
     /// Sends the peers this member's final report number, a counter with which they detect a
-    /// restored
-    /// store (see `reports`). Without it, no peer could detect the loss of the entries appended
-    /// since the
-    /// previous report.
+    /// restored store (see `reports`). Without it, no peer could detect the loss of the entries
+    /// appended since the previous report.
     async fn send_final_report(&self, disk: Arc<Disk>) {
         let reporter = Reporter {
             raft: self.0.raft.clone(),

@@ -2,8 +2,7 @@
 //!
 //! It publishes `Progress` (the leader, term, role and applied index), passes membership changes to
 //! the network, and flushes the write-ahead log (WAL) after entries are applied. It also triggers
-//! Raft
-//! snapshots, and raises a fatal error if the core dies or the disk stalls.
+//! Raft snapshots, and raises a fatal error if the core dies or the disk stalls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,8 +122,7 @@ impl Monitor {
             ));
         }
         // A snapshot contains the whole audit journal, which keeps growing. With a fixed threshold,
-        // each
-        // snapshot would cost more than the last and free the same amount of log.
+        // each snapshot would cost more than the last and free the same amount of log.
         let threshold = self.snapshots.log_bytes.max(
             self.disk
                 .snapshot_bytes()

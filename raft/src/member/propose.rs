@@ -1,6 +1,5 @@
 //! The `Member` methods that propose a Raft log entry and wait until it is committed and applied.
-//! On
-//! failure, the error states whether the entry may have been written.
+//! On failure, the error states whether the entry may have been written.
 
 use std::time::Duration;
 

@@ -32,8 +32,7 @@ use crate::view::Participation;
 /// Delay before the first campaign. The other voters reject it until they have also detected the leader's exit.
 const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(10);
 /// Campaign slots per heartbeat interval. In a fast failover the voters take turns to ask for
-/// votes,
-/// and a slot is one voter's turn. It must be long enough for one round trip.
+/// votes, and a slot is one voter's turn. It must be long enough for one round trip.
 const SLOTS_PER_HEARTBEAT: u64 = 4;
 /// Campaign slots per voter. After the last one, only the randomized election timeout applies.
 const ROUNDS: usize = 4;
@@ -97,8 +96,7 @@ impl ElectionDriver {
         if self.has_exited(leader.node).await && self.leader_contact.mark_exited(leader) {
             tracing::info!(member = leader.node, "the leader's process has exited");
             // openraft has no call to drop the leader lease. A transfer request that names a member
-            // other than
-            // this one has that effect, so send one from the old leader to itself.
+            // other than this one has that effect, so send one from the old leader to itself.
             let transfer = TransferLeaderRequest::new(leader.into(), leader.node, None);
             let _ = self.raft.handle_transfer_leader(transfer).await;
             self.campaign(leader).await;

@@ -1,7 +1,6 @@
 //! Linearizable reads on any member, using the read index (§8 of the Raft paper). The leader
-//! confirms
-//! its leadership with a quorum and returns an index. This member then waits until it has applied
-//! that index.
+//! confirms its leadership with a quorum and returns an index. This member then waits until it has
+//! applied that index.
 
 use std::time::Duration;
 

@@ -131,8 +131,7 @@ impl Reporter {
     }
 
     /// Sends `number` to `peers` and returns the responses. Marks this member as outdated if a peer
-    /// has a
-    /// higher number than the local store.
+    /// has a higher number than the local store.
     async fn exchange(
         &self,
         number: u64,

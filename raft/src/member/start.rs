@@ -1,7 +1,6 @@
 //! Starts a Raft member: validates the settings, restores the application's state, and starts the
 //! Raft core (openraft's main task), the listener and the background tasks. It also initializes a
-//! new
-//! cluster.
+//! new cluster.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -75,8 +74,7 @@ impl Member {
             .enable_quiet_periods(&raft, lease, quiet_period);
 
         // Start the peer listener. The member stays in `Verifying`, and does not vote, until its
-        // peers
-        // confirm that its store was not restored from an old copy.
+        // peers confirm that its store was not restored from an old copy.
         let (stop, stopped) = watch::channel(false);
         let leader_contact = LeaderContact::default();
         let participation = Arc::new(watch::Sender::new(Participation::Verifying));
@@ -91,8 +89,7 @@ impl Member {
         let server_task =
             tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
         // Start the background tasks: heartbeats and elections, the check for a restored store, and
-        // the
-        // monitor of the core and the disk.
+        // the monitor of the core and the disk.
         let reporter = Reporter {
             raft: raft.clone(),
             disk: store.disk.clone(),

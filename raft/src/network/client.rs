@@ -2,10 +2,8 @@
 //! timeout, because a hung call can block the Raft core (openraft's main task).
 //!
 //! The RPCs also carry *report numbers*. Each member increments its own number as it writes, and
-//! its
-//! peers store the highest that they have seen. A member that learns that a peer has a higher
-//! number
-//! for it knows that its store was restored from an old copy (see `store::reports`).
+//! its peers store the highest that they have seen. A member that learns that a peer has a higher
+//! number for it knows that its store was restored from an old copy (see `store::reports`).
 
 use std::future::Future;
 use std::io::{Read, Seek, SeekFrom};

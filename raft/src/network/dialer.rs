@@ -143,8 +143,7 @@ impl Dialer {
     }
 
     /// Applies the test's fault for one message, if any. `resend` is the request to send again for
-    /// a
-    /// duplicate or a reordering, and is `None` for a response.
+    /// a duplicate or a reordering, and is `None` for a response.
     async fn inject_fault(
         &self,
         from: u64,
@@ -225,8 +224,7 @@ async fn exchange_detached(
 }
 
 /// Sends the request on a pooled connection and reads the response. Sets `sent` once the request
-/// may
-/// have reached the peer.
+/// may have reached the peer.
 async fn exchange(
     connections: &Arc<Connections>,
     to: u64,

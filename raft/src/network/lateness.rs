@@ -2,10 +2,8 @@
 //!
 //! The store records when each entry was appended, and a new leader uses those times to measure how
 //! long the cluster was down. A member that was frozen reads the requests queued in its sockets
-//! when
-//! it resumes, so it would record old entries as new and underestimate the outage. The store
-//! therefore
-//! subtracts this delay from the append time.
+//! when it resumes, so it would record old entries as new and underestimate the outage. The store
+//! therefore subtracts this delay from the append time.
 //!
 //! The delay is the difference between the two hosts' boot clocks (time since boot), minus the
 //! baseline, which is the smallest difference seen recently.

@@ -98,8 +98,7 @@ pub(crate) struct Transport {
 
 impl Transport {
     /// Builds the transport. `advertised` is the address that this member announces, and
-    /// `addresses`
-    /// override the peers' addresses in the membership.
+    /// `addresses` override the peers' addresses in the membership.
     pub(crate) fn new(
         cluster: &str,
         member: u64,
@@ -153,9 +152,8 @@ impl Router {
 
 impl Network {
     /// Makes replication pause whenever a leader without a quorum pauses its heartbeats. Once
-    /// `lease` has
-    /// expired, such a leader alternates between pausing and sending, each for `phase`. See
-    /// `quiet`.
+    /// `lease` has expired, such a leader alternates between pausing and sending, each for `phase`.
+    /// See `quiet`.
     pub(crate) fn enable_quiet_periods(&self, raft: &Raft, lease: Duration, phase: Duration) {
         self.quiet.configure(raft.metrics(), lease, phase);
     }
@@ -186,8 +184,7 @@ impl Network {
     }
 
     /// Records an announced address. `first_hand` is true if member `id` announced it itself, and
-    /// false
-    /// if another member relayed it.
+    /// false if another member relayed it.
     pub(crate) fn record_address(&self, id: u64, address: &str, own: bool) {
         self.dialer.record_address(id, address, own);
     }
@@ -222,10 +219,8 @@ impl Network {
     }
 
     /// Sends this member's report number and the known address changes to `to`. The report number
-    /// is a
-    /// counter with which peers detect a restored store (see `store::reports`). Returns `None` if
-    /// the
-    /// request fails or times out.
+    /// is a counter with which peers detect a restored store (see `store::reports`). Returns `None`
+    /// if the request fails or times out.
     pub(crate) async fn report(
         &self,
         to: u64,

@@ -29,8 +29,8 @@ pub struct PeerClient {
 
 impl PeerClient {
     /// Sends a request to member `to` and reads the whole response within `time_limit`. The URI
-    /// must be a
-    /// path with an optional query. A non-2xx status is returned as a response, not as an error.
+    /// must be a path with an optional query. A non-2xx status is returned as a response, not as an
+    /// error.
     pub async fn request(
         &self,
         to: u64,

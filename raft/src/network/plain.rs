@@ -26,8 +26,7 @@ pub(super) struct Connector(Option<CertIdentity>);
 pub(crate) struct Acceptor(CertIdentity);
 
 /// Stands in for the watch on a client's certificate. `revoked` never completes, because a
-/// plaintext
-/// peer has no certificate that could become untrusted.
+/// plaintext peer has no certificate that could become untrusted.
 pub(super) struct TrustWatch;
 
 impl Connector {

@@ -6,8 +6,7 @@
 //!
 //! Requests also carry a *report number*, a counter that each member increments as it writes and
 //! that its peers store. If a peer has a higher number for this member than the local store does,
-//! the
-//! store was restored from an old copy (see `store::reports`).
+//! the store was restored from an old copy (see `store::reports`).
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -119,8 +118,7 @@ impl Routes {
             path => match known_report {
                 Some(known_report) => self.dispatch_rpc(path, known_report, sender, &body).await,
                 // Only old releases (on-disk format 1) omit the header. They compute a different
-                // state from the same
-                // entries, so such a member must not lead this one.
+                // state from the same entries, so such a member must not lead this one.
                 None => Err(ErrorResponse(
                     StatusCode::UPGRADE_REQUIRED,
                     format!(
@@ -161,8 +159,7 @@ impl Routes {
     }
 
     /// Rejects Raft RPCs until the peers have confirmed at startup that this store is up to date,
-    /// and
-    /// whenever a peer has a higher report number than this store.
+    /// and whenever a peer has a higher report number than this store.
     ///
     /// A member that was restored from an old copy, or whose disk lost writes, could otherwise
     /// contradict votes and entries that it acknowledged. See `store::reports`.
@@ -182,8 +179,7 @@ impl Routes {
     }
 
     /// Stores the sender's report number and announced addresses, and responds with the number that
-    /// was
-    /// stored before.
+    /// was stored before.
     async fn report(&self, sender: u64, body: &[u8]) -> HandlerResult {
         let wire::ReportRequest { number, addresses } = decode_request(body)?;
         for (id, address) in &addresses {

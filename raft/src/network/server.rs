@@ -1,7 +1,6 @@
 //! The listener for connections from other Raft members. It accepts TLS connections, authorizes
-//! each
-//! request by the sender's identity, and dispatches it to the Raft handlers in `routes` or to the
-//! application's handler.
+//! each request by the sender's identity, and dispatches it to the Raft handlers in `routes` or to
+//! the application's handler.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -88,8 +87,7 @@ async fn serve_connection(
 ) {
     let accepted = timeout(HANDSHAKE_TIMEOUT, acceptor.accept(stream, &router.cluster)).await;
     // Close the connection if the handshake timed out or failed, or if the certificate does not
-    // name a
-    // member of this cluster.
+    // name a member of this cluster.
     let Ok(Ok((stream, Some((identity, key)), trust))) = accepted else {
         return;
     };

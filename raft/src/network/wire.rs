@@ -44,8 +44,7 @@ pub(super) struct WireVoteRequest {
     #[serde(rename = "last")]
     last_log_id: Option<LogIdRecord>,
     /// The leader authorized this election, so a voter ignores its leader lease. Earlier releases
-    /// cannot
-    /// decode a vote request without this field.
+    /// cannot decode a vote request without this field.
     leadership_transfer: bool,
 }
 

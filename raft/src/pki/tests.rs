@@ -1,6 +1,5 @@
 //! Unit tests for issuing, importing, saving and loading certificates. "paper" is an arbitrary
-//! cluster
-//! name. `raft/tests/group/network.rs` tests the certificates' use in TLS.
+//! cluster name. `raft/tests/group/network.rs` tests the certificates' use in TLS.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -142,8 +141,7 @@ fn a_certificate_is_valid_as_long_as_its_ca() {
 }
 
 /// Covers an expired CA, a mismatched key and two certificates in one file. With an unusable CA,
-/// every
-/// member would reject the certificates of all the others.
+/// every member would reject the certificates of all the others.
 #[test]
 fn import_rejects_an_unusable_ca() {
     let [ca, other] = ["a", "b"].map(|name| Authority::create(name, fixed_time()).unwrap());

@@ -300,7 +300,7 @@ async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
     let states = cluster.states();
     let digests: Vec<_> = states
         .iter()
-        .map(|(id, state)| (*id, state.head.applied, persistence::digest(state)))
+        .map(|(id, state)| (*id, state.head.applied, persistence::digest(state).unwrap()))
         .collect();
     for (id, applied, digest) in &digests {
         let (first, at, known) = &digests[0];

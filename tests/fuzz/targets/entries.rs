@@ -59,8 +59,8 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
         return Err(format!("{violations:?} after {submission:?}"));
     }
     // The changed rows must be encodable, and the state must survive a restart.
-    persistence::take_changed_rows(&mut state)?;
-    check_restore(&state)?;
+    persistence::take_changed_rows(&mut state).map_err(|error| error.to_string())?;
+    check_restore(&state).map_err(|error| error.to_string())?;
     let Err(refusal) = outcome.result else {
         return check_later_commands(state, sample).map(|()| Verdict::Accepted);
     };
@@ -131,7 +131,7 @@ fn effects(state: &State) -> Result<impl PartialEq, String> {
     let mut state = state.clone();
     // Any entry can change the flag for Raft joint consensus, even if its command is rejected.
     state.head.membership.joint = false;
-    persistence::digest_of_effects(&state)
+    persistence::digest_of_effects(&state).map_err(|error| error.to_string())
 }
 
 fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String> {
@@ -143,11 +143,11 @@ fn check_result_round_trip(result: &Result<Reply, Refusal>) -> Result<(), String
 }
 
 /// Checks that the state is unchanged after it is encoded as rows and restored.
-fn check_restore(state: &State) -> Result<(), String> {
+fn check_restore(state: &State) -> Result<(), Box<dyn std::error::Error>> {
     let decoded = persistence::restore(persistence::all_rows(state)?.into_iter())?;
     if persistence::digest(&decoded)? == persistence::digest(state)? {
         Ok(())
     } else {
-        Err("the state changed when it was restored from its rows".to_owned())
+        Err("the state changed when it was restored from its rows".into())
     }
 }

@@ -53,7 +53,9 @@ fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
     let application =
         |(column, key, value)| (column == Column::Application).then_some((key, value));
     match persistence::restore(rows.into_iter().filter_map(application)) {
-        Ok(state) => persistence::digest(&state).map(|_| Verdict::Accepted),
+        Ok(state) => persistence::digest(&state)
+            .map(|_| Verdict::Accepted)
+            .map_err(|error| error.to_string()),
         Err(_) => Ok(Verdict::Rejected),
     }
 }

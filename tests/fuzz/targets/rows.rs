@@ -53,7 +53,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     };
     // The consistency checks may report violations for a nonsensical state, but must not panic.
     let _ = check(&state);
-    let written = all_rows(&state)?;
+    let written = all_rows(&state).map_err(|error| error.to_string())?;
     if !written.iter().any(|(written, _)| *written == key) {
         let keys: Vec<_> = written
             .iter()
@@ -61,8 +61,8 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
             .collect();
         return Err(format!("the row was written back under {keys:?}"));
     }
-    let restored = restore(written.iter().cloned())?;
-    if all_rows(&restored)? == written {
+    let restored = restore(written.iter().cloned()).map_err(|error| error.to_string())?;
+    if all_rows(&restored).map_err(|error| error.to_string())? == written {
         Ok(Verdict::Accepted)
     } else {
         Err("the rows changed in a second round trip".to_owned())

@@ -280,5 +280,6 @@ impl Model {
 fn state_digest(state: &State) -> String {
     let mut state = state.clone();
     state.head.journal = Default::default();
-    persistence::digest_of_effects(&state).map_or_else(|error| error, |digest| digest.to_string())
+    persistence::digest_of_effects(&state)
+        .map_or_else(|error| error.to_string(), |digest| digest.to_string())
 }

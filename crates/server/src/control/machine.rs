@@ -240,6 +240,7 @@ impl Application for StateMachine {
                 let applied = apply_payload(state, position, payload);
                 // Stop at an unsupported cluster version, or this member's state could diverge.
                 let supported = version::Supported::THIS_BUILD.check(state.head.version);
+                let supported = supported.map_err(|error| error.to_string());
                 match applied.and_then(|applied| supported.map(|()| applied)) {
                     Ok((result, facts)) => {
                         reply = encode_reply(&result);
@@ -301,7 +302,8 @@ impl Application for StateMachine {
 
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         let rows = rows.collect::<Result<Vec<_>, _>>()?;
-        let state = persistence::restore(rows.into_iter()).map_err(RestoreError)?;
+        let state = persistence::restore(rows.into_iter())
+            .map_err(|error| RestoreError(error.to_string()))?;
         self.published.replace(state);
         Ok(())
     }

@@ -432,8 +432,7 @@ impl Replica {
         let backwards = order == Order::Newest;
         let rows = self.0.member.journal(&from, &to, limit, backwards)?;
         // A record's event (its "fact") may be in an older stored format, so fall back to the
-        // migration's
-        // parser.
+        // migration's parser.
         let read = rows.into_iter().map(|(_, row)| {
             let stored: Record<Value> = serde_json::from_slice(&row)?;
             stored

@@ -89,10 +89,8 @@ pub trait StateService {
     fn watch_applied(&self) -> Watcher;
 
     /// Returns the most recent state snapshot that this member saw start, with the cluster state at
-    /// that
-    /// log entry. A state snapshot is a signed digest of the operator-managed state, which is
-    /// frozen
-    /// ("fenced") while it is taken.
+    /// that log entry. A state snapshot is a signed digest of the operator-managed state, which is
+    /// frozen ("fenced") while it is taken.
     fn fenced_state(&self) -> Option<FencedState> {
         None
     }
@@ -134,10 +132,8 @@ pub trait MembershipService {
     ) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
     /// Starts replacing the cluster's certificate authority (CA), which then continues
-    /// automatically.
-    /// `imported_ca` is the new CA's certificate and key in PEM. If it is `None`, the leader
-    /// generates a
-    /// CA.
+    /// automatically. `imported_ca` is the new CA's certificate and key in PEM. If it is `None`,
+    /// the leader generates a CA.
     fn rotate_ca(
         &self,
         actor: Principal,

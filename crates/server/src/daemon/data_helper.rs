@@ -1,6 +1,5 @@
 //! Sets up the checks that guard the database against data loss during an update, and implements
-//! the
-//! `data-helper` subcommand, which runs their jobs in a separate process.
+//! the `data-helper` subcommand, which runs their jobs in a separate process.
 //!
 //! One such job is a rehearsal (`Job::Trial`): a trial run of the new binary on a copy of the data,
 //! in its own Linux namespaces. The checks themselves are in `aegis_updates_host::protection`.
@@ -47,8 +46,7 @@ pub fn protector(
     let (dirs, database) = (DataDirectory::of(config), &config.database);
     let (path, is_supervised) = (config_path.to_owned(), process.uses_configured_launch());
     // Rereads the configuration file and returns how the built-in supervisor would start the
-    // database,
-    // or `None` under another process manager.
+    // database, or `None` under another process manager.
     let configured_launch = move || {
         let config = load(&path, std::env::vars())
             .ok()
@@ -68,8 +66,7 @@ pub fn protector(
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
         // The checks can save database writes on disk. Assume that some exist until the protector
-        // has
-        // looked.
+        // has looked.
         may_hold_writes: true.into(),
     }
 }

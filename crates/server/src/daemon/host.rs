@@ -1,7 +1,6 @@
 //! Builds the host's components from the configuration: the database adapter (the client for the
 //! database's health and admin API), the process manager that starts and stops the database, and
-//! the
-//! settings of the built-in supervisor.
+//! the settings of the built-in supervisor.
 //!
 //! Nothing is started here. If no process manager is configured, the one that already manages the
 //! database is detected and kept. `Manager::Own` is the built-in supervisor.
@@ -211,8 +210,8 @@ impl ManagerSelection {
         let Some(pid) = proc::find_database(&database.install(), port) else {
             return match json_file::read(&path) {
                 // `ErrorKind::Other` means that the file could not be parsed. Ignore it unless a
-                // newer release
-                // wrote it, because it is rewritten the next time that the database is detected.
+                // newer release wrote it, because it is rewritten the next time that the database
+                // is detected.
                 Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
                     Ok(builtin)
                 }

@@ -1,7 +1,6 @@
 //! Binds and runs the daemon's listeners: the API on TCP and on a local Unix socket (the control
 //! socket), the HTTP health probes, and the HAProxy-style agent check for load balancers. Also
-//! reloads
-//! the API's TLS certificate.
+//! reloads the API's TLS certificate.
 //!
 //! The request handlers are in `http` and `aegis_updates_host::readiness`.
 

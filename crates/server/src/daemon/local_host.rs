@@ -157,8 +157,7 @@ impl LocalHost for DaemonHost {
                 archive::program(downloaded.path, archive, installed).await
             });
             // The nested results are the timeout, the task and the download. `Ok(None)` tells the
-            // caller that
-            // the download is still running.
+            // caller that the download is still running.
             match timeout(ARCHIVE_WAIT, fetching).await {
                 Ok(Ok(Ok(program))) => Ok(Some(program)),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),

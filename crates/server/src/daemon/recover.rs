@@ -2,10 +2,9 @@
 //! members is permanently lost.
 //!
 //! A recovery increments the cluster's incarnation number, which distinguishes the recovered
-//! cluster
-//! from the old one, and issues this member a certificate for the new incarnation. Every step can
-//! be
-//! repeated, and `member.json` is written last, so an interrupted recovery can be run again.
+//! cluster from the old one, and issues this member a certificate for the new incarnation. Every
+//! step can be repeated, and `member.json` is written last, so an interrupted recovery can be run
+//! again.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::Duration;
@@ -42,8 +41,7 @@ pub struct Survivor {
 
 impl Survivor {
     /// Checks that this host can recover the cluster, and opens its Raft store. Changes nothing,
-    /// apart
-    /// from migrating a data directory that an older release wrote. Blocking.
+    /// apart from migrating a data directory that an older release wrote. Blocking.
     pub fn find(config: &Config) -> Result<Self, String> {
         stored_format::prepare(config).map_err(|error| error.to_string())?;
         let dirs = DataDirectory::of(config);

@@ -203,8 +203,7 @@ async fn start_control_plane(
     };
     let ca_fingerprint = fingerprint(&credentials.authority_pem).map_err(Error::Form)?;
     // The handler for peer requests needs the member service, which needs the running member. The
-    // cell
-    // breaks that cycle and is filled in below.
+    // cell breaks that cycle and is filled in below.
     let service_cell: ServiceCell = Arc::new(OnceLock::new());
     let (consensus, member, published) =
         start_member(config, dirs, identity, credentials, fatal, &service_cell).await?;

@@ -267,8 +267,7 @@ impl Query {
 
 pub fn plan_id(text: &str) -> Result<PlanId, Problem> {
     // Clients of the Aegis database's own updater send plan IDs as UUIDs. No plan here has that
-    // form,
-    // so report "not found" instead of a syntax error.
+    // form, so report "not found" instead of a syntax error.
     let is_hex = |part: &str| part.bytes().all(|byte| byte.is_ascii_hexdigit());
     if text.split('-').map(str::len).eq([8, 4, 4, 4, 12]) && text.split('-').all(is_hex) {
         // `PlanId(0)` is a placeholder. The message is replaced below.

@@ -1,9 +1,8 @@
 //! The HTTP API server.
 //!
 //! Each resource has one file in `routes`, which declares its routes with the `routes!` macro next
-//! to
-//! their handlers. `router` collects the routes, and `openapi` generates the OpenAPI document from
-//! the same table. Request and response types are in the `aegis_updates_api` crate.
+//! to their handlers. `router` collects the routes, and `openapi` generates the OpenAPI document
+//! from the same table. Request and response types are in the `aegis_updates_api` crate.
 //!
 //! `transport::listen` accepts a request. `router` then authenticates it, applies the rate limit,
 //! checks the caller's role, and passes it to the handler as a `Call`. A handler returns a response

@@ -25,8 +25,7 @@ use super::state::{BODY_MAX, BODY_TIMEOUT};
 pub struct Route {
     pub method: Method,
     /// The path below the API prefix. `{id}` is a plan, `{node}` a node, `{token}` a token,
-    /// `{release}` a
-    /// release's version or digest, and `{sha256}` a binary's digest.
+    /// `{release}` a release's version or digest, and `{sha256}` a binary's digest.
     pub path: &'static str,
     /// The required role. Any role that includes it is also accepted.
     pub role: Role,

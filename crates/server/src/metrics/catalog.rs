@@ -9,8 +9,7 @@
 #[derive(Debug)]
 pub struct Metric {
     /// The name without the `aegis_updates_` prefix. A name that ends in `_total` is a counter, and
-    /// any
-    /// other is a gauge.
+    /// any other is a gauge.
     pub name: &'static str,
     pub labels: &'static [&'static str],
     pub help: &'static str,

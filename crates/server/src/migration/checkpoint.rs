@@ -1,6 +1,5 @@
 //! Proposes and applies the checkpoint, a Raft log entry that makes all members identical after
-//! their
-//! data is migrated from the old on-disk format (format 1).
+//! their data is migrated from the old on-disk format (format 1).
 //!
 //! Daemons stop at different log indexes. One member may have applied an entry with the old build
 //! that another applies with this one, and the two builds record different audit events and fields
@@ -18,7 +17,7 @@ use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::apply::apply_first_of_term;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::Position;
-use aegis_updates_core::state_machine::table::Stored;
+use aegis_updates_core::state_machine::table::{RowError, Stored};
 use aegis_updates_core::state_machine::{persistence, table};
 use aegis_updates_raft::application::{Applied, Column, Payload, Row};
 use aegis_updates_raft::member::{Member, WriteError};
@@ -49,27 +48,38 @@ pub fn is_checkpoint(payload: &[u8]) -> bool {
     payload.first() == Some(&CHECKPOINT_TAG)
 }
 
+/// Why a checkpoint was not committed. The leader tries again.
+#[derive(Debug, thiserror::Error)]
+pub enum ProposeError {
+    #[error("the journal is not written yet")]
+    JournalNotWritten,
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    #[error(transparent)]
+    Encode(#[from] RowError),
+    #[error(transparent)]
+    Write(#[from] WriteError),
+}
+
 /// Proposes `state` as the checkpoint, if `member` is still the leader of `term`.
 pub async fn propose(
     member: &Member,
     term: u64,
     state: &State,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), ProposeError> {
     // `head` is the cluster metadata. `migrated_at` is the log index at which this member migrated.
     let migrated_at = state.head.migrated_at.unwrap_or_default();
     let journal_from = migrated_at.saturating_sub(JOURNAL_OVERLAP);
     let (from, to) = (Record::key(journal_from, 0), Record::key(u64::MAX, 0));
     // Read the whole range in ascending order.
-    let journal = member.journal(&from, &to, usize::MAX, false);
-    let journal = journal.map_err(|error| error.to_string())?;
+    let journal = member.journal(&from, &to, usize::MAX, false)?;
     // The in-memory state is updated before its journal rows reach the store. Fail if the newest
-    // rows
-    // are still missing.
+    // rows are still missing.
     let last = Record::key(state.head.journal.last_index, 0);
     let is_written = journal.last().is_some_and(|(key, _)| *key >= last);
     if state.head.journal.last_index > migrated_at && !is_written {
-        return Err("the journal is not written yet".to_owned());
+        return Err(ProposeError::JournalNotWritten);
     }
     let encode = |rows: Vec<Stored>| {
         let rows = rows.into_iter();
@@ -84,18 +94,17 @@ pub async fn propose(
     };
     // `opening` marks the first application entry of the leader's term.
     let payload = Payload::opening([vec![CHECKPOINT_TAG], table::encode(&checkpoint)?].concat());
-    let proposed: Result<_, WriteError> = member.propose_in_term(term, payload, timeout).await;
-    proposed.map(drop).map_err(|error| error.to_string())
+    member.propose_in_term(term, payload, timeout).await?;
+    Ok(())
 }
 
 /// Replaces `state` by the checkpoint in `payload`, and returns the changes to the store.
-pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Applied, String> {
+pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Applied, RowError> {
     let checkpoint: Checkpoint = table::decode("checkpoint", payload.get(1..).unwrap_or_default())?;
     if checkpoint.index.checked_add(1) != Some(position.index) {
         // Other entries were committed after the checkpoint was taken, and adopting it would undo
         // them. Treat it as an empty entry, which only advances the term and the applied index. The
-        // leader
-        // then proposes another checkpoint.
+        // leader then proposes another checkpoint.
         apply_first_of_term(state, position);
         return Ok(Applied::default());
     }

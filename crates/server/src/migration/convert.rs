@@ -1,6 +1,5 @@
 //! Converts data in the old on-disk format (format 1) to the current types: state rows, log
-//! entries,
-//! journal facts (audit events) and the ledger (the host agent's record of its progress).
+//! entries, journal facts (audit events) and the ledger (the host agent's record of its progress).
 //!
 //! Each document is read as a JSON value, edited where the names differ, and then parsed as the
 //! current type. A field that is new in format 2 gets its serde default. The strings in this file
@@ -50,18 +49,18 @@ pub fn state(rows: Vec<Stored>) -> Result<Option<Vec<Stored>>, String> {
     let mut state = State::default();
     for (key, bytes) in rows {
         let key = String::from_utf8_lossy(&key);
-        let row: Value = decode(&key, &bytes)?;
+        let row: Value = decode(&key, &bytes).map_err(|error| error.to_string())?;
         add_row(&mut state, &key, row).map_err(|error| format!("row {key}: {error}"))?;
         // The `head` row (cluster metadata) holds the version, and in format 1 it sorts first. A
-        // converted
-        // store is therefore detected before any other row is parsed.
+        // converted store is therefore detected before any other row is parsed.
         if state.head.version > Cluster::FIRST {
             return Ok(None);
         }
     }
     state.head.version = Cluster::SECOND;
     state.head.migrated_at = Some(state.head.applied);
-    persistence::all_rows(&state).map(Some)
+    let rows = persistence::all_rows(&state).map_err(|error| error.to_string())?;
+    Ok(Some(rows))
 }
 
 /// Converts one row and adds it to `state`. The first segment of `key` names its table.
@@ -88,8 +87,8 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
         "request" => {
             let (actor, request): (Value, Value) = parse(row)?;
             // These rows hold the replies for idempotency keys. Format 1 also stored rejections.
-            // Those are
-            // dropped, because a rejected request changed nothing and is safe to run again.
+            // Those are dropped, because a rejected request changed nothing and is safe to run
+            // again.
             if let Some(reply) = request.pointer("/result/Ok") {
                 state.requests.insert(parse(json!({
                     "actor": actor,
@@ -138,8 +137,7 @@ pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
     });
     edit_each(&mut ledger, "/outbox", observation);
     // `flight` is the host operation that was running when the daemon stopped. A restarted daemon
-    // reads
-    // only its kind and never resumes it, so the new fields get placeholder values.
+    // reads only its kind and never resumes it, so the new fields get placeholder values.
     edit(&mut ledger, "/flight/act", |effect| {
         edit(effect, "/Stage", |stage| {
             set(stage, "back_up_data", json!(false))
@@ -152,8 +150,7 @@ pub fn ledger(mut ledger: Value) -> Result<Ledger, String> {
         });
     });
     // `alone` is the recovery that a host performs without a quorum. Its restore steps have a
-    // different
-    // order in format 2, so clear it and let the host start over.
+    // different order in format 2, so clear it and let the host start over.
     if ledger.pointer("/alone/Restoring").is_some() {
         set(&mut ledger, "alone", Value::Null);
     }

@@ -1,6 +1,5 @@
 //! Hands a running database from the old supervisor to the current one, during the migration from
-//! the
-//! old on-disk format (format 1).
+//! the old on-disk format (format 1).
 //!
 //! The supervisor is the process that starts the database and restarts it after a crash. Format 1
 //! calls it the `resident`.
@@ -19,8 +18,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 /// How long to wait for a database that is already stopping. It is the old supervisor's default
-/// stop
-/// timeout.
+/// stop timeout.
 const STOP_TIMEOUT: Duration = Duration::from_secs(300);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 

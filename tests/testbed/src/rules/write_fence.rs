@@ -69,7 +69,9 @@ pub fn check(trace: &Trace) -> Vec<String> {
     for (token, status) in trace.token_requests() {
         match (status, created.contains(token)) {
             (423, true) => violations.push(format!("{token} was created despite HTTP 423")),
-            (200..300, false) => violations.push(format!("{token} was acknowledged but not created")),
+            (200..300, false) => {
+                violations.push(format!("{token} was acknowledged but not created"))
+            }
             _ => {}
         }
     }
@@ -93,12 +95,17 @@ fn check_fence(trace: &Trace, fence: &Fence<'_>) -> Vec<String> {
         if entry.index <= fence.index {
             state.apply(entry.term, &entry.fact);
         } else if entry.index <= end && is_fenced(&entry.fact) {
-            violations.push(format!("write during the fence of {snapshot}: {:?}", entry.fact));
+            violations.push(format!(
+                "write during the fence of {snapshot}: {:?}",
+                entry.fact
+            ));
         }
     }
     let in_progress = state.members().filter(|(_, node)| node.slot.is_some());
     violations.extend(
-        in_progress.map(|(name, _)| format!("the fence of {snapshot} was raised while {name} held a slot")),
+        in_progress.map(|(name, _)| {
+            format!("the fence of {snapshot} was raised while {name} held a slot")
+        }),
     );
     violations
 }
@@ -171,7 +178,10 @@ mod tests {
                 check_with_fence(50, Some(55), "other", 201),
                 "acknowledged but not created",
             ),
-            (check_with_fence(70, None, "created", 201), "was never lifted"),
+            (
+                check_with_fence(70, None, "created", 201),
+                "was never lifted",
+            ),
             (
                 check_with_fence(70, Some(30_000), "created", 201),
                 "was up for",

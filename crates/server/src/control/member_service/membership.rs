@@ -14,7 +14,6 @@ use std::time::Duration;
 
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
-use aegis_updates_core::base::limits::VOTERS_MAX;
 use aegis_updates_core::base::quorum_math::{majority, voter_target};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::state_machine::commands::cluster::open_membership;

@@ -212,8 +212,7 @@ pub struct JoinRequest {
     #[serde(default)]
     pub supports: Option<version::Supported>,
     /// The cluster that already manages the joiner's database, according to the ownership marker
-    /// file
-    /// next to its binary.
+    /// file next to its binary.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owned_by: Option<String>,
 }

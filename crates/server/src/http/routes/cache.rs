@@ -2,8 +2,7 @@
 //! replicated to all members.
 //!
 //! The client tags each value with an epoch number. An invalidation raises a key's floor, the
-//! lowest
-//! epoch that is still valid, and values below it are no longer served.
+//! lowest epoch that is still valid, and values below it are no longer served.
 
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue};

@@ -81,8 +81,7 @@ pub async fn create_plan(
 }
 
 /// Starts a plan and, with `?wait`, waits until it has settled (ended or paused). Returns 202 if
-/// this
-/// request started the plan and did not see it settle, and otherwise 200.
+/// this request started the plan and did not see it settle, and otherwise 200.
 async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteResponse>, Problem> {
     let wait = wait(&call.query)?;
     let plan = plan_id(&body.plan_id)?;

@@ -2,8 +2,7 @@
 //!
 //! Scripts written for the Aegis database's built-in updater read its `success`, `message` and
 //! `error` fields. So a request that waited reports `success: false` unless the plan completed,
-//! even
-//! though the HTTP status is 200.
+//! even though the HTTP status is 200.
 
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};

@@ -128,8 +128,7 @@ impl ChainVerifier {
     fn add(&mut self, record: Arc<Record>) {
         let first = self.first.get_or_insert_with(|| Arc::clone(&record));
         // Check what the first record links to. That is the initial hash in an unpruned journal,
-        // and
-        // otherwise the hash that a later `JournalPruned` record saved.
+        // and otherwise the hash that a later `JournalPruned` record saved.
         let before = match &record.fact {
             Fact::JournalPruned { chain, .. } => Some(*chain),
             _ => (self.count == 0).then(|| JournalHead::default().chain),

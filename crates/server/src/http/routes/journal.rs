@@ -163,8 +163,7 @@ impl JournalFilter {
     }
 
     /// Builds a page from the scanned records. `may_have_more` is true if the store may have more
-    /// records
-    /// after them.
+    /// records after them.
     fn page(
         &self,
         order: Order,

@@ -86,8 +86,8 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
 }
 
 /// Builds the plan's data policy: which kinds of data loss the operator accepts, and whether to
-/// skip
-/// the rehearsal. Before cluster version 2 there are no data checks, so the default is returned.
+/// skip the rehearsal. Before cluster version 2 there are no data checks, so the default is
+/// returned.
 pub async fn data_policy(
     call: &Call,
     accept_loss: &[String],
@@ -134,8 +134,7 @@ fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
 }
 
 /// Resolves the request's `scope` (a named group of nodes), `nodes` and `labels` to node names.
-/// `None`
-/// means all nodes.
+/// `None` means all nodes.
 async fn select_nodes(
     call: &Call,
     body: &CreatePlan,

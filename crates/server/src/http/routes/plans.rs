@@ -1,6 +1,5 @@
 //! Read-only routes for plans (rolling updates, restarts and drains): list, show, explain what a
-//! plan
-//! is waiting for, preview and dry run.
+//! plan is waiting for, preview and dry run.
 
 use aegis_updates_api::member::HostView;
 use aegis_updates_api::plan::{Plan, PlanStatus};
@@ -155,8 +154,7 @@ async fn explain(call: Call) -> Result<Explanation, Problem> {
 }
 
 /// Asks the leader what the cluster is waiting for. `is_local` is set if the client asked for a
-/// local
-/// read.
+/// local read.
 async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
     let response = call.before_deadline(call.api.core.explain()).await;
     match response.unwrap_or(Err(Unavailable::QuorumLost)) {

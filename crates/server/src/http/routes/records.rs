@@ -22,13 +22,12 @@ routes! {
 async fn get(call: Call) -> Result<Records, Problem> {
     let now = call.read().await?.state;
     // Export the state as of the newest state snapshot (a digest signed by a majority) if this
-    // member
-    // still has it, and otherwise the current state.
+    // member still has it, and otherwise the current state.
     let fenced = call.api.core.fenced_state();
     let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
     let state = then.map_or_else(|| now.clone(), |(_, state)| state);
     let internal_error = |detail| Refusal::Internal { detail };
-    let rows = managed_state::rows(&state).map_err(internal_error)?;
+    let rows = managed_state::rows(&state).map_err(|error| internal_error(error.to_string()))?;
     let digest = persistence::digest_of(rows.clone());
     // Name the snapshot in the backup only if its committed digest matches the exported rows.
     let has_digest = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);

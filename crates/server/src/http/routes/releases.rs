@@ -1,8 +1,7 @@
 //! Routes that trust a release repository, import its metadata and list its signed releases.
 //!
 //! A cluster trusts at most one repository, so `state.repositories` has the key `()`. Its metadata
-//! is
-//! signed, and is verified starting from a pinned `root.json`.
+//! is signed, and is verified starting from a pinned `root.json`.
 
 use std::collections::BTreeSet;
 

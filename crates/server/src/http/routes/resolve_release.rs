@@ -5,8 +5,7 @@
 //! template.
 //!
 //! A release's `sha256` is always the digest of its binary. If the file is an archive, the
-//! archive's
-//! own digest is stored in the URL's fragment.
+//! archive's own digest is stored in the URL's fragment.
 
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::address::redact_url;

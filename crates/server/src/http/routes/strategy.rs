@@ -2,8 +2,7 @@
 //! nested `deadlines` object, which holds the timeouts.
 //!
 //! Both arrive as raw JSON, so that shorthand and deprecated fields can be rewritten before they
-//! are
-//! deserialized.
+//! are deserialized.
 
 use aegis_updates_core::plans::deadlines::{Deadlines, InFlight};
 use aegis_updates_core::plans::max_unavailable::{AtOnce, Share};
@@ -36,8 +35,7 @@ pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem
 }
 
 /// Replaces the deprecated `drain_then` with the equivalent `in_flight`, which decides what happens
-/// if
-/// requests are still in flight when the drain times out.
+/// if requests are still in flight when the drain times out.
 ///
 /// Responses never contain `drain_then`, because released clients reject unknown fields in a plan's
 /// strategy.

@@ -106,6 +106,8 @@ fn check_admin_replacement(
     let signed = signed.filter(|one| replace.signatures.contains(one));
     match signed.count() {
         signed if 2 * signed > all.len() => Ok(()),
-        signed => Err(format!("{old} was replaced with only {signed} signatures from {all:?}")),
+        signed => Err(format!(
+            "{old} was replaced with only {signed} signatures from {all:?}"
+        )),
     }
 }

@@ -219,7 +219,8 @@ impl World {
             if member.applied.is_multiple_of(COMPARED_EVERY) {
                 let digest = persistence::digest(&member.state);
                 let index = member.applied;
-                self.oracle.check_digest(id, index, digest);
+                self.oracle
+                    .check_digest(id, index, digest.map_err(|error| error.to_string()));
             }
         }
         if let Some(took_ms) = tick_ms {
