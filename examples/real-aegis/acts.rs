@@ -41,11 +41,11 @@ pub async fn run_all(cluster: &mut Cluster, new: &Release) -> Result<Vec<Scenari
     let title = "a binary for another architecture fails at staging";
     results.push(fail_at_staging(cluster, "c", title, &foreign).await?);
     let misnamed = files::padded(new, "0.9.3", &path(cluster, "misnamed"))?;
-    results.push(wrong_version(cluster, &misnamed).await?);
+    results.push(roll_wrong_version(cluster, &misnamed).await?);
     // Padding changes the digest, so the plan has to install this copy of the running version.
     let repackaged = files::padded(new, &new.version, &path(cluster, "again"))?;
-    results.push(control(cluster, "e", None, &repackaged).await?);
-    results.push(control(cluster, "f", Some(Millis(1_000)), new).await?);
+    results.push(run_without_drain_grace(cluster, "e", None, &repackaged).await?);
+    results.push(run_without_drain_grace(cluster, "f", Some(Millis(1_000)), new).await?);
     Ok(results)
 }
 
@@ -74,7 +74,7 @@ async fn fail_at_staging(
     cluster: &mut Cluster,
     name: &'static str,
     title: &str,
-    bad: &Release,
+    bad_release: &Release,
 ) -> Result<ScenarioResult, Error> {
     let before = &cluster.installed.clone();
     let expected = Expected {
@@ -85,14 +85,17 @@ async fn fail_at_staging(
         max_unavailable: 0,
         requests_min: REQUESTS_MIN_SHORT,
         writes_min: WRITES_MIN_SHORT,
-        ..expected(cluster, before, bad, "Failed")
+        ..expected(cluster, before, bad_release, "Failed")
     };
-    run_scenario(cluster, name, title.to_owned(), bad, expected, &[]).await
+    run_scenario(cluster, name, title.to_owned(), bad_release, expected, &[]).await
 }
 
 /// Rolls a working binary that reports a different version than the plan expects. The first node
 /// must roll back automatically.
-async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<ScenarioResult, Error> {
+async fn roll_wrong_version(
+    cluster: &mut Cluster,
+    misnamed: &Release,
+) -> Result<ScenarioResult, Error> {
     let before = &cluster.installed.clone();
     let first = first_follower(cluster).await?;
     let expected = Expected {
@@ -117,7 +120,7 @@ async fn wrong_version(cluster: &mut Cluster, misnamed: &Release) -> Result<Scen
 ///
 /// A drain still waits for all connections to close, which under load happens only after the
 /// balancer has reacted. `drain_timeout` limits that wait too. `None` keeps its default.
-async fn control(
+async fn run_without_drain_grace(
     cluster: &mut Cluster,
     name: &'static str,
     drain_timeout: Option<Millis>,
@@ -193,6 +196,6 @@ fn with_starts(
 async fn first_follower(cluster: &Cluster) -> Result<String, Error> {
     let leader = cluster.leader().await?;
     let followers = cluster.names().into_iter().filter(|name| *name != leader);
-    let first = followers.min();
-    first.ok_or_else(|| Error("there is no follower".to_owned()))
+    let first_name = followers.min();
+    first_name.ok_or_else(|| Error("there is no follower".to_owned()))
 }

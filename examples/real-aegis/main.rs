@@ -104,17 +104,17 @@ async fn run(options: Options) -> Result<bool, Error> {
         return rounds::run(&tools, releases, (options.from, count), options.keep).await;
     }
     let mut cluster = Cluster::form_with_release(tools, &options.old).await?;
-    let acts = acts::run_all(&mut cluster, &options.new).await;
-    if acts.is_err() || options.keep {
+    let results = acts::run_all(&mut cluster, &options.new).await;
+    if results.is_err() || options.keep {
         print_line(&format!(
             "files kept in {}",
             cluster.keep_directory().display()
         ));
     }
-    let acts = acts?;
+    let results = results?;
     print_line("");
-    print_line(report::render(&acts).trim_end());
-    Ok(report::all_passed(&acts))
+    print_line(report::render(&results).trim_end());
+    Ok(report::all_passed(&results))
 }
 
 fn release(text: &str) -> Result<Release, String> {

@@ -20,9 +20,12 @@ pub async fn peers(State(node): State<Node>) -> Response {
 }
 
 /// Registers the caller and returns all known nodes, including this one.
-pub async fn join(State(node): State<Node>, Json(greeting): Json<PeerAnnouncement>) -> Response {
-    let caller = greeting.node_id.clone();
-    node.peers.record_peer(greeting);
+pub async fn join(
+    State(node): State<Node>,
+    Json(announcement): Json<PeerAnnouncement>,
+) -> Response {
+    let caller = announcement.node_id.clone();
+    node.peers.record_peer(announcement);
     let mut peers = node.peers.list();
     peers.push(node.peers.local_info(metrics(&node)));
     let message = format!("Node {caller} joined the cluster");
@@ -31,9 +34,9 @@ pub async fn join(State(node): State<Node>, Json(greeting): Json<PeerAnnouncemen
 
 pub async fn heartbeat(
     State(node): State<Node>,
-    Json(greeting): Json<PeerAnnouncement>,
+    Json(announcement): Json<PeerAnnouncement>,
 ) -> Response {
-    node.peers.record_peer(greeting);
+    node.peers.record_peer(announcement);
     Json(json!({ "success": true, "timestamp": unix_ms() })).into_response()
 }
 

@@ -28,22 +28,23 @@ pub struct ListQuery {
     limit: Option<usize>,
 }
 
-pub async fn list(State(node): State<Node>, Query(listing): Query<ListQuery>) -> Response {
-    let prefix = listing.prefix.unwrap_or_default();
-    let keys = node
-        .store
-        .list(&prefix, listing.limit.unwrap_or(LIST_LIMIT));
+pub async fn list(State(node): State<Node>, Query(query): Query<ListQuery>) -> Response {
+    let prefix = query.prefix.unwrap_or_default();
+    let keys = node.store.list(&prefix, query.limit.unwrap_or(LIST_LIMIT));
     let total = keys.len();
     Json(json!({ "keys": keys, "total": total })).into_response()
 }
 
-pub async fn set(State(node): State<Node>, Json(set): Json<SetRequest>) -> Response {
+pub async fn set(State(node): State<Node>, Json(request): Json<SetRequest>) -> Response {
     let now = unix_ms();
-    let created_at = node.store.get(&set.key).map_or(now, |old| old.created_at);
+    let created_at = node
+        .store
+        .get(&request.key)
+        .map_or(now, |old| old.created_at);
     let entry = Entry {
-        key: set.key,
-        value: set.value,
-        ttl: set.ttl,
+        key: request.key,
+        value: request.value,
+        ttl: request.ttl,
         created_at,
         updated_at: now,
     };

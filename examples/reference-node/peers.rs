@@ -107,17 +107,17 @@ impl Peers {
     }
 
     /// Adds or refreshes a peer after a join or heartbeat.
-    pub fn record_peer(&self, greeting: PeerAnnouncement) {
+    pub fn record_peer(&self, announcement: PeerAnnouncement) {
         let peer = Peer {
-            id: greeting.node_id,
-            name: greeting.node_name,
-            address: greeting.address,
+            id: announcement.node_id,
+            name: announcement.node_name,
+            address: announcement.address,
             status: Status::Online,
             role: "Follower",
             last_seen: unix_ms(),
             version: self.local.version.clone(),
-            uptime_seconds: greeting.uptime_seconds,
-            metrics: greeting.metrics,
+            uptime_seconds: announcement.uptime_seconds,
+            metrics: announcement.metrics,
         };
         {
             let mut addresses = self
@@ -142,10 +142,12 @@ impl Peers {
     /// and a failed heartbeat call this. Returns false if the peer is unknown.
     pub fn mark_offline(&self, node: &str) -> bool {
         let mut known = self.known();
-        let found = known
+        let matching_peer = known
             .iter_mut()
             .find(|peer| peer.id == node || peer.name.as_deref() == Some(node));
-        found.map(|peer| peer.status = Status::Offline).is_some()
+        matching_peer
+            .map(|peer| peer.status = Status::Offline)
+            .is_some()
     }
 
     fn known(&self) -> MutexGuard<'_, Vec<Peer>> {
@@ -153,7 +155,7 @@ impl Peers {
     }
 
     /// Returns the `PeerAnnouncement` that describes this node, as JSON.
-    fn greeting(&self) -> Value {
+    fn announcement(&self) -> Value {
         json!({
             "node_id": self.local.id,
             "node_name": self.local.name,
@@ -167,7 +169,7 @@ impl Peers {
         let response = match client::post(
             address,
             "/api/v1/cluster/join",
-            &self.greeting(),
+            &self.announcement(),
             JOIN_TIMEOUT,
         )
         .await
@@ -185,14 +187,14 @@ impl Peers {
             if let (Some(node_id), Some(address)) = (text("id"), text("address"))
                 && address != self.local.address
             {
-                let greeting = PeerAnnouncement {
+                let announcement = PeerAnnouncement {
                     node_id,
                     node_name: text("name"),
                     address,
                     uptime_seconds: 0,
                     metrics: None,
                 };
-                self.record_peer(greeting);
+                self.record_peer(announcement);
             }
         }
     }
@@ -204,11 +206,11 @@ impl Peers {
             let peers = Arc::clone(self);
             // Send concurrently, so that a hung peer does not delay the other heartbeats.
             tasks.spawn(async move {
-                let greeting = peers.greeting();
+                let announcement = peers.announcement();
                 if let Err(error) = client::post(
                     &peer.address,
                     "/api/v1/cluster/heartbeat",
-                    &greeting,
+                    &announcement,
                     HEARTBEAT_TIMEOUT,
                 )
                 .await

@@ -111,17 +111,17 @@ enum Decoded {
 }
 
 fn decode_record(rest: &[u8]) -> Decoded {
-    let Some((length, after)) = rest.split_first_chunk::<4>() else {
+    let Some((length, after_length)) = rest.split_first_chunk::<4>() else {
         return Decoded::Torn;
     };
-    let Some((sum, payloads)) = after.split_first_chunk::<8>() else {
+    let Some((stored_checksum, after_header)) = after_length.split_first_chunk::<8>() else {
         return Decoded::Torn;
     };
     let length = u32::from_le_bytes(*length) as usize;
-    let Some(payload) = payloads.get(..length) else {
+    let Some(payload) = after_header.get(..length) else {
         return Decoded::Torn;
     };
-    if checksum(payload) == *sum
+    if checksum(payload) == *stored_checksum
         && let Ok(record) = serde_json::from_slice(payload)
     {
         return Decoded::Record {
@@ -130,7 +130,7 @@ fn decode_record(rest: &[u8]) -> Decoded {
         };
     }
     // The record is invalid. That is a torn write only if nothing follows it.
-    if payloads.len() == length {
+    if after_header.len() == length {
         Decoded::Torn
     } else {
         Decoded::Damaged

@@ -37,10 +37,10 @@ const FAULT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs the node until it is stopped. `release` holds the binary's version and built-in fault.
 pub async fn run(release: Release, options: Serve, environment: Environment) -> Result<(), String> {
-    let start = count_start(&options.data_dir)?;
+    let start_number = count_start(&options.data_dir)?;
     let fault = match &environment.fault {
         Some(text) => text.parse()?,
-        None => Fault::from_release(&release, &options.node_id, start)?,
+        None => Fault::from_release(&release, &options.node_id, start_number)?,
     };
     match fault {
         Fault::CrashAtStart => {
@@ -60,7 +60,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
     };
     // Install the handlers before the node can appear healthy, so that an immediate stop still
     // saves.
-    let signals = Signals::catch()?;
+    let signals = Signals::install()?;
     let listener = bind(&options.host, options.port)?;
     let address = listener
         .local_addr()
@@ -77,7 +77,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         started: Instant::now(),
     };
     log(&format!(
-        "node {} of version {} listens on {address}, start {start}, fault {fault}",
+        "node {} of version {} listens on {address}, start {start_number}, fault {fault}",
         local.id, local.version
     ));
     let peers = Arc::new(Peers::new(local, options.peers));
@@ -90,7 +90,7 @@ pub async fn run(release: Release, options: Serve, environment: Environment) -> 
         sessions,
         auth: Arc::new(Auth::new(environment.user)),
         data_dir: options.data_dir,
-        start,
+        start: start_number,
     };
     // Serve until a stop signal, then compact the data.
     let faults = Arc::clone(&node.faults);
@@ -132,7 +132,7 @@ async fn serve(
         .map_err(|source| format!("cannot duplicate the listener: {source}"))?;
     let listener = tokio::net::TcpListener::from_std(listener)
         .map_err(|source| format!("cannot register the listener: {source}"))?;
-    let exit_watch = tokio::spawn(exit_when_due(Arc::clone(faults)));
+    let exit_fault_task = tokio::spawn(exit_when_due(Arc::clone(faults)));
     // Run the HTTP server until a stop signal arrives.
     let (stop, stopped) = tokio::sync::watch::channel(false);
     let mut stop_requested = stopped.clone();
@@ -166,7 +166,7 @@ async fn serve(
         log("aborting in-flight requests that did not finish in time");
         server.abort();
     }
-    exit_watch.abort();
+    exit_fault_task.abort();
     if let Fault::SlowStop { ms } = fault {
         tokio::time::sleep(Duration::from_millis(ms)).await;
     }
@@ -184,7 +184,7 @@ struct Signals {
 
 impl Signals {
     /// Installs handlers for SIGTERM and SIGINT, which replace the default of terminating.
-    fn catch() -> Result<Self, String> {
+    fn install() -> Result<Self, String> {
         let catch =
             |kind| signal(kind).map_err(|source| format!("cannot listen for signals: {source}"));
         Ok(Self {
@@ -241,7 +241,7 @@ fn count_start(directory: &Path) -> Result<u64, String> {
     let io_error =
         |source: std::io::Error| format!("cannot count this start in {}: {source}", path.display());
     fs::create_dir_all(directory).map_err(io_error)?;
-    let earlier: u64 = match fs::read_to_string(&path) {
+    let previous_starts: u64 = match fs::read_to_string(&path) {
         Ok(text) => text
             .trim()
             .parse()
@@ -249,7 +249,7 @@ fn count_start(directory: &Path) -> Result<u64, String> {
         Err(source) if source.kind() == std::io::ErrorKind::NotFound => 0,
         Err(source) => return Err(io_error(source)),
     };
-    let start = earlier + 1;
+    let start = previous_starts + 1;
     let temp_path = directory.join("starts.new");
     let mut file = File::create(&temp_path).map_err(io_error)?;
     writeln!(file, "{start}")

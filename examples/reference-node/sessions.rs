@@ -25,7 +25,7 @@ pub struct Sessions {
     /// from an unknown one.
     started_ids_path: PathBuf,
     /// The IDs of the sessions that earlier processes started.
-    started_earlier: BTreeSet<String>,
+    earlier_ids: BTreeSet<String>,
     open: Mutex<OpenSessions>,
 }
 
@@ -43,12 +43,12 @@ impl Sessions {
         let by_id = saved.and_then(|text| serde_json::from_slice(&text).ok());
         // Delete the file, so that a restart after a crash does not restore stale sessions.
         let _ = fs::remove_file(&saved_path);
-        let begun_path = data_dir.join("sessions.begun");
-        let started_ids = fs::read_to_string(&begun_path).unwrap_or_default();
+        let started_ids_path = data_dir.join("sessions.begun");
+        let started_ids = fs::read_to_string(&started_ids_path).unwrap_or_default();
         Self {
             saved_path,
-            started_ids_path: begun_path,
-            started_earlier: started_ids.lines().map(str::to_owned).collect(),
+            started_ids_path,
+            earlier_ids: started_ids.lines().map(str::to_owned).collect(),
             open: Mutex::new(OpenSessions {
                 by_id: by_id.unwrap_or_default(),
                 saved: false,
@@ -62,7 +62,7 @@ impl Sessions {
 
     /// Returns 410 for a session that was lost in a restart, and 404 for one that never existed.
     fn missing_session_response(&self, id: &str) -> Response {
-        if self.started_earlier.contains(id) {
+        if self.earlier_ids.contains(id) {
             reject(StatusCode::GONE, "session_aborted")
         } else {
             reject(StatusCode::NOT_FOUND, "unknown_session")

@@ -58,10 +58,10 @@ impl Store {
             .map_err(|source| format!("cannot open {} for appending: {source}", path.display()))?;
         let entries = Arc::new(RwLock::new(entries));
         let (jobs, queue) = mpsc::channel();
-        let applied = Arc::clone(&entries);
+        let writer_entries = Arc::clone(&entries);
         let writer = std::thread::Builder::new()
             .name("writer".to_owned())
-            .spawn(move || write_loop(file, &queue, &applied))
+            .spawn(move || write_loop(file, &queue, &writer_entries))
             .map_err(|source| format!("cannot start the writer thread: {source}"))?;
         Ok(Self {
             directory: directory.to_owned(),
@@ -93,12 +93,12 @@ impl Store {
 
     /// Writes a record, and returns once it is durable and visible to reads.
     pub async fn write(&self, record: Record) -> Result<(), String> {
-        let (done, written) = oneshot::channel();
+        let (ack_sender, ack_receiver) = oneshot::channel();
         let writer_stopped = || "the writer has stopped".to_owned();
         self.jobs
-            .send((record, done))
+            .send((record, ack_sender))
             .map_err(|_| writer_stopped())?;
-        written.await.map_err(|_| writer_stopped())
+        ack_receiver.await.map_err(|_| writer_stopped())
     }
 
     /// Copies the current data to `backups/<name>`, and returns its size in bytes.
@@ -224,10 +224,10 @@ fn write_loop(mut file: File, queue: &mpsc::Receiver<Job>, entries: &RwLock<Entr
             std::process::exit(EXIT_IO);
         }
         let mut entries = entries.write().unwrap_or_else(PoisonError::into_inner);
-        for (record, done) in batch {
+        for (record, ack_sender) in batch {
             record.apply(&mut entries);
             // The client may have disconnected. Its write is durable regardless.
-            let _ = done.send(());
+            let _ = ack_sender.send(());
         }
     }
 }

@@ -139,11 +139,11 @@ pub fn mint(base: &Path, out: &Path, size_min: u64, release: &Release) -> Result
         path: display_path(out),
         reason: "the release is too large".to_owned(),
     })?;
-    let mut footer = json.clone();
-    footer.extend_from_slice(&length.to_le_bytes());
-    footer.extend_from_slice(&Sha256::digest(&json));
-    footer.extend_from_slice(MAGIC);
-    file.write_all(&footer)
+    let mut trailer = json.clone();
+    trailer.extend_from_slice(&length.to_le_bytes());
+    trailer.extend_from_slice(&Sha256::digest(&json));
+    trailer.extend_from_slice(MAGIC);
+    file.write_all(&trailer)
         .map_err(io_error("writing the trailer of", out))?;
     file.sync_all().map_err(io_error("syncing", out))
 }
@@ -216,10 +216,10 @@ fn locate(path: &Path) -> Result<Option<(u64, Release)>, Error> {
         reason: reason.to_owned(),
     };
     let mut file = File::open(path).map_err(io_error("opening"))?;
-    let total = file
+    let file_len = file
         .seek(SeekFrom::End(0))
         .map_err(io_error("seeking in"))?;
-    let Some(footer_offset) = total.checked_sub(FOOTER_LEN) else {
+    let Some(footer_offset) = file_len.checked_sub(FOOTER_LEN) else {
         return Ok(None);
     };
     // Read the fixed-size footer.

@@ -55,12 +55,12 @@ pub(crate) mod bytes {
     pub(crate) fn deserialize<'de, D: Deserializer<'de>, T: From<Vec<u8>>>(
         deserializer: D,
     ) -> Result<T, D::Error> {
-        deserializer.deserialize_byte_buf(Bytes).map(T::from)
+        deserializer.deserialize_byte_buf(BytesVisitor).map(T::from)
     }
 
-    struct Bytes;
+    struct BytesVisitor;
 
-    impl<'de> Visitor<'de> for Bytes {
+    impl<'de> Visitor<'de> for BytesVisitor {
         type Value = Vec<u8>;
 
         fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -173,13 +173,13 @@ impl From<LogId> for LogIdRecord {
 }
 
 impl From<LogIdRecord> for LogId {
-    fn from(at: LogIdRecord) -> Self {
+    fn from(record: LogIdRecord) -> Self {
         LogId::new(
             CommittedLeaderId {
-                term: at.term,
-                node: at.leader,
+                term: record.term,
+                node: record.leader,
             },
-            at.index,
+            record.index,
         )
     }
 }
@@ -250,10 +250,10 @@ impl From<&StoredMembership> for MembershipRecord {
 impl TryFrom<MembershipRecord> for StoredMembership {
     type Error = io::Error;
 
-    fn try_from(configured: MembershipRecord) -> io::Result<Self> {
+    fn try_from(record: MembershipRecord) -> io::Result<Self> {
         Ok(StoredMembership::new(
-            configured.log_id.map(LogId::from),
-            to_raft(configured.membership)?,
+            record.log_id.map(LogId::from),
+            to_raft(record.membership)?,
         ))
     }
 }

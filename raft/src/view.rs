@@ -88,16 +88,16 @@ impl ConsensusView {
     /// has received its reply.
     pub(crate) fn from_metrics(metrics: &RaftMetrics<Types>, applied: Option<u64>) -> Self {
         let membership = from_raft(metrics.membership_config.membership());
-        let joint = membership.voters.len() > 1;
+        let is_joint = membership.voters.len() > 1;
         let last_contact = metrics.heartbeat.as_ref();
         let replication = metrics.replication.iter().flatten();
         let others = replication.filter(|(id, _)| **id != metrics.id);
         // openraft tracks only acknowledgements from other members, and a sole voter gets none.
-        let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
+        let ack_age = metrics.last_quorum_acked.map(|instant| instant.elapsed());
         let quorum_ack_age = if is_sole_voter_leader(metrics) {
             Some(Duration::ZERO)
         } else {
-            acked
+            ack_age
         };
         Self {
             id: metrics.id,
@@ -107,7 +107,7 @@ impl ConsensusView {
             voters: membership.voter_ids(),
             learners: membership.learner_ids(),
             nodes: membership.nodes,
-            membership_changing: joint
+            membership_changing: is_joint
                 || metrics.committed_membership_config != metrics.membership_config,
             last_applied: applied,
             last_log: metrics.last_log_index,
@@ -123,7 +123,7 @@ impl ConsensusView {
                         *id,
                         Replication {
                             matched,
-                            last_contact_age: last_contact.map(|at| at.elapsed()),
+                            last_contact_age: last_contact.map(|instant| instant.elapsed()),
                         },
                     )
                 })

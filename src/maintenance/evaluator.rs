@@ -92,11 +92,11 @@ impl OtaPolicyEvaluator {
         let evaluation = Evaluate { version };
         let policy = match client.preview("/policies/evaluate", &evaluation).await {
             Ok(activation) => activation,
-            Err(error) => rejection(into_rejection(error)?),
+            Err(error) => activation_from_rejection(into_rejection(error)?),
         };
         let plan = match client.preview("/plans/preview", &request).await {
             Ok(preview) => evaluate_preview(preview),
-            Err(error) => rejection(into_rejection(error)?),
+            Err(error) => activation_from_rejection(into_rejection(error)?),
         };
         let decisions = [policy.decision, plan.decision];
         let strictest = [ActivationDecision::Deny, ActivationDecision::Defer]
@@ -123,7 +123,7 @@ fn into_rejection(error: client::Error) -> Result<Problem, Error> {
 
 /// Converts a rejection to a decision. It is `Defer` for an active plan or a cluster that is not
 /// ready, which can clear without an operator, and otherwise `Deny`.
-fn rejection(problem: Problem) -> Activation {
+fn activation_from_rejection(problem: Problem) -> Activation {
     let decision = match problem.code.as_str() {
         "plan_live" | "cluster_not_ready" => ActivationDecision::Defer,
         _ => ActivationDecision::Deny,
@@ -142,7 +142,7 @@ fn rejection(problem: Problem) -> Activation {
 /// otherwise `Defer` if a safety check currently blocks the plan.
 fn evaluate_preview(preview: Preview) -> Activation {
     if let Some(problem) = preview.refused {
-        return rejection(problem);
+        return activation_from_rejection(problem);
     }
     let nodes = preview.waves.iter().flatten();
     let unavailable = nodes.filter_map(|node| {

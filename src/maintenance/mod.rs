@@ -293,16 +293,16 @@ impl MaintenanceService {
     pub async fn pending_snapshots(&self) -> Result<Vec<SnapshotProposal>, Error> {
         let response = self.snapshots().await?;
         let state_digest = current_digest(&response)?;
-        let open = response
+        let pending = response
             .snapshots
             .iter()
             .filter(|snapshot| snapshot.status.is_open());
-        let proposal = |snapshot: &Snapshot| SnapshotProposal {
+        let to_proposal = |snapshot: &Snapshot| SnapshotProposal {
             proposal_id: snapshot.id.to_string(),
             target_epoch: Epoch(snapshot.epoch),
             state_digest: snapshot.digest.unwrap_or(state_digest),
         };
-        Ok(open.map(proposal).collect())
+        Ok(pending.map(to_proposal).collect())
     }
 
     /// Returns the current cluster state, whose digest [`Self::propose_snapshot`] takes.
@@ -447,19 +447,20 @@ impl MaintenanceService {
         loop {
             let response = self.snapshots().await?;
             let mut snapshots = response.snapshots.into_iter();
-            let found = snapshots.find(|snapshot| id.is_none_or(|id| snapshot.id == id));
-            let unknown = || Error::new("unknown_snapshot", "state snapshot not found".to_owned());
-            let found = found.ok_or_else(unknown)?;
-            if !found.status.is_open() {
-                return Ok(found);
+            let current = snapshots.find(|snapshot| id.is_none_or(|id| snapshot.id == id));
+            let not_found =
+                || Error::new("unknown_snapshot", "state snapshot not found".to_owned());
+            let current = current.ok_or_else(not_found)?;
+            if !current.status.is_open() {
+                return Ok(current);
             }
             // When the writer fence becomes active, the approval timeout replaces the proposal
             // timeout.
-            if found.status == SnapshotStatus::Fenced && !is_fenced {
+            if current.status == SnapshotStatus::Fenced && !is_fenced {
                 (is_fenced, deadline) = (true, Instant::now() + approval_timeout);
             }
             if Instant::now() >= deadline {
-                let detail = format!("timed out waiting for state snapshot {}", found.id);
+                let detail = format!("timed out waiting for state snapshot {}", current.id);
                 return Err(Error::new("timeout", detail));
             }
             sleep(POLL_INTERVAL).await;

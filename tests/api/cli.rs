@@ -64,7 +64,7 @@ impl Operator {
     }
 
     /// Writes a file in the home directory and returns its path.
-    fn file(&self, name: &str, text: &str) -> String {
+    fn write_file(&self, name: &str, text: &str) -> String {
         let path = self.home.path().join(name);
         std::fs::create_dir_all(path.parent().unwrap()).unwrap();
         std::fs::write(&path, text).unwrap();
@@ -86,11 +86,11 @@ async fn token_sources_follow_precedence_order() {
     );
 
     // The token file of the current context has the lowest precedence.
-    let context = operator.file("context.token", &secret_of(Role::Viewer));
+    let context = operator.write_file("context.token", &secret_of(Role::Viewer));
     let contexts = format!(
         "current = \"here\"\n[contexts.here]\nendpoints = []\ntoken_file = \"{context}\"\n"
     );
-    operator.file(".config/aegis-updates/cli.toml", &contexts);
+    operator.write_file(".config/aegis-updates/cli.toml", &contexts);
     assert_eq!(operator.run(&whoami, &[]).await.stdout, "token viewer-1\n");
 
     // The token variable overrides it, unless the variable is empty.
@@ -107,7 +107,7 @@ async fn token_sources_follow_precedence_order() {
     );
 
     // A token file from the environment or the command line overrides both.
-    let file = operator.file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
+    let file = operator.write_file("admin.token", &format!("{}\n", secret_of(Role::Admin)));
     let both = [token_env[0], ("AEGIS_UPDATES_TOKEN_FILE", file.as_str())];
     assert_eq!(operator.run(&whoami, &both).await.stdout, "token admin-1\n");
     let flag = [&whoami[..], &["--token-file", file.as_str()]].concat();
@@ -151,12 +151,12 @@ async fn failures_have_expected_exit_codes_and_messages() {
         );
         assert_eq!(result.stdout, "", "{arguments:?}");
     }
-    let whole = operator
+    let cluster = operator
         .run(&["cluster", "show", "-o", "json"], &viewer)
         .await;
-    assert_eq!(whole.status, 0, "{}", whole.stderr);
-    let whole: serde_json::Value = serde_json::from_str(&whole.stdout).unwrap();
-    assert_eq!(whole["leader"], "node-1");
+    assert_eq!(cluster.status, 0, "{}", cluster.stderr);
+    let cluster: serde_json::Value = serde_json::from_str(&cluster.stdout).unwrap();
+    assert_eq!(cluster["leader"], "node-1");
     rig.shutdown().await;
 }
 
@@ -251,8 +251,8 @@ async fn journal_list_sorts_filters_and_paginates() {
     let paused = operator.run(&pause, &admin).await;
     assert_eq!(paused.status, 0, "{}", paused.stderr);
 
-    let list = async |more: &[&str]| {
-        let arguments = [&["journal", "list"], more].concat();
+    let list = async |extra_args: &[&str]| {
+        let arguments = [&["journal", "list"], extra_args].concat();
         let result = operator.run(&arguments, &admin).await;
         assert_eq!(result.status, 0, "{}", result.stderr);
         result
@@ -281,36 +281,46 @@ async fn journal_list_sorts_filters_and_paginates() {
     // Filter by actor, node and plan. The line counts include the header.
     let by_actor = list(&["--by", "admin-1", "--since", "1h"]).await;
     assert_eq!(by_actor.stdout.lines().count(), 2, "{}", by_actor.stdout);
-    let node = list(&["--node", "node-2"]).await;
+    let by_node = list(&["--node", "node-2"]).await;
     assert!(
-        node.stdout.ends_with("node-2 joined the cluster\n"),
+        by_node.stdout.ends_with("node-2 joined the cluster\n"),
         "{}",
-        node.stdout
+        by_node.stdout
     );
-    let first = list(&["--plan", "p-1", "--limit", "2"]).await;
-    assert_eq!(first.stdout.lines().count(), 3, "{}", first.stdout);
+    let first_page = list(&["--plan", "p-1", "--limit", "2"]).await;
+    assert_eq!(
+        first_page.stdout.lines().count(),
+        3,
+        "{}",
+        first_page.stdout
+    );
     // The hint on stderr contains a ready-to-run command for the next page.
-    let next_page_args = first.stderr.split('`').nth(1).unwrap();
+    let next_page_args = first_page.stderr.split('`').nth(1).unwrap();
     // Skip the leading `aegis-updates journal list`.
     let next_page_args: Vec<_> = next_page_args.split(' ').skip(3).collect();
-    let older = list(&next_page_args).await;
+    let second_page = list(&next_page_args).await;
     assert!(
-        older.stdout.ends_with("plan p-1 created to roll 1.1.0\n"),
+        second_page
+            .stdout
+            .ends_with("plan p-1 created to roll 1.1.0\n"),
         "{}",
-        older.stdout
+        second_page.stdout
     );
     assert_eq!(
-        (older.stdout.lines().count(), older.stderr.as_str()),
+        (
+            second_page.stdout.lines().count(),
+            second_page.stderr.as_str()
+        ),
         (2, "")
     );
 
     // `--all` prints the records' raw fields.
-    let whole = list(&["--all", "--limit", "1"]).await;
-    let words: Vec<_> = whole.stdout.split_whitespace().collect();
+    let detailed = list(&["--all", "--limit", "1"]).await;
+    let words: Vec<_> = detailed.stdout.split_whitespace().collect();
     assert!(
         words.join(" ").contains("reason=db2 is slow"),
         "{}",
-        whole.stdout
+        detailed.stdout
     );
     rig.shutdown().await;
 }
@@ -328,13 +338,13 @@ async fn journal_verify_detects_modified_export() {
 
     // Both the export and the stored journal verify, and end in the cluster's hash-chain head.
     let verify = async |name: &str, text: &str| {
-        let file = operator.file(name, text);
+        let file = operator.write_file(name, text);
         operator.run(&["journal", "verify", &file], &[]).await
     };
-    let whole = verify("whole", &export.stdout).await;
-    assert_eq!(whole.status, 0, "{}", whole.stderr);
+    let intact = verify("whole", &export.stdout).await;
+    assert_eq!(intact.status, 0, "{}", intact.stderr);
     let chain = rig.state().head.journal.chain.to_string();
-    assert!(whole.stdout.contains(&chain), "{}", whole.stdout);
+    assert!(intact.stdout.contains(&chain), "{}", intact.stdout);
     let stored = operator.run(&["journal", "verify"], &viewer).await;
     assert!(
         stored.status == 0 && stored.stdout.contains(&chain),
@@ -362,11 +372,11 @@ async fn journal_and_cache_follow_print_new_events() {
     let secret = secret_of(Role::Viewer);
     let viewer = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     let mut numbers = 1..;
-    for (noun, expected) in [("journal", "new-"), ("cache", "new-key")] {
-        let mut command = operator.command(&[noun, "follow"], &viewer);
+    for (subcommand, expected) in [("journal", "new-"), ("cache", "new-key")] {
+        let mut command = operator.command(&[subcommand, "follow"], &viewer);
         let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        let reading = tokio::task::spawn_blocking(move || lines.next().unwrap().unwrap());
+        let first_line_task = tokio::task::spawn_blocking(move || lines.next().unwrap().unwrap());
         // The command gives no sign that it has subscribed, so keep writing until it prints a line.
         for epoch in numbers.by_ref() {
             let (name, keys) = (format!("new-{epoch}"), vec!["new-key".to_owned()]);
@@ -375,11 +385,11 @@ async fn journal_and_cache_follow_print_new_events() {
             rig.must_apply(ME, InvalidateCache { keys, epoch }.into())
                 .await;
             tokio::time::sleep(Duration::from_millis(300)).await;
-            if reading.is_finished() {
+            if first_line_task.is_finished() {
                 break;
             }
         }
-        let first = reading.await.unwrap();
+        let first = first_line_task.await.unwrap();
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(first.contains(expected), "{first}");
@@ -393,7 +403,7 @@ async fn unauthorized_upload_reports_forbidden() {
     let operator = Operator::new(&rig);
     // The file is large, so the server rejects the request while the CLI is still sending. Repeat,
     // because the timing varies.
-    let file = operator.file("program", &"x".repeat(12 << 20));
+    let file = operator.write_file("program", &"x".repeat(12 << 20));
     let secret = secret_of(Role::Viewer);
     let environment = [("AEGIS_UPDATES_TOKEN", secret.as_str())];
     for _ in 0..5 {

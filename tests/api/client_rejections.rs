@@ -364,12 +364,12 @@ pub async fn direction_needed() -> Case {
     };
     rig.create_plan(spec(None, strategy)).await;
     rig.execute_plan().await;
-    let lost = vec![node_name(2), node_name(3)];
+    let down_nodes = vec![node_name(2), node_name(3)];
     rig.must_apply(
         ME,
         Command::RecordQuorumLoss(RecordQuorumLoss {
             plan: PLAN,
-            down_nodes: lost,
+            down_nodes,
         }),
     )
     .await;

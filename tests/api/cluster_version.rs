@@ -36,10 +36,10 @@ async fn join_with_unsupported_version_does_not_consume_token() {
             supports: Some(newer),
         }],
     };
-    let refused = join(&rig, secret, newer).await;
+    let response = join(&rig, secret, newer).await;
     assert!(
-        matches!(&refused, JoinResponse::NotAdmitted(WriteError::Refused(why)) if *why == refusal),
-        "{refused:?}"
+        matches!(&response, JoinResponse::NotAdmitted(WriteError::Refused(actual)) if *actual == refusal),
+        "{response:?}"
     );
     assert_eq!(rig.fingerprint(), before);
     // The same token still works for a compatible build.
@@ -58,8 +58,8 @@ async fn finalize_at_current_version_is_a_no_op() {
     // Health samples tell the leader which versions each member supports.
     rig.send_health_samples();
     for body in [json!({}), json!({ "version": 1 })] {
-        let payload = ApiRequest::post("/cluster/finalize", body);
-        let response = payload.send(&rig.api).await;
+        let request = ApiRequest::post("/cluster/finalize", body);
+        let response = request.send(&rig.api).await;
         let reply = response.json();
         assert_eq!(response.status, 200, "{reply}");
         let actual = (&reply["changed"], &reply["version"]);

@@ -49,16 +49,16 @@ pub fn nodes() -> Vec<NodeName> {
 /// Returns the node's previous, latest and next generation. A generation is a per-node counter that
 /// increases whenever the node gets a new desired state.
 fn generations(state: &State, node: &NodeName) -> Vec<Generation> {
-    let newest = state.nodes.get(node).map(|node| node.generation);
-    let newest = newest.unwrap_or(Generation {
+    let latest = state.nodes.get(node).map(|node| node.generation);
+    let latest = latest.unwrap_or(Generation {
         incarnation: 1,
         number: 1,
     });
-    let before = Generation {
-        number: newest.number.saturating_sub(1),
-        ..newest
+    let previous = Generation {
+        number: latest.number.saturating_sub(1),
+        ..latest
     };
-    vec![before, newest, newest.next()]
+    vec![previous, latest, latest.next()]
 }
 
 /// Returns samples of each kind of host report.
@@ -83,10 +83,10 @@ fn reports() -> Vec<Report> {
             detail: "unhealthy".to_owned(),
         },
     ];
-    let result_reports = results.into_iter().flat_map(|answer| {
-        [false, true].map(|acted| Report::Finished {
-            outcome: answer.clone(),
-            used_restart_permit: acted,
+    let result_reports = results.into_iter().flat_map(|outcome| {
+        [false, true].map(|used_restart_permit| Report::Finished {
+            outcome: outcome.clone(),
+            used_restart_permit,
         })
     });
     let detail = || "test detail".to_owned();
@@ -168,14 +168,11 @@ fn leader_commands(state: &State) -> Vec<Command> {
     commands.push(Command::RollNewest(RollNewest { sha256 }));
     commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
     // An arbitrary position in the audit log.
-    let place = (1, 0);
-    commands.push(Command::RecordNotified(RecordNotified { position: place }));
-    let (authority, phase) = (sha256, Phase::Trust);
+    let position = (1, 0);
+    commands.push(Command::RecordNotified(RecordNotified { position }));
+    let (ca_digest, phase) = (sha256, Phase::Trust);
     commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {
-        step: ca_rotation::Step {
-            ca_digest: authority,
-            phase,
-        },
+        step: ca_rotation::Step { ca_digest, phase },
         ready: BTreeSet::new(),
     }));
     for target in [None, Some(MemberId(2))] {
@@ -186,32 +183,32 @@ fn leader_commands(state: &State) -> Vec<Command> {
         }));
     }
     for plan in PLANS {
-        let lost = vec![node_name(2)];
+        let down_nodes = vec![node_name(2)];
         commands.push(Command::RecordQuorumLoss(RecordQuorumLoss {
             plan,
-            down_nodes: lost,
+            down_nodes,
         }));
         let revision = state.plans.get(&plan).map_or(1, |plan| plan.revision);
         for node in nodes() {
-            let (snapshot, made) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
+            let (snapshot, backup_result) = ("s-1".parse().unwrap(), Ok("backup-1".to_owned()));
             commands.push(Command::RecordBackup(RecordBackup {
                 snapshot,
                 node: node.clone(),
-                result: made,
+                result: backup_result,
             }));
-            commands.extend([false, true].map(|is_heard| {
+            commands.extend([false, true].map(|is_reachable| {
                 let node = node.clone();
                 Command::RecordUnreachable(RecordUnreachable {
                     plan,
                     node,
-                    is_reachable: is_heard,
+                    is_reachable,
                 })
             }));
-            for after in generations(state, &node) {
+            for expected_generation in generations(state, &node) {
                 commands.push(Command::FailNode(FailNode {
                     plan,
                     node: node.clone(),
-                    expected_generation: after,
+                    expected_generation,
                     class: Class::Unreachable,
                     detail: "unreachable".to_owned(),
                     last_progress_run_ms: None,
@@ -219,18 +216,18 @@ fn leader_commands(state: &State) -> Vec<Command> {
                 commands.push(Command::HandleUnreachable(HandleUnreachable {
                     plan,
                     node: node.clone(),
-                    expected_generation: after,
+                    expected_generation,
                 }));
-                commands.extend(grants(plan, revision, &node, after));
+                commands.extend(grants(plan, revision, &node, expected_generation));
             }
         }
     }
     for node in nodes() {
-        for after in generations(state, &node) {
+        for expected_generation in generations(state, &node) {
             let node = node.clone();
             commands.push(Command::RevertNode(RevertNode {
                 node,
-                expected_generation: after,
+                expected_generation,
             }));
         }
     }
@@ -240,7 +237,12 @@ fn leader_commands(state: &State) -> Vec<Command> {
 /// Returns variants of a grant, the leader's decision to disrupt a node: for each purpose, with
 /// missing, healthy or unhealthy health samples (`Evidence`), and with the right or a wrong plan
 /// revision.
-fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Vec<Command> {
+fn grants(
+    plan: PlanId,
+    revision: u64,
+    node: &NodeName,
+    expected_generation: Generation,
+) -> Vec<Command> {
     let purposes = [
         Purpose::Update,
         Purpose::Rollback {
@@ -248,23 +250,23 @@ fn grants(plan: PlanId, revision: u64, node: &NodeName, after: Generation) -> Ve
         },
         Purpose::Rollback { is_unhealthy: true },
     ];
-    let seen = |healthy| {
-        let seen = |number| Evidence {
+    let make_evidence = |healthy| {
+        let make_evidence = |number| Evidence {
             node: node_name(number),
             healthy,
             age_ms: 1,
         };
-        [1, 2, 3].map(seen).to_vec()
+        [1, 2, 3].map(make_evidence).to_vec()
     };
     let mut commands = Vec::new();
     for purpose in purposes {
-        for evidence in [Vec::new(), seen(true), seen(false)] {
+        for evidence in [Vec::new(), make_evidence(true), make_evidence(false)] {
             for revision in [revision, revision + 1] {
                 commands.push(Command::Grant(Grant {
                     plan,
                     revision,
                     node: node.clone(),
-                    expected_generation: after,
+                    expected_generation,
                     purpose,
                     evidence: evidence.clone(),
                     others: None,
@@ -320,8 +322,8 @@ async fn stages() -> Vec<(&'static str, State)> {
         for (added, command) in &extra_commands {
             let mut state = state.clone();
             if try_apply(&mut state, ME, command).is_ok() {
-                let both = format!("{stage}, {added}");
-                stages.push((both.leak(), state));
+                let label = format!("{stage}, {added}");
+                stages.push((label.leak(), state));
             }
         }
     }
@@ -377,7 +379,7 @@ fn is_unchanged(one: &State, other: &State) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_commands_leave_state_unchanged() {
-    let (mut tried, mut refused) = (BTreeSet::new(), BTreeSet::new());
+    let (mut tried_commands, mut rejection_codes) = (BTreeSet::new(), BTreeSet::new());
     // Keep one example per command and message, which is enough to diagnose a failure.
     let mut failures = BTreeMap::new();
     for (stage, state) in stages().await {
@@ -391,7 +393,7 @@ async fn rejected_commands_leave_state_unchanged() {
         ];
         let mut scratch = state.clone();
         for command in commands.iter().flatten() {
-            tried.insert(Command::name(command));
+            tried_commands.insert(Command::name(command));
             for member in MEMBERS {
                 // An accepted command may change the state, so start again from a fresh copy.
                 let Err(refusal) = try_apply(&mut scratch, member, command) else {
@@ -406,14 +408,14 @@ async fn rejected_commands_leave_state_unchanged() {
                         .or_insert(description);
                     scratch = state.clone();
                 }
-                refused.insert(refusal.code());
+                rejection_codes.insert(refusal.code());
             }
         }
     }
     let failures: Vec<_> = failures.into_values().collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
-    assert_eq!(tried, Command::NAMES.iter().copied().collect());
+    assert_eq!(tried_commands, Command::NAMES.iter().copied().collect());
     // Check that the sweep reaches a broad range of rejections. The table in `main.rs` covers each
     // one at least once.
-    assert!(refused.len() >= 30, "{refused:?}");
+    assert!(rejection_codes.len() >= 30, "{rejection_codes:?}");
 }

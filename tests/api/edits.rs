@@ -91,20 +91,20 @@ async fn plan_edit_checks_revision_and_is_recorded() {
     send_expecting(&rig, soak("1s").header("if-match", "\"1\""), 200).await;
     let revisions = send_expecting(&rig, ApiRequest::get("/plans/p-1/revisions"), 200).await;
     assert_eq!(revisions["revision"], 2);
-    let [only] = &revisions["edits"].as_array().unwrap()[..] else {
+    let [recorded_edit] = &revisions["edits"].as_array().unwrap()[..] else {
         panic!("{revisions}");
     };
-    assert_eq!(only["by"], "token admin-1");
-    assert_eq!(only["changes"], json!(["soak 30s → 1s"]));
+    assert_eq!(recorded_edit["by"], "token admin-1");
+    assert_eq!(recorded_edit["changes"], json!(["soak 30s → 1s"]));
     rig.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn plan_selects_nodes_matching_all_labels() {
     let rig = Rig::with_nodes(3).await;
-    let both = json!({ "set": ["role=replica", "rack=a"] });
+    let labels = json!({ "set": ["role=replica", "rack=a"] });
     for node in ["node-1", "node-2", "node-3"] {
-        send_expecting(&rig, label(node, both.clone()), 200).await;
+        send_expecting(&rig, label(node, labels.clone()), 200).await;
     }
     send_expecting(&rig, label("node-1", json!({ "remove": ["role"] })), 200).await;
     send_expecting(&rig, label("node-2", json!({ "set": ["rack=b"] })), 200).await;

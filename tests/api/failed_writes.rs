@@ -38,21 +38,21 @@ async fn only_accepted_commands_cancel_expired_plans() {
         revision: None,
         preview_digest: None,
     });
-    let refused = rig.try_apply(ME, execute).await;
+    let result = rig.try_apply(ME, execute).await;
     assert!(
-        matches!(refused, Err(Refusal::WrongStatus { .. })),
-        "{refused:?}"
+        matches!(result, Err(Refusal::WrongStatus { .. })),
+        "{result:?}"
     );
     let empty_spec = spec(Some(&[]), Strategy::default());
-    let refused = rig.try_apply(ME, Command::CreatePlan(empty_spec)).await;
-    assert_eq!(refused, Err(Refusal::EmptyNodes));
+    let result = rig.try_apply(ME, Command::CreatePlan(empty_spec)).await;
+    assert_eq!(result, Err(Refusal::EmptyNodes));
     assert_eq!(rig.fingerprint(), before);
     // Creating a plan successfully cancels them.
     rig.create_plan(spec(None, Strategy::default())).await;
-    let cancelled = |plan: &&Plan| plan.status == Status::Cancelled;
+    let is_cancelled = |plan: &&Plan| plan.status == Status::Cancelled;
     let state = rig.state();
     assert_eq!(
-        state.plans.values().filter(cancelled).count(),
+        state.plans.values().filter(is_cancelled).count(),
         PENDING_PLANS_MAX
     );
     rig.shutdown().await;
@@ -76,11 +76,11 @@ async fn unavailable_member_returns_503_and_writes_nothing() {
 
 fn assert_unavailable(
     response: &aegis_updates_testbed::support::http::HttpResponse,
-    why: Unavailable,
+    reason: Unavailable,
 ) {
     let body = response.json();
     assert_eq!(response.status, 503, "{body}");
-    assert_eq!(body["code"], json!(unavailable_code(why)));
-    assert_eq!(body["error"], json!(why.to_string()));
+    assert_eq!(body["code"], json!(unavailable_code(reason)));
+    assert_eq!(body["error"], json!(reason.to_string()));
     assert!(body["remedy"].as_str().is_some_and(|text| !text.is_empty()));
 }

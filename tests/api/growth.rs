@@ -60,24 +60,27 @@ pub struct SimulatedRoll {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask bench`"]
 async fn nodes() {
-    let mut few = SimulatedRoll::new(SMALL_CLUSTER, Duration::ZERO).await;
-    let mut many = SimulatedRoll::new(LARGE_CLUSTER, Duration::ZERO).await;
-    let (mut few_ms, started) = (0.0, cpu_ms());
-    let plan = many.stage().await;
+    let mut small = SimulatedRoll::new(SMALL_CLUSTER, Duration::ZERO).await;
+    let mut large = SimulatedRoll::new(LARGE_CLUSTER, Duration::ZERO).await;
+    let (mut small_cpu_ms, started) = (0.0, cpu_ms());
+    let plan = large.stage().await;
     // Update the same total number of nodes in both clusters, because a single roll of ten ends
     // before the store first flushes its tables. Interleave the two, because the machine's speed
     // varies.
     for _ in 0..LARGE_CLUSTER / SMALL_CLUSTER {
         let started = cpu_ms();
-        few.run_to_completion().await;
-        few_ms += cpu_ms() - started;
+        small.run_to_completion().await;
+        small_cpu_ms += cpu_ms() - started;
         for _ in 0..SMALL_CLUSTER {
-            many.update_next_node().await;
+            large.update_next_node().await;
         }
     }
-    let many_ms = cpu_ms() - started - few_ms;
-    assert_eq!(many.rig.state().plans[&plan].status, Status::Completed);
-    for (nodes, roll, used_ms) in [(SMALL_CLUSTER, few, few_ms), (LARGE_CLUSTER, many, many_ms)] {
+    let large_cpu_ms = cpu_ms() - started - small_cpu_ms;
+    assert_eq!(large.rig.state().plans[&plan].status, Status::Completed);
+    for (nodes, roll, used_ms) in [
+        (SMALL_CLUSTER, small, small_cpu_ms),
+        (LARGE_CLUSTER, large, large_cpu_ms),
+    ] {
         let (bytes, cpu_ms) = (
             roll.log_bytes / LARGE_CLUSTER as usize,
             used_ms / LARGE_CLUSTER as f64,
@@ -184,20 +187,20 @@ impl SimulatedRoll {
         let names: Vec<NodeName> = self.rig.state().nodes.keys().cloned().collect();
         self.rig.create_plan(spec(None, Strategy::default())).await;
         let plan = PlanId(self.rig.state().head.plans_created);
-        let (revision, basis) = (None, None);
+        let (revision, preview_digest) = (None, None);
         self.rig
             .must_apply(
                 ME,
                 ExecutePlan {
                     plan,
                     revision,
-                    preview_digest: basis,
+                    preview_digest,
                 }
                 .into(),
             )
             .await;
         for name in &names {
-            let (rollback_target, answer) = (old_binary(), IntentResult::Staged);
+            let (rollback_target, outcome) = (old_binary(), IntentResult::Staged);
             self.report(
                 name,
                 healthy_database(),
@@ -208,7 +211,7 @@ impl SimulatedRoll {
                 name,
                 healthy_database(),
                 Report::Finished {
-                    outcome: answer,
+                    outcome,
                     used_restart_permit: false,
                 },
             )
@@ -239,7 +242,7 @@ impl SimulatedRoll {
     /// each step and the result.
     async fn update(&mut self, name: &NodeName) {
         let node = self.rig.state().nodes[name].clone();
-        let new = spec(None, Strategy::default()).release.unwrap().binary();
+        let new_binary = spec(None, Strategy::default()).release.unwrap().binary();
         let mut database = healthy_database();
         for step in STEPS {
             let kind = match step {
@@ -267,8 +270,9 @@ impl SimulatedRoll {
             // after the update. It runs the new binary from verification on.
             database.drained = !matches!(step, Step::BackingUp | Step::Soaking);
             if step == Step::Verifying {
-                (database.digest, database.installed) = (Some(new.digest), Some(new.digest));
-                database.version = Some(new.version.clone());
+                (database.digest, database.installed) =
+                    (Some(new_binary.digest), Some(new_binary.digest));
+                database.version = Some(new_binary.version.clone());
             }
             self.report(name, database.clone(), Report::Entered(step))
                 .await;
@@ -276,14 +280,14 @@ impl SimulatedRoll {
                 sleep(self.step_duration).await;
             }
         }
-        let answer = IntentResult::Updated {
+        let outcome = IntentResult::Updated {
             rejoin: Rejoin::Peers,
         };
         self.report(
             name,
             database,
             Report::Finished {
-                outcome: answer,
+                outcome,
                 used_restart_permit: true,
             },
         )

@@ -20,32 +20,32 @@ use aegis_updates_testbed::in_process::rig::{ME, Rig};
 pub type Case = (Rig, Vec<u8>);
 
 /// Encodes `command` as a log entry that `member` proposes.
-fn entry(member: MemberId, command: Command) -> Vec<u8> {
+fn encode_entry(member: MemberId, command: Command) -> Vec<u8> {
     encode_submission(&submission(member, command)).unwrap()
 }
 
 /// A leader must commit `OpenTerm` before any other command of its term.
 pub async fn term_not_open() -> Case {
-    let tick = entry(ME, Command::Tick(Tick { previous_ms: 1 }));
+    let tick = encode_entry(ME, Command::Tick(Tick { previous_ms: 1 }));
     (Rig::unopened().await, tick)
 }
 
 pub async fn term_already_open() -> Case {
-    let open = entry(ME, Command::OpenTerm(OpenTerm { idle_ms: Some(1) }));
+    let open = encode_entry(ME, Command::OpenTerm(OpenTerm { idle_ms: Some(1) }));
     (Rig::with_nodes(1).await, open)
 }
 
 /// Only the leader may propose `Tick`, which advances the replicated clock, and member 2 is not the
 /// leader.
 pub async fn not_the_leader() -> Case {
-    let tick = entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
+    let tick = encode_entry(MemberId(2), Command::Tick(Tick { previous_ms: 1 }));
     (Rig::with_nodes(3).await, tick)
 }
 
 /// The request was authenticated before its token was revoked, but is appended afterwards.
 pub async fn token_revoked() -> Case {
     let (rig, id, role) = (Rig::with_nodes(1).await, "olga".to_owned(), Role::Admin);
-    let token = |id: &str| {
+    let create_token = |id: &str| {
         Command::CreateToken(CreateToken {
             id: id.to_owned(),
             hash: Digest::of(id.as_bytes()),
@@ -54,12 +54,12 @@ pub async fn token_revoked() -> Case {
             key: None,
         })
     };
-    for command in [token(&id), RevokeToken { id: id.clone() }.into()] {
+    for command in [create_token(&id), RevokeToken { id: id.clone() }.into()] {
         rig.append(&submission(ME, command)).await.unwrap();
     }
-    let mut late = submission(ME, token("another"));
-    late.actor = Principal::Token { id, role };
-    (rig, encode_submission(&late).unwrap())
+    let mut late_submission = submission(ME, create_token("another"));
+    late_submission.actor = Principal::Token { id, role };
+    (rig, encode_submission(&late_submission).unwrap())
 }
 
 /// The grant, the leader's decision to update a node, names a revision that the plan does not have.
@@ -71,7 +71,7 @@ pub async fn stale_decision() -> Case {
         revision: grant.revision + 1,
         ..grant
     };
-    (rig, entry(ME, Command::Grant(grant)))
+    (rig, encode_entry(ME, Command::Grant(grant)))
 }
 
 /// A safety check (gate) blocks the grant.
@@ -79,12 +79,12 @@ pub async fn gate_shut() -> Case {
     let rig = Rig::staged().await;
     // The grant has no health evidence for the third node.
     let grant = rig.grant(2, &[1, 2]);
-    (rig, entry(ME, Command::Grant(grant)))
+    (rig, encode_entry(ME, Command::Grant(grant)))
 }
 
 /// No membership change is in progress, so there is none to close.
 pub async fn membership_not_open() -> Case {
-    let close = entry(ME, Command::CloseMembership(CloseMembership { done: true }));
+    let close = encode_entry(ME, Command::CloseMembership(CloseMembership { done: true }));
     (Rig::with_nodes(1).await, close)
 }
 

@@ -136,22 +136,22 @@ fn dev_mode_forms_cluster_once_and_requires_loopback() {
             .arg(file)
             .output();
         let output = output.unwrap();
-        [output.stdout, output.stderr].map(|text_output| String::from_utf8(text_output).unwrap())
+        [output.stdout, output.stderr].map(|stderr_text| String::from_utf8(stderr_text).unwrap())
     };
     // A non-loopback address is rejected.
-    let [token, text_output] = serve("192.0.2.1:7461");
+    let [token, stderr_text] = serve("192.0.2.1:7461");
     assert!(
-        token.is_empty() && text_output.contains("--dev runs a single-host cluster"),
-        "{text_output}"
+        token.is_empty() && stderr_text.contains("--dev runs a single-host cluster"),
+        "{stderr_text}"
     );
     // The first run on loopback forms the cluster and prints the token. The second prints none.
-    let local = occupied_port.local_addr().unwrap().to_string();
-    let [token, text_output] = serve(&local);
-    assert!(token.starts_with("aut_"), "{text_output}");
-    let [token, text_output] = serve(&local);
+    let loopback_address = occupied_port.local_addr().unwrap().to_string();
+    let [token, stderr_text] = serve(&loopback_address);
+    assert!(token.starts_with("aut_"), "{stderr_text}");
+    let [token, stderr_text] = serve(&loopback_address);
     assert!(
-        token.is_empty() && text_output.contains("in use"),
-        "{text_output}"
+        token.is_empty() && stderr_text.contains("in use"),
+        "{stderr_text}"
     );
 }
 
@@ -183,18 +183,18 @@ fn plaintext_non_loopback_listener_fails_at_startup() {
         )
     };
     for api in ["0.0.0.0:0", "[::]:0", "192.0.2.1:7460"] {
-        let (code, text_output) = serve(api);
-        assert_eq!(code, Some(78), "{text_output}");
+        let (code, stderr_text) = serve(api);
+        assert_eq!(code, Some(78), "{stderr_text}");
         assert!(
-            text_output.contains("listen.api") && text_output.contains("loopback"),
-            "{text_output}"
+            stderr_text.contains("listen.api") && stderr_text.contains("loopback"),
+            "{stderr_text}"
         );
-        assert!(!data_dir.exists(), "{text_output}");
+        assert!(!data_dir.exists(), "{stderr_text}");
     }
     // With a loopback address this check passes, and the daemon fails later because it belongs to
     // no cluster.
-    let (_, text_output) = serve("127.0.0.1:0");
-    assert!(!text_output.contains("listen.api"), "{text_output}");
+    let (_, stderr_text) = serve("127.0.0.1:0");
+    assert!(!stderr_text.contains("listen.api"), "{stderr_text}");
 }
 
 fn set(table: &mut toml::Table, section: &str, key: &str, value: &str) {

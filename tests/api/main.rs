@@ -250,11 +250,12 @@ fn assert_refusal(variant: &str, refusal: &Refusal, audience: Audience) {
 /// Rebuilds the `Refusal` from the `details` field of an error response.
 fn parse_refusal(variant: &str, details: &Value) -> Refusal {
     let tag = snake_case(variant);
-    let named = match details.as_object() {
+    let tagged_value = match details.as_object() {
         Some(fields) if fields.is_empty() => json!(tag),
         _ => json!({ tag: details }),
     };
-    serde_json::from_value(named).unwrap_or_else(|error| panic!("{variant} in {details}: {error}"))
+    serde_json::from_value(tagged_value)
+        .unwrap_or_else(|error| panic!("{variant} in {details}: {error}"))
 }
 
 fn snake_case(variant: &str) -> String {
@@ -287,23 +288,23 @@ async fn broken_invariant_records_alarm_and_pauses_plan() {
         rig.commit_report(number, fixtures::healthy_database(), staged)
             .await;
     }
-    let before = rig.journal().await.len();
+    let records_before = rig.journal().await.len();
     let grant = Command::Grant(rig.grant(2, &[1, 2, 3]));
-    let refused = rig.try_apply(rig::ME, grant).await;
+    let result = rig.try_apply(rig::ME, grant).await;
     assert!(
-        matches!(refused, Err(Refusal::Internal { .. })),
-        "{refused:?}"
+        matches!(result, Err(Refusal::Internal { .. })),
+        "{result:?}"
     );
     let journal = rig.journal().await;
-    let new: Vec<_> = journal[before..]
+    let new_facts: Vec<_> = journal[records_before..]
         .iter()
         .map(|record| &record.fact)
         .collect();
     assert!(
-        matches!(new[..], [Fact::Alarm { .. }, Fact::PlanStatus { .. }]),
-        "{new:?}"
+        matches!(new_facts[..], [Fact::Alarm { .. }, Fact::PlanStatus { .. }]),
+        "{new_facts:?}"
     );
-    let paused = rig.state().plans[&fixtures::PLAN].status.name();
-    assert_eq!(paused, "Paused");
+    let plan_status = rig.state().plans[&fixtures::PLAN].status.name();
+    assert_eq!(plan_status, "Paused");
     rig.shutdown().await;
 }

@@ -165,11 +165,11 @@ pub async fn name_taken() -> Case {
     let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"secret");
     rig.must_apply(ME, join_token("join-9", secret)).await;
-    let other = JoinCluster {
+    let duplicate_joiner = JoinCluster {
         nonce: Digest::of(b"of another host"),
         ..joiner(2, secret)
     };
-    (rig, MemberRequest::Join(other))
+    (rig, MemberRequest::Join(duplicate_joiner))
 }
 
 /// Covers separate hosts that all advertise the same database address, such as 127.0.0.1.
@@ -177,25 +177,25 @@ pub async fn address_taken() -> Case {
     let rig = Rig::with_nodes(2).await;
     let secret = Digest::of(b"secret");
     rig.must_apply(ME, join_token("join-9", secret)).await;
-    let other = JoinCluster {
+    let duplicate_joiner = JoinCluster {
         address: joiner(2, secret).address,
         ..joiner(3, secret)
     };
-    (rig, MemberRequest::Join(other))
+    (rig, MemberRequest::Join(duplicate_joiner))
 }
 
 /// Fills the cluster to `NODES_MAX` nodes. Node 9,999 has a valid join token but is one too many.
 pub async fn too_many_nodes() -> Case {
     let rig = Rig::with_nodes(1).await;
     let secret = |number: u64| Digest::of(&number.to_be_bytes());
-    let more = 2..=NODES_MAX as u64;
-    let tokens = more
+    let node_numbers = 2..=NODES_MAX as u64;
+    let tokens = node_numbers
         .clone()
         .chain([9_999])
         .map(|number| submission(ME, join_token(&format!("join-{number}"), secret(number))));
     rig.must_apply_all(tokens).await;
     let join = |number| submission(ME, Command::JoinCluster(joiner(number, secret(number))));
-    rig.must_apply_all(more.map(join)).await;
+    rig.must_apply_all(node_numbers.map(join)).await;
     (rig, MemberRequest::Join(joiner(9_999, secret(9_999))))
 }
 
@@ -204,15 +204,15 @@ pub async fn too_many_nodes() -> Case {
 pub async fn stale_generation() -> Case {
     let rig = Rig::granted().await;
     // Build the first attempt's permit request before the revert makes it stale.
-    let before = rig.permit(PermitKind::Drain, 1);
-    let after = rig.node(2).generation;
+    let stale_permit = rig.permit(PermitKind::Drain, 1);
+    let current_generation = rig.node(2).generation;
     let revert = Command::RevertNode(RevertNode {
         node: node_name(2),
-        expected_generation: after,
+        expected_generation: current_generation,
     });
     rig.must_apply(ME, revert).await;
     rig.send_health_samples();
-    (rig, MemberRequest::Permit(before))
+    (rig, MemberRequest::Permit(stale_permit))
 }
 
 /// A report with the same sequence number is already committed.
@@ -234,14 +234,14 @@ pub async fn foreign_report() -> Case {
 /// The host has already reported the result of this update, so it gets no further permit.
 pub async fn permit_answered() -> Case {
     let rig = Rig::granted().await;
-    let response = IntentResult::GrantReturned {
+    let intent_result = IntentResult::GrantReturned {
         reason: "no permit was granted".to_owned(),
     };
-    let answered = Report::Finished {
-        outcome: response,
+    let final_report = Report::Finished {
+        outcome: intent_result,
         used_restart_permit: false,
     };
-    rig.commit_report(2, healthy_database(), answered).await;
+    rig.commit_report(2, healthy_database(), final_report).await;
     rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);
     (rig, MemberRequest::Permit(permit))
@@ -308,11 +308,11 @@ pub async fn take_too_old() -> Case {
     // most two seconds.
     let Millis(age) = GRANT_AGE_MAX;
     for _ in 0..=age / 2_000 {
-        let late = Submission {
+        let timed_tick = Submission {
             elapsed_ms: 2_000,
             ..tick.clone()
         };
-        rig.append(&late).await.unwrap();
+        rig.append(&timed_tick).await.unwrap();
     }
     rig.send_health_samples();
     let permit = rig.permit(PermitKind::Drain, 1);

@@ -26,8 +26,8 @@ pub fn artifact_request() -> ApiRequest {
 }
 
 /// Builds a POST of a valid release to `path`, with the given fields overridden.
-fn post_release(path: &str, changed: Value) -> ApiRequest {
-    ApiRequest::post(path, plan_request(changed).body.unwrap())
+fn post_release(path: &str, overrides: Value) -> ApiRequest {
+    ApiRequest::post(path, plan_request(overrides).body.unwrap())
 }
 
 /// Asserts that the request is rejected with this status and code, and changes nothing.
@@ -67,9 +67,9 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
     rig.execute_plan().await;
     // An active plan cannot be continued, and a rejected successor must not cancel it.
     assert_rejected(&rig, plan_action("continue"), 409, "wrong_status").await;
-    let supersede = |changed| post_release("/plans/p-1/supersede", changed);
-    let elsewhere = json!({ "binary_url": "https://other.example/x" });
-    assert_rejected(&rig, supersede(elsewhere), 422, "url_not_allowed").await;
+    let supersede = |overrides| post_release("/plans/p-1/supersede", overrides);
+    let disallowed_url = json!({ "binary_url": "https://other.example/x" });
+    assert_rejected(&rig, supersede(disallowed_url), 422, "url_not_allowed").await;
     // A valid successor replaces `p-1`. Repeating the request returns that successor.
     let keyed_request = supersede(json!({ "version": "1.2.0" })).header("idempotency-key", "once");
     send_expecting(&rig, keyed_request.clone(), 201).await;
@@ -142,14 +142,14 @@ async fn scope_endpoints_cut_over_roll_back_and_approve() {
     let created = send_expecting(&rig, cutover(), 201).await;
     assert_eq!(created["plan"]["asked_nodes"], json!(["node-2"]));
     // Record that the node became unreachable, and then that it is reachable again.
-    for is_heard in [false, true] {
+    for reachable in [false, true] {
         let (plan, node) = (PLAN, node_name(2));
         rig.must_apply(
             ME,
             RecordUnreachable {
                 plan,
                 node,
-                is_reachable: is_heard,
+                is_reachable: reachable,
             }
             .into(),
         )
@@ -241,12 +241,13 @@ async fn releasing_one_hold_keeps_the_other() {
         detail.starts_with("rolls are held by operator-1 for another "),
         "{detail}"
     );
-    let both = ": incident (also held by the cluster)";
-    assert!(detail.ends_with(both), "{detail}");
+    let expected_suffix = ": incident (also held by the cluster)";
+    assert!(detail.ends_with(expected_suffix), "{detail}");
     // Only the first release changes anything, and the member's hold remains.
     for changed in [true, false] {
-        let ended = send_expecting(&rig, ApiRequest::delete("/holds/operator-1"), 200).await;
-        assert_eq!(ended["changed"], changed);
+        let release_response =
+            send_expecting(&rig, ApiRequest::delete("/holds/operator-1"), 200).await;
+        assert_eq!(release_response["changed"], changed);
         let remaining = send_expecting(&rig, ApiRequest::get("/holds"), 200).await;
         assert_eq!(remaining["holds"].as_array().unwrap().len(), 1);
         assert_eq!(remaining["holds"][0]["by"], "member node-1");

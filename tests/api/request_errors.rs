@@ -240,14 +240,14 @@ async fn invalid_values_map_to_expected_error_kinds() {
 
 fn assert_error(kind: Kind, status: u16, response: &HttpResponse) {
     let body = response.json();
-    let what = format!("{kind:?}: {} {body}", response.status);
-    assert_eq!(response.status, status, "{what}");
-    assert_eq!(kind.status().as_u16(), status, "{what}");
-    assert_eq!(body["code"], json!(kind.code()), "{what}");
-    assert_eq!(body["success"], json!(false), "{what}");
+    let context = format!("{kind:?}: {} {body}", response.status);
+    assert_eq!(response.status, status, "{context}");
+    assert_eq!(kind.status().as_u16(), status, "{context}");
+    assert_eq!(body["code"], json!(kind.code()), "{context}");
+    assert_eq!(body["success"], json!(false), "{context}");
     for field in ["error", "remedy"] {
         let text = body[field].as_str();
-        assert!(text.is_some_and(|text| !text.is_empty()), "{what}");
+        assert!(text.is_some_and(|text| !text.is_empty()), "{context}");
     }
 }
 
@@ -289,9 +289,9 @@ async fn exceed_rate_limit(rig: &Rig) -> HttpResponse {
 }
 
 async fn exceed_watcher_limit(rig: &Rig) -> HttpResponse {
-    let mut watching = Vec::new();
+    let mut open_streams = Vec::new();
     for _ in 0..aegis_updates_server::http::state::WATCHERS_MAX {
-        watching.push(watch(&rig.api).await);
+        open_streams.push(watch(&rig.api).await);
     }
     ApiRequest::get("/plans/p-1/events").send(&rig.api).await
 }
@@ -304,9 +304,9 @@ async fn watch(address: &str) -> TcpStream {
         secret_of(Role::Viewer)
     );
     stream.write_all(head.as_bytes()).await.unwrap();
-    let mut first = [0; 15];
-    stream.read_exact(&mut first).await.unwrap();
-    assert_eq!(&first, b"HTTP/1.1 200 OK");
+    let mut status_line = [0; 15];
+    stream.read_exact(&mut status_line).await.unwrap();
+    assert_eq!(&status_line, b"HTTP/1.1 200 OK");
     stream
 }
 

@@ -27,13 +27,13 @@ pub async fn nothing_to_roll_back() -> Case {
 }
 
 /// A cluster whose plan has completed, because every node already ran the new binary.
-async fn completed() -> Rig {
+async fn rig_with_completed_plan() -> Rig {
     let rig = Rig::running().await;
-    let new = spec(None, Strategy::default()).release.unwrap().binary();
+    let new_binary = spec(None, Strategy::default()).release.unwrap().binary();
     let database = Database {
-        digest: Some(new.digest),
-        installed: Some(new.digest),
-        version: Some(new.version),
+        digest: Some(new_binary.digest),
+        installed: Some(new_binary.digest),
+        version: Some(new_binary.version),
         healthy: true,
         drained: false,
     };
@@ -54,12 +54,12 @@ async fn completed() -> Rig {
 
 /// The plan made no database backups, so there is nothing to restore.
 pub async fn no_backup() -> Case {
-    (completed().await, plan_action("restore"))
+    (rig_with_completed_plan().await, plan_action("restore"))
 }
 
 /// A later plan rolled the same release again, so the first plan's backups would be out of date.
 pub async fn rolled_again() -> Case {
-    let rig = completed().await;
+    let rig = rig_with_completed_plan().await;
     rig.create_plan(spec(None, Strategy::default())).await;
     let execute = ExecutePlan {
         plan: "p-2".parse().unwrap(),
@@ -80,7 +80,7 @@ pub async fn rolled_again() -> Case {
 
 /// Tries to roll back `p-2`, which is itself the cancelled rollback of a completed plan.
 pub async fn took_back() -> Case {
-    let rig = completed().await;
+    let rig = rig_with_completed_plan().await;
     let (plan, nodes) = (PLAN, None);
     rig.must_apply(
         ME,
@@ -121,7 +121,7 @@ pub async fn past_no_return() -> Case {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn finished_rollback_does_not_suggest_another_rollback() {
-    let rig = completed().await;
+    let rig = rig_with_completed_plan().await;
     let state = rig.state();
     let mut plan = state.plans[&PLAN].clone();
     // `next` lists the commands that an operator can run on the plan.

@@ -76,8 +76,11 @@ async fn restart_permit_waits_for_cache_invalidation() {
     let keys = vec!["row".to_owned()];
     rig.must_apply(ME, InvalidateCache { keys, epoch: 1 }.into())
         .await;
-    let refused = request_permit().await.unwrap_err().to_string();
-    assert!(refused.contains("cache invalidation"), "{refused}");
+    let error_message = request_permit().await.unwrap_err().to_string();
+    assert!(
+        error_message.contains("cache invalidation"),
+        "{error_message}"
+    );
     // These samples show that it has been applied.
     rig.send_health_samples();
     request_permit().await.unwrap();

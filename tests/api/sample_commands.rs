@@ -67,7 +67,7 @@ pub fn operator_commands() -> Vec<Command> {
             commands.push(Command::ResumePlan(ResumePlan { plan, direction }));
         }
         commands.push(Command::PausePlan(PausePlan { plan }));
-        commands.extend(edits(plan));
+        commands.extend(edit_commands(plan));
         for gate in Gate::ALL {
             commands.push(Command::OverrideGate(OverrideGate {
                 plan,
@@ -89,10 +89,10 @@ pub fn operator_commands() -> Vec<Command> {
             }));
         }
         for node in nodes() {
-            let retried = node.clone();
+            let node_to_retry = node.clone();
             commands.push(Command::RetryNode(RetryNode {
                 plan,
-                node: retried,
+                node: node_to_retry,
             }));
             commands.push(Command::SkipNode(SkipNode { plan, node }));
         }
@@ -100,12 +100,13 @@ pub fn operator_commands() -> Vec<Command> {
     // Every node command. `ReleaseSlot` stops counting a node as being updated.
     for node in nodes() {
         commands.push(Command::ClearDrift(ClearDrift { node: node.clone() }));
-        for (host_is_off, heard) in [(false, false), (false, true), (true, false), (true, true)] {
+        for (host_is_off, reachable) in [(false, false), (false, true), (true, false), (true, true)]
+        {
             let node = node.clone();
             commands.push(Command::ReleaseSlot(ReleaseSlot {
                 node,
                 host_is_off,
-                is_reachable: heard,
+                is_reachable: reachable,
             }));
         }
     }
@@ -114,12 +115,12 @@ pub fn operator_commands() -> Vec<Command> {
 
 /// Edits of a plan's deadlines: with the same source, with a new URL, and with a new URL and
 /// digest.
-fn edits(plan: PlanId) -> [Command; 3] {
-    let elsewhere = |sha256: &[u8]| Source {
+fn edit_commands(plan: PlanId) -> [Command; 3] {
+    let new_source = |sha256: &[u8]| Source {
         url: "https://ok.example/elsewhere".to_owned(),
         sha256: Digest::of(sha256),
     };
-    [None, Some(elsewhere(b"new")), Some(elsewhere(b"other"))].map(|source| {
+    [None, Some(new_source(b"new")), Some(new_source(b"other"))].map(|source| {
         let deadlines = Deadlines {
             verify: Millis::seconds(600),
             ..Deadlines::default()

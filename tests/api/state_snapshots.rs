@@ -19,7 +19,7 @@ use crate::client_rejections::{ApiRequest, Case, plan_request};
 
 /// A cluster with a proposed state snapshot. No member approves it, so the write fence, which
 /// blocks changes during a snapshot, stays in place.
-async fn fenced() -> Rig {
+async fn rig_with_write_fence() -> Rig {
     let rig = Rig::with_nodes(3).await;
     propose(&rig).await;
     rig
@@ -36,11 +36,11 @@ async fn propose(rig: &Rig) {
 
 /// A plan cannot be created while the write fence is in place.
 pub async fn writer_fenced() -> Case {
-    (fenced().await, plan_request(json!({})))
+    (rig_with_write_fence().await, plan_request(json!({})))
 }
 
 /// Builds a restore request that contains one row with this key.
-fn restore(key: &str) -> ApiRequest {
+fn restore_request(key: &str) -> ApiRequest {
     let row = json!({ "key": key, "value": "AAAA" });
     let body = json!({ "cluster": "lost", "epoch": 1, "rows": [row] });
     ApiRequest::post("/records", body)
@@ -54,12 +54,12 @@ pub async fn not_new() -> Case {
         snapshot: SnapshotId(1),
     };
     rig.must_apply(ME, Command::AbortSnapshot(abort)).await;
-    (rig, restore("settings"))
+    (rig, restore_request("settings"))
 }
 
 /// The backup contains an unknown key, so it is invalid.
 pub async fn no_records() -> Case {
-    (Rig::with_nodes(1).await, restore("nothing/known"))
+    (Rig::with_nodes(1).await, restore_request("nothing/known"))
 }
 
 /// No state snapshot confirms the journal export that the request names.
@@ -72,17 +72,23 @@ pub async fn not_exported() -> Case {
 }
 
 pub async fn unknown_snapshot() -> Case {
-    (fenced().await, ApiRequest::delete("/snapshots/s-9"))
+    (
+        rig_with_write_fence().await,
+        ApiRequest::delete("/snapshots/s-9"),
+    )
 }
 
 /// Snapshot epoch 1 already has a state snapshot.
 pub async fn old_epoch() -> Case {
     let body = json!({ "epoch": 1 });
-    (fenced().await, ApiRequest::post("/snapshots", body))
+    (
+        rig_with_write_fence().await,
+        ApiRequest::post("/snapshots", body),
+    )
 }
 
 pub async fn too_many_snapshots() -> Case {
-    let rig = fenced().await;
+    let rig = rig_with_write_fence().await;
     // The cluster already has one proposal, so this reaches the limit.
     for _ in 1..SNAPSHOTS_WAITING_MAX {
         propose(&rig).await;
@@ -91,14 +97,14 @@ pub async fn too_many_snapshots() -> Case {
 }
 
 /// Builds a request, without signatures, to replace the administrator token `one` with `new`.
-fn replace(new: &str) -> ApiRequest {
+fn replace_admin_request(new: &str) -> ApiRequest {
     let body = json!({ "old": "one", "new": new, "signatures": [] });
     ApiRequest::post("/admins/replacements", body)
 }
 
 /// The tokens in the request are not administrator tokens.
 pub async fn no_admin() -> Case {
-    (Rig::with_nodes(1).await, replace("nobody"))
+    (Rig::with_nodes(1).await, replace_admin_request("nobody"))
 }
 
 pub async fn too_few_signatures() -> Case {
@@ -107,5 +113,5 @@ pub async fn too_few_signatures() -> Case {
         let admin = token(name, name, Permission::Role(Role::Admin));
         rig.must_apply(ME, admin).await;
     }
-    (rig, replace("other"))
+    (rig, replace_admin_request("other"))
 }

@@ -20,8 +20,8 @@ pub struct TestPeer {
 
 /// Starts a peer with a certificate from `authority` for member `id` of the test cluster. `peer` is
 /// the address of the member under test.
-pub async fn start_peer(id: u64, authority: &Authority, peer: &str) -> TestPeer {
-    start_peer_in_cluster(id, CLUSTER, authority, peer).await
+pub async fn start_peer(id: u64, authority: &Authority, target_address: &str) -> TestPeer {
+    start_peer_in_cluster(id, CLUSTER, authority, target_address).await
 }
 
 /// Like `start_peer`, but the certificate names the given cluster.
@@ -29,7 +29,7 @@ pub async fn start_peer_in_cluster(
     id: u64,
     cluster: &str,
     authority: &Authority,
-    peer: &str,
+    target_address: &str,
 ) -> TestPeer {
     let dir = TempDir::new().unwrap();
     let identity = store::Identity {
@@ -48,7 +48,7 @@ pub async fn start_peer_in_cluster(
         join_filter: Arc::new(|_| false),
         anonymous_join: false,
         advertised: None,
-        addresses: [(ME.0, peer.to_owned())].into(),
+        addresses: [(ME.0, target_address.to_owned())].into(),
         faults: None,
     };
     let settings = member::Settings {

@@ -18,18 +18,18 @@ use crate::client_rejections::ApiRequest;
 
 const NODES: u64 = 1_000;
 /// The loads to measure, as pairs of CLI watchers and open web pages.
-const WATCHERS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
+const LOADS: [(usize, usize); 4] = [(0, 0), (1, 0), (100, 0), (0, 100)];
 /// Every round measures every load, so that a slow period on the machine affects them equally.
 const ROUNDS: usize = 5;
 /// The number of concurrent writers.
-const CLIENTS: usize = 64;
+const WRITERS: usize = 64;
 /// The number of create-and-revoke pairs that each client appends.
-const PAIRS: usize = 40;
+const PAIRS_PER_WRITER: usize = 40;
 /// The paths that an open web page polls during a roll.
 const PAGE_PATHS: [&str; 2] = ["/summary", "/journal?order=newest&limit=100&plan=p-1"];
 const PAGE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Time for all watchers to connect before a measurement starts.
-const SETTLE: Duration = Duration::from_millis(500);
+const CONNECT_DELAY: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a measurement: `cargo xtask measure watchers`"]
@@ -46,18 +46,18 @@ async fn watchers() {
         println!("{path} takes {:?}", started.elapsed() / 20);
     }
     // Measure the write rate under each load, and then print the medians.
-    let mut rates = WATCHERS.map(|_| Vec::new());
+    let mut rates = LOADS.map(|_| Vec::new());
     for round in 0..ROUNDS {
-        for (watchers, rates) in WATCHERS.iter().zip(&mut rates) {
+        for (watchers, rates) in LOADS.iter().zip(&mut rates) {
             let newest = rig.state().head.journal.last_index;
-            let watching = spawn_watchers(&rig, *watchers, newest);
-            sleep(SETTLE).await;
+            let watcher_tasks = spawn_watchers(&rig, *watchers, newest);
+            sleep(CONNECT_DELAY).await;
             rates.push(measure_write_rate(&rig).await);
-            drop(watching);
+            drop(watcher_tasks);
         }
         println!("round {round}: {rates:.0?}");
     }
-    for ((watchers, pages), rates) in WATCHERS.iter().zip(&mut rates) {
+    for ((watchers, pages), rates) in LOADS.iter().zip(&mut rates) {
         rates.sort_unstable_by(f64::total_cmp);
         let median = rates[ROUNDS / 2];
         println!(
@@ -71,10 +71,10 @@ async fn watchers() {
 /// between the requests of `execute --wait` and `watch`. Event streams resume after journal index
 /// `newest`.
 fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> JoinSet<()> {
-    let mut watching = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for number in 0..pages {
         let api = rig.api.clone();
-        watching.spawn(async move {
+        tasks.spawn(async move {
             // Spread the pages' requests evenly over the polling interval.
             sleep(PAGE_POLL_INTERVAL.mul_f64(number as f64 / pages as f64)).await;
             loop {
@@ -93,7 +93,7 @@ fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> 
                 .header("last-event-id", &format!("{newest}.0")),
         };
         let api = rig.api.clone();
-        watching.spawn(async move {
+        tasks.spawn(async move {
             let response = request.send(&api).await;
             panic!(
                 "the watch ended although the plan is still running: {} {}",
@@ -102,7 +102,7 @@ fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> 
             );
         });
     }
-    watching
+    tasks
 }
 
 /// Returns the entries committed per second. Each client repeatedly creates a token and revokes it,
@@ -110,13 +110,13 @@ fn spawn_watchers(rig: &Rig, (watchers, pages): (usize, usize), newest: u64) -> 
 async fn measure_write_rate(rig: &Rig) -> f64 {
     let client = |client: usize| async move {
         let id = format!("measured-{client}");
-        for _ in 0..PAIRS {
+        for _ in 0..PAIRS_PER_WRITER {
             rig.must_apply(ME, token(&id, &id, Permission::Join)).await;
             let revoke = RevokeToken { id: id.clone() };
             rig.must_apply(ME, Command::RevokeToken(revoke)).await;
         }
     };
     let started = Instant::now();
-    join_all((0..CLIENTS).map(client)).await;
-    (CLIENTS * PAIRS * 2) as f64 / started.elapsed().as_secs_f64()
+    join_all((0..WRITERS).map(client)).await;
+    (WRITERS * PAIRS_PER_WRITER * 2) as f64 / started.elapsed().as_secs_f64()
 }

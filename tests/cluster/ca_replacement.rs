@@ -34,7 +34,7 @@ fn phase(member_service: &MemberService) -> Option<Phase> {
         .head
         .ca_rotation
         .as_ref()
-        .map(|known| known.step.phase)
+        .map(|rotation| rotation.step.phase)
 }
 
 async fn start_rotation(member_service: &MemberService) {
@@ -50,20 +50,20 @@ async fn impostor(cluster: &TestCluster, authority: &Authority, id: u64) -> Test
     let issued = authority.issue(&request.csr_pem, CLUSTER, id, &[], wall_now());
     // The impostor also trusts the members' current CA, so that any rejection comes from the
     // members.
-    let first = cluster.members[0].keys().credentials.authority_pem;
+    let current_ca_pem = cluster.members[0].keys().credentials.authority_pem;
     let keys = Keys {
         credentials: Credentials {
-            authority_pem: format!("{}{first}", authority.certificate_pem),
+            authority_pem: format!("{}{current_ca_pem}", authority.certificate_pem),
             certificate_pem: issued.unwrap(),
             key_pem: request.key_pem,
         },
         authorities: Vec::new(),
     };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let at = listener.local_addr().unwrap().to_string();
+    let address = listener.local_addr().unwrap().to_string();
     // The 9 only names the node.
     let member = cluster
-        .start_member(Host::new(9, id, &at, &keys), listener)
+        .start_member(Host::new(9, id, &address, &keys), listener)
         .await;
     let peers = member.member_service.replica().member().peer_client();
     peers.set_address(1, &cluster.member_service(0).identity().peer);
@@ -82,11 +82,11 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
     let mut cluster = TestCluster::new(4).await;
     cluster.wait_for_voters(3).await;
     // One impostor claims an unused member ID, and the other claims that of member 2.
-    let before = [
+    let early_impostors = [
         impostor(&cluster, &cluster.authority, 99).await,
         impostor(&cluster, &cluster.authority, 2).await,
     ];
-    for impostor in &before {
+    for impostor in &early_impostors {
         let response = request_hosts(impostor).await;
         assert!(
             response.is_ok(),
@@ -98,21 +98,21 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
         .iter_mut()
         .for_each(TestMember::start_sampling);
     let term = cluster.member_service(0).consensus().term;
-    let old = cluster.member_service(0).identity().ca_fingerprint;
+    let old_fingerprint = cluster.member_service(0).identity().ca_fingerprint;
     // Start the rotation at a follower. Write to each member in turn until the rotation has
     // finished and more than 20 writes have succeeded.
     start_rotation(cluster.member_service((cluster.leader() + 1) % 4)).await;
-    let written = AtomicUsize::new(0);
+    let write_count = AtomicUsize::new(0);
     eventually("the CA is replaced", async || {
-        let number = written.fetch_add(1, Ordering::Relaxed);
+        let number = write_count.fetch_add(1, Ordering::Relaxed);
         let name = format!("{}", number);
         let result = cluster.write_at(number % 4, create_token(&name)).await;
         assert!(result.is_ok(), "write {number}: {result:?}");
-        let all = |is: fn(&MemberService) -> bool| {
+        let all = |predicate: fn(&MemberService) -> bool| {
             cluster
                 .members
                 .iter()
-                .all(|member| is(&member.member_service))
+                .all(|member| predicate(&member.member_service))
         };
         all(|member| phase(member).is_none()) && number > 20
     })
@@ -122,15 +122,18 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
         term,
         "the rotation caused an election"
     );
-    let new = cluster.member_service(0).identity().ca_fingerprint;
-    assert_ne!(new, old);
+    let new_fingerprint = cluster.member_service(0).identity().ca_fingerprint;
+    assert_ne!(new_fingerprint, old_fingerprint);
     for member in &cluster.members {
-        assert_eq!(member.member_service.identity().ca_fingerprint, new);
+        assert_eq!(
+            member.member_service.identity().ca_fingerprint,
+            new_fingerprint
+        );
     }
     // Certificates from the old CA are now rejected, whether they were issued before or after the
     // rotation.
-    let after = impostor(&cluster, &cluster.authority, 98).await;
-    for impostor in before.into_iter().chain([after]) {
+    let late_impostor = impostor(&cluster, &cluster.authority, 98).await;
+    for impostor in early_impostors.into_iter().chain([late_impostor]) {
         let response = request_hosts(&impostor).await;
         assert!(response.is_err(), "{response:?}");
         impostor.shutdown().await;
@@ -143,7 +146,7 @@ async fn ca_replacement_under_writes_rejects_old_certificates() {
         let trusted = fingerprint(&keys.credentials.authority_pem).unwrap();
         assert_eq!(
             (trusted, keys.credentials.issuer()),
-            (*new.as_bytes(), Some(trusted))
+            (*new_fingerprint.as_bytes(), Some(trusted))
         );
         assert!(!keys.credentials.trusts(&cluster.authority), "{}", host.id);
         for authority in &keys.authorities {
@@ -164,7 +167,7 @@ async fn ca_replacement_waits_for_stopped_member() {
     start_rotation(cluster.member_service(0)).await;
     // In each phase, stop a follower, check that the rotation waits for it, and restart it.
     for expected_phase in [Phase::Trust, Phase::Present, Phase::DropOld] {
-        let at = cluster
+        let follower_index = cluster
             .members
             .iter()
             .position(|member| member.id() != leader)
@@ -179,7 +182,7 @@ async fn ca_replacement_waits_for_stopped_member() {
             phase(&leader_service) == Some(expected_phase)
         })
         .await;
-        let host = cluster.members.remove(at).shutdown().await;
+        let host = cluster.members.remove(follower_index).shutdown().await;
         let stopped_node = format!("node-{}", host.number);
         eventually("the leader waits only for the stopped member", async || {
             let waits = leader_service.explain().await.unwrap_or_default();

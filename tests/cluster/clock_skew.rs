@@ -69,12 +69,12 @@ async fn replicated_time_ignores_skewed_leader_clock() {
             i64::try_from(state.head.clock.wall_ms).unwrap()
         };
         let before_ms = wall_ms();
-        let mut written = 0;
+        let mut write_count = 0;
         // The replicated time does not advance until the leader has samples from a majority.
         eventually("the replicated time advances", async || {
-            written += 1;
-            let name = create_token(&format!("{number}-{written}"));
-            let _ = cluster.write_at(leader, name).await;
+            write_count += 1;
+            let command = create_token(&format!("{number}-{write_count}"));
+            let _ = cluster.write_at(leader, command).await;
             for (index, member) in cluster.members.iter().enumerate() {
                 let node: NodeName = format!("node-{}", index + 1).parse().unwrap();
                 member.member_service.send_sample(node, sample()).await;

@@ -72,12 +72,12 @@ pub fn create_token(name: &str) -> Command {
 
 /// Polls until the condition holds, and panics on timeout. Some conditions have no event to wait
 /// for.
-pub async fn eventually(what: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let end = Instant::now() + WAIT_TIMEOUT;
+pub async fn eventually(description: &str, mut condition: impl AsyncFnMut() -> bool) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while !condition().await {
         assert!(
-            Instant::now() < end,
-            "timed out after {WAIT_TIMEOUT:?} waiting until {what}"
+            Instant::now() < deadline,
+            "timed out after {WAIT_TIMEOUT:?} waiting until {description}"
         );
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -29,7 +29,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The unmeasured start of each interval. It absorbs the other system's pending disk writes.
 const WARM_UP: Duration = Duration::from_millis(300);
 /// The payload size, which is about that of a host's report for one step.
-const BYTES: usize = 300;
+const PAYLOAD_BYTES: usize = 300;
 
 /// Each write is a cache invalidation, which needs a new cache epoch.
 static NEXT_EPOCH: AtomicU64 = AtomicU64::new(1);
@@ -45,7 +45,7 @@ async fn commits() {
         // A writer is a closure that performs one write. Padding its key gives the payload size.
         let our_writers = (0..writers).map(|writer| {
             let service = cluster.members[leader].member_service.clone();
-            let key = format!("{writer:0>BYTES$}");
+            let key = format!("{writer:0>PAYLOAD_BYTES$}");
             move || {
                 let (service, keys) = (service.clone(), vec![key.clone()]);
                 async move {
@@ -79,8 +79,8 @@ async fn commits() {
 async fn measure_interval<W: Future<Output = ()> + Send + 'static>(
     writers: impl Iterator<Item = impl Fn() -> W + Send + 'static>,
 ) -> Vec<Duration> {
-    let began = Instant::now() + WARM_UP;
-    let end = began + INTERVAL;
+    let measure_from = Instant::now() + WARM_UP;
+    let end = measure_from + INTERVAL;
     let mut tasks = JoinSet::new();
     for write in writers {
         tasks.spawn(async move {
@@ -88,7 +88,7 @@ async fn measure_interval<W: Future<Output = ()> + Send + 'static>(
             while Instant::now() < end {
                 let sent_at = Instant::now();
                 write().await;
-                if sent_at >= began {
+                if sent_at >= measure_from {
                     latencies.push(sent_at.elapsed());
                 }
             }
@@ -101,8 +101,8 @@ async fn measure_interval<W: Future<Output = ()> + Send + 'static>(
 fn print_result(system: &str, writers: usize, mut latencies: Vec<Duration>) {
     latencies.sort_unstable();
     let rate = latencies.len() as f64 / (INTERVAL * INTERVALS).as_secs_f64();
-    let percentile_ms = |share: f64| {
-        latencies[((latencies.len() - 1) as f64 * share) as usize].as_secs_f64() * 1_000.0
+    let percentile_ms = |quantile: f64| {
+        latencies[((latencies.len() - 1) as f64 * quantile) as usize].as_secs_f64() * 1_000.0
     };
     println!(
         "measure commits: who={system} writers={writers} rate={rate:.0} p50_ms={:.2} p99_ms={:.2}",
@@ -129,7 +129,7 @@ async fn put(mut connection: SendRequest<Full<Bytes>>, etcd: String, writer: usi
     message.extend_from_slice(key.as_bytes());
     // The tag of field 2, then the length 300 as a varint.
     message.extend_from_slice(&[0x12, 0xac, 0x02]);
-    message.extend_from_slice(&[b'x'; BYTES]);
+    message.extend_from_slice(&[b'x'; PAYLOAD_BYTES]);
     let length = u32::try_from(message.len()).unwrap();
     let frame = [&[0][..], &length.to_be_bytes(), &message].concat();
     let request = Request::post(format!("http://{etcd}/etcdserverpb.KV/Put"))

@@ -54,20 +54,20 @@ async fn write_at_follower_is_readable_at_every_member() {
 async fn third_member_adds_voters_and_leadership_transfers() {
     let mut cluster = TestCluster::new(2).await;
     // With two members, only the founder votes.
-    let seen = cluster.member_service(0).consensus();
-    assert_eq!((seen.voters.len(), seen.learners.len()), (1, 1));
+    let view = cluster.member_service(0).consensus();
+    assert_eq!((view.voters.len(), view.learners.len()), (1, 1));
     cluster.join(3).await;
     cluster.wait_for_voters(3).await;
-    let to = (cluster.leader() + 1) % 3;
-    let name = cluster.member_service(to).identity().node;
+    let new_leader = (cluster.leader() + 1) % 3;
+    let name = cluster.member_service(new_leader).identity().node;
     // The command is never sent. It only provides an administrator's identity.
     let actor = admin_call(create_token("x")).actor;
     // Send the request to the third member, which must forward it to the leader.
-    let third_member = cluster.member_service((to + 1) % 3);
-    let moved = third_member.transfer_leader(actor, None, name).await;
-    assert_eq!(moved, Ok(Reply::Done));
+    let third_member = cluster.member_service((new_leader + 1) % 3);
+    let result = third_member.transfer_leader(actor, None, name).await;
+    assert_eq!(result, Ok(Reply::Done));
     eventually("the transfer target is the leader", async || {
-        cluster.leader() == to
+        cluster.leader() == new_leader
     })
     .await;
     cluster.shutdown().await;
@@ -107,8 +107,8 @@ async fn leader_only_command_is_not_forwarded() {
     cluster.wait_for_voters(3).await;
     let follower = (cluster.leader() + 1) % 3;
     let command = Command::CloseMembership(CloseMembership { done: true });
-    let refused = cluster.write_at(follower, command).await;
-    assert_eq!(refused, Err(WriteError::Refused(Refusal::NotTheLeader)));
+    let result = cluster.write_at(follower, command).await;
+    assert_eq!(result, Err(WriteError::Refused(Refusal::NotTheLeader)));
     cluster.shutdown().await;
 }
 
@@ -160,8 +160,8 @@ async fn membership_change_that_loses_quorum_is_rejected() {
         stopped.shutdown().await;
         let leader = cluster.member_service(cluster.leader());
         eventually("the leader sees the member as unreachable", async || {
-            let known = leader.replica().consensus().replication[&member];
-            let contact_age = known.last_contact_age;
+            let progress = leader.replica().consensus().replication[&member];
+            let contact_age = progress.last_contact_age;
             contact_age.is_none_or(|age| age > QUORUM_ACK_AGE_MAX.as_duration())
         })
         .await;
@@ -169,12 +169,12 @@ async fn membership_change_that_loses_quorum_is_rejected() {
             let actor = admin_call(create_token("x")).actor;
             leader.change_member(actor, None, node, action).await
         };
-        let refused = change(changed, action).await;
-        let expected = matches!(
-            refused,
+        let result = change(changed, action).await;
+        let is_rejected = matches!(
+            result,
             Err(WriteError::Refused(Refusal::WouldLoseQuorum { .. }))
         );
-        assert!(expected, "{refused:?}");
+        assert!(is_rejected, "{result:?}");
         // Removing the stopped member is safe, and the cluster still accepts writes.
         assert_eq!(
             change(stopped_name, MembershipAction::Remove).await,

@@ -34,10 +34,13 @@ const REQUESTS: usize = 100;
 async fn majority_continues_when_leader_is_partitioned() {
     let cluster = TestCluster::new(3).await;
     cluster.wait_for_voters(3).await;
-    let old = cluster.leader();
-    let other = (old + 1) % 3;
-    cluster.write_at(old, create_token("before")).await.unwrap();
-    cluster.partitions.isolate(cluster.members[old].id());
+    let old_leader = cluster.leader();
+    let other = (old_leader + 1) % 3;
+    cluster
+        .write_at(old_leader, create_token("before"))
+        .await
+        .unwrap();
+    cluster.partitions.isolate(cluster.members[old_leader].id());
     eventually("a write is accepted again", async || {
         // An attempt with an unknown outcome may have been applied, and retries are then rejected
         // as duplicates.
@@ -45,14 +48,14 @@ async fn majority_continues_when_leader_is_partitioned() {
         written || cluster.has_token(other, "after")
     })
     .await;
-    let late = cluster
-        .write_at(old, create_token("at-the-old-leader"))
+    let late_write = cluster
+        .write_at(old_leader, create_token("at-the-old-leader"))
         .await;
-    assert!(is_unavailable(&late), "{late:?}");
+    assert!(is_unavailable(&late_write), "{late_write:?}");
     cluster.partitions.heal();
     eventually("the old leader catches up", async || {
         let local = cluster
-            .member_service(old)
+            .member_service(old_leader)
             .read(Consistency::Local)
             .await
             .unwrap();
@@ -60,7 +63,7 @@ async fn majority_continues_when_leader_is_partitioned() {
     })
     .await;
     let state = cluster
-        .member_service(old)
+        .member_service(old_leader)
         .read(Consistency::Linearizable)
         .await;
     let tokens = &state.unwrap().state.tokens;
@@ -93,29 +96,29 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     let cluster = Arc::new(cluster);
     // Start the writers, wait until the last has made progress, and then cut the member off from
     // both others.
-    let (cut, is_cut) = watch::channel(false);
+    let (partition_signal, is_partitioned) = watch::channel(false);
     let writers = (0..CLIENTS).map(|client| {
         tokio::spawn(write_until_partitioned(
             cluster.clone(),
             isolated,
             client,
-            is_cut.clone(),
+            is_partitioned.clone(),
         ))
     });
     let writers: Vec<_> = writers.collect();
-    let last = format!("busy-{}-5", CLIENTS - 1);
+    let progress_token = format!("busy-{}-5", CLIENTS - 1);
     eventually("the clients have made several writes", async || {
-        cluster.has_token(isolated, &last)
+        cluster.has_token(isolated, &progress_token)
     })
     .await;
     for index in (0..3).filter(|index| *index != isolated) {
         cluster.partitions.isolate(cluster.members[index].id());
     }
-    cut.send_replace(true);
+    partition_signal.send_replace(true);
 
     // Every request that is sent after the partition must complete in time, and no write may
     // succeed.
-    let after = (0..REQUESTS).map(|number| {
+    let late_writes = (0..REQUESTS).map(|number| {
         tokio::spawn(write(
             cluster.clone(),
             isolated,
@@ -123,19 +126,22 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
             true,
         ))
     });
-    let after: Vec<_> = after.collect();
+    let late_writes: Vec<_> = late_writes.collect();
     check_other_requests(&cluster, isolated).await;
-    let mut written = Vec::new();
-    for one in after {
-        let one = one.await.unwrap();
-        assert!(one.response.is_err(), "written without quorum: {one:?}");
-        written.push(one);
+    let mut attempts = Vec::new();
+    for attempt in late_writes {
+        let attempt = attempt.await.unwrap();
+        assert!(
+            attempt.response.is_err(),
+            "written without quorum: {attempt:?}"
+        );
+        attempts.push(attempt);
     }
     for client in writers {
-        written.extend(client.await.unwrap());
+        attempts.extend(client.await.unwrap());
     }
     assert!(
-        written.len() > REQUESTS && written.iter().any(|one| one.was_in_flight),
+        attempts.len() > REQUESTS && attempts.iter().any(|attempt| attempt.was_in_flight),
         "no request was in flight when the quorum was lost"
     );
 
@@ -150,8 +156,8 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
     // After healing, each response must be consistent with the final state.
     cluster.partitions.heal();
     let reading = read_with_retries(&cluster, isolated).await;
-    for one in &written {
-        one.check(reading.state.tokens.contains_key(&one.name));
+    for attempt in &attempts {
+        attempt.check(reading.state.tokens.contains_key(&attempt.name));
     }
     Arc::into_inner(cluster)
         .expect("every task has ended")
@@ -161,52 +167,54 @@ async fn check_isolated_member(cluster: TestCluster, isolated: usize) {
 
 /// Checks that no other kind of request waits for a quorum longer than a write does.
 async fn check_other_requests(cluster: &Arc<TestCluster>, isolated: usize) {
-    let other = cluster.member_service((isolated + 1) % 3).identity().node;
+    let other_node = cluster.member_service((isolated + 1) % 3).identity().node;
     let mut requests = JoinSet::new();
-    let timed = |what: &'static str,
+    let timed = |description: &'static str,
                  send: fn(Arc<MemberService>, NodeName) -> BoxFuture<'static, ()>| {
         assert_in_time(
-            what,
+            description,
             send(
                 cluster.members[isolated].member_service.clone(),
-                other.clone(),
+                other_node.clone(),
             ),
         )
     };
-    requests.spawn(timed("a linearizable read", |one, _| {
+    requests.spawn(timed("a linearizable read", |service, _| {
         Box::pin(async move {
-            let read = one.read(Consistency::Linearizable).await;
-            let lost = read.expect_err("there is no quorum");
+            let read = service.read(Consistency::Linearizable).await;
+            let error = read.expect_err("there is no quorum");
             assert!(matches!(
-                lost,
+                error,
                 Unavailable::QuorumLost | Unavailable::NoLeader
             ));
         })
     }));
-    requests.spawn(timed("a transfer", |one, other| {
+    requests.spawn(timed("a transfer", |service, other_node| {
         Box::pin(async move {
-            let moved = one.transfer_leader(actor(), None, other).await;
+            let moved = service.transfer_leader(actor(), None, other_node).await;
             assert!(is_unavailable(&moved), "{moved:?}");
         })
     }));
-    requests.spawn(timed("a demotion", |one, other| {
+    requests.spawn(timed("a demotion", |service, other_node| {
         Box::pin(async move {
-            let act = MembershipAction::Demote;
-            let demoted = one.change_member(actor(), None, other, act).await;
+            let action = MembershipAction::Demote;
+            let demoted = service
+                .change_member(actor(), None, other_node, action)
+                .await;
             assert!(is_unavailable(&demoted), "{demoted:?}");
         })
     }));
     // An isolated leader serves `explain` and `hosts` from its own view. An isolated follower
     // cannot reach the leader.
-    requests.spawn(timed("explain", |one, _| {
+    requests.spawn(timed("explain", |service, _| {
         Box::pin(async move {
-            let lost = one.explain().await.err();
-            assert_ne!(lost, Some(Unavailable::ShuttingDown));
+            let error = service.explain().await.err();
+            assert_ne!(error, Some(Unavailable::ShuttingDown));
         })
     }));
-    requests.spawn(timed("the hosts", |one, _| {
+    requests.spawn(timed("the hosts", |service, _| {
         Box::pin(async move {
-            assert_eq!(one.hosts().await.len(), 3);
+            assert_eq!(service.hosts().await.len(), 3);
         })
     }));
     while let Some(result) = requests.join_next().await {
@@ -249,16 +257,16 @@ async fn write_until_partitioned(
     cluster: Arc<TestCluster>,
     index: usize,
     client: usize,
-    is_cut: watch::Receiver<bool>,
+    is_partitioned: watch::Receiver<bool>,
 ) -> Vec<Write> {
-    let mut written = Vec::new();
-    while !*is_cut.borrow() {
-        let name = format!("busy-{client}-{}", written.len());
-        let mut one = write(cluster.clone(), index, name, false).await;
-        one.was_in_flight = *is_cut.borrow();
-        written.push(one);
+    let mut attempts = Vec::new();
+    while !*is_partitioned.borrow() {
+        let name = format!("busy-{client}-{}", attempts.len());
+        let mut attempt = write(cluster.clone(), index, name, false).await;
+        attempt.was_in_flight = *is_partitioned.borrow();
+        attempts.push(attempt);
     }
-    written
+    attempts
 }
 
 async fn write(
@@ -275,11 +283,14 @@ async fn write(
     }
 }
 
-async fn assert_in_time<T>(what: &str, request: impl Future<Output = T>) -> T {
-    let began = Instant::now();
+async fn assert_in_time<T>(description: &str, request: impl Future<Output = T>) -> T {
+    let started_at = Instant::now();
     let response = request.await;
-    let took = began.elapsed();
-    assert!(took <= RESPONSE_TIME_MAX, "{what} took {took:?}");
+    let duration = started_at.elapsed();
+    assert!(
+        duration <= RESPONSE_TIME_MAX,
+        "{description} took {duration:?}"
+    );
     response
 }
 

@@ -53,8 +53,8 @@ pub struct Partitions(Mutex<BTreeSet<u64>>);
 
 impl Faults for Partitions {
     fn before(&self, from: u64, to: u64, _: MessageKind) -> FaultAction {
-        let cut = self.0.lock().unwrap();
-        if cut.contains(&from) || cut.contains(&to) {
+        let isolated = self.0.lock().unwrap();
+        if isolated.contains(&from) || isolated.contains(&to) {
             FaultAction::Refuse
         } else {
             FaultAction::Pass
@@ -274,7 +274,7 @@ impl TestCluster {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let request = Request::create().unwrap();
-        let message = JoinRequest {
+        let join_request = JoinRequest {
             owned_by: None,
             joiner: JoinCluster {
                 token: Digest::of(secret.as_bytes()),
@@ -292,7 +292,7 @@ impl TestCluster {
         };
         // Join through the last member, which forwards the request to the holder of the CA's key.
         let contact = self.members.last().unwrap();
-        let admitted = join_until_admitted(&contact.member_service.identity(), &message).await;
+        let admitted = join_until_admitted(&contact.member_service.identity(), &join_request).await;
         let credentials = Credentials {
             authority_pem: admitted.authority_pem,
             certificate_pem: admitted.certificate_pem,
@@ -376,10 +376,10 @@ impl TestCluster {
         assert!(service_cell.set(member_service.clone()).is_ok());
         // Start the background loops, which act while this member is the leader.
         let (stop, stopped) = watch::channel(false);
-        let mut work = JoinSet::new();
-        work.spawn(reconciler::run(replica.clone(), samples, stopped.clone()));
-        work.spawn(term::run_ticks(replica, stopped.clone()));
-        work.spawn(member_service::maintain_membership(
+        let mut background_tasks = JoinSet::new();
+        background_tasks.spawn(reconciler::run(replica.clone(), samples, stopped.clone()));
+        background_tasks.spawn(term::run_ticks(replica, stopped.clone()));
+        background_tasks.spawn(member_service::maintain_membership(
             member_service.clone(),
             stopped,
         ));
@@ -387,7 +387,7 @@ impl TestCluster {
             member_service,
             clock,
             stop,
-            tasks: work,
+            tasks: background_tasks,
             host,
         }
     }
@@ -440,19 +440,19 @@ impl TestCluster {
 
 /// Sends a join request until it is accepted. A member that has just joined may not yet know who
 /// holds the CA's key.
-async fn join_until_admitted(contact: &Identity, message: &JoinRequest) -> Admitted {
+async fn join_until_admitted(contact: &Identity, join_request: &JoinRequest) -> Admitted {
     let fingerprint = *contact.ca_fingerprint.as_bytes();
-    let end = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let request = http::Request::post(JOIN)
-            .body(Bytes::from(wire::encode(message).unwrap()))
+            .body(Bytes::from(wire::encode(join_request).unwrap()))
             .unwrap();
         let response = request_join(&contact.peer, fingerprint, request, WAIT_TIMEOUT)
             .await
             .unwrap();
         match wire::decode(response.body()).unwrap() {
             JoinResponse::Admitted(admitted) => return admitted,
-            other => assert!(Instant::now() < end, "not admitted: {other:?}"),
+            other => assert!(Instant::now() < deadline, "not admitted: {other:?}"),
         }
         sleep(Duration::from_millis(50)).await;
     }

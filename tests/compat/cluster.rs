@@ -172,9 +172,9 @@ impl Cluster {
 
     /// Retries a GET request until it succeeds, and returns the body.
     pub async fn get(&self, node: &str, path: &str) -> Value {
-        let what = format!("GET {path} succeeds on {node}");
+        let description = format!("GET {path} succeeds on {node}");
         let get = async || self.try_get(node, path).await;
-        self.wait_for(&what, get).await
+        self.wait_for(&description, get).await
     }
 
     /// Waits until a plan satisfies `condition`, and returns it.
@@ -189,9 +189,9 @@ impl Cluster {
     }
 
     /// Polls until `check` returns a value. On timeout, panics with the output of `status`.
-    pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
-        match wait::wait_for(TIMEOUT, what, check).await {
-            Ok(found) => found,
+    pub async fn wait_for<T>(&self, description: &str, check: impl AsyncFnMut() -> Option<T>) -> T {
+        match wait::wait_for(TIMEOUT, description, check).await {
+            Ok(value) => value,
             Err(error) => {
                 let status = self.try_run("db1", "status").await;
                 panic!("{error}\n{}", String::from_utf8_lossy(&status.stdout))
@@ -203,8 +203,9 @@ impl Cluster {
     pub fn pids(&self, argument: &str) -> Vec<u32> {
         let mut pids = processes_under(&self.path(""));
         pids.retain(|pid| {
-            let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-            line.split('\0').nth(1) == Some(argument)
+            let command_line =
+                fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            command_line.split('\0').nth(1) == Some(argument)
         });
         pids
     }

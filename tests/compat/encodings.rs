@@ -118,37 +118,40 @@ fn rows() -> Vec<table::Stored> {
     }
     let rows = persistence::all_rows(&state).unwrap();
     for kind in ["head", "node/", "token/", "request/"] {
-        let of_kind = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
-        assert!(rows.iter().any(of_kind), "no row has the key prefix {kind}");
+        let has_prefix = |(key, _): &table::Stored| key.starts_with(kind.as_bytes());
+        assert!(
+            rows.iter().any(has_prefix),
+            "no row has the key prefix {kind}"
+        );
     }
     rows
 }
 
 /// Encodes the samples with this build, and converts the MessagePack to JSON for the golden file.
 fn current_encodings() -> Value {
-    let read = |bytes: &[u8]| rmp_serde::from_slice::<Value>(bytes).unwrap();
+    let decode = |bytes: &[u8]| rmp_serde::from_slice::<Value>(bytes).unwrap();
     let entries = entries().into_iter().map(|(name, entry)| {
         let bytes = encode_submission(&entry).unwrap();
         assert_eq!(bytes[0], 1, "the first byte is the encoding version");
-        (format!("entry {name}"), read(&bytes[1..]))
+        (format!("entry {name}"), decode(&bytes[1..]))
     });
     let rows = rows().into_iter().map(|(key, value)| {
         let key = String::from_utf8(key).unwrap();
-        (format!("row {key}"), read(&value))
+        (format!("row {key}"), decode(&value))
     });
     Value::Object(entries.chain(rows).collect::<Map<_, _>>())
 }
 
 #[test]
 fn encodings_match_golden_file() {
-    let now = serde_json::to_string_pretty(&current_encodings()).unwrap() + "\n";
+    let current = serde_json::to_string_pretty(&current_encodings()).unwrap() + "\n";
     if std::env::var_os("UPDATE").is_some() {
-        std::fs::write(GOLDEN, &now).unwrap();
+        std::fs::write(GOLDEN, &current).unwrap();
     }
     let golden = std::fs::read_to_string(GOLDEN).unwrap_or_default();
     assert!(
-        now == golden,
-        "the encoding of log entries or rows has changed; run with UPDATE=1 if that is intended:\n{now}"
+        current == golden,
+        "the encoding of log entries or rows has changed; run with UPDATE=1 if that is intended:\n{current}"
     );
 }
 
@@ -159,13 +162,13 @@ fn golden_file_decodes_to_same_values() {
     let golden: Map<String, Value> = serde_json::from_str(&golden).unwrap();
     for (name, entry) in entries() {
         let bytes = rmp_serde::to_vec_named(&golden[&format!("entry {name}")]).unwrap();
-        let read: Submission = rmp_serde::from_slice(&bytes).unwrap();
-        assert_eq!(read, entry, "{name}");
+        let decoded: Submission = rmp_serde::from_slice(&bytes).unwrap();
+        assert_eq!(decoded, entry, "{name}");
     }
     let rows = golden.iter().filter_map(|(name, row)| {
         let key = name.strip_prefix("row ")?.as_bytes().to_vec();
         Some((key, rmp_serde::to_vec_named(row).unwrap()))
     });
-    let read = persistence::restore(rows).unwrap();
-    assert_eq!(persistence::all_rows(&read).unwrap(), self::rows());
+    let decoded = persistence::restore(rows).unwrap();
+    assert_eq!(persistence::all_rows(&decoded).unwrap(), self::rows());
 }

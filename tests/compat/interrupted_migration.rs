@@ -73,16 +73,19 @@ async fn migration_resumes_after_a_kill_at_every_write() {
     // no longer falls within the migration.
     let mut kills = 0;
     for call in SYSTEM_CALLS {
-        for nth in 1.. {
+        for occurrence in 1.. {
             reset();
             let mut strace = Command::new("strace");
             strace.args(["-o", "/dev/null", "-e", &format!("trace={call}"), "-e"]);
             strace
-                .arg(format!("inject={call}:signal=KILL:when={nth}"))
+                .arg(format!("inject={call}:signal=KILL:when={occurrence}"))
                 .arg(CURRENT_BUILD);
             let was_killed = serve(&cluster, strace).status.signal() == Some(9);
             let was_interrupted = was_killed && data.join("resident").exists();
-            assert!(migrate() == expected, "killed at {call} number {nth}");
+            assert!(
+                migrate() == expected,
+                "killed at {call} number {occurrence}"
+            );
             if !was_interrupted {
                 break;
             }

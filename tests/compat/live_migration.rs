@@ -16,28 +16,33 @@ async fn databases_keep_running_when_all_daemons_are_upgraded() {
     cluster.run("db1", &format!("plan pause {plan}")).await;
     cluster.stop_all().await;
     // `run-database` is the supervisor process that keeps a database running.
-    let (databases, supervisors) = (cluster.database_pids(), cluster.pids("run-database"));
+    let (old_database_pids, old_supervisor_pids) =
+        (cluster.database_pids(), cluster.pids("run-database"));
     assert!(
-        databases.iter().all(|pids| pids.len() == 1),
-        "{databases:?}"
+        old_database_pids.iter().all(|pids| pids.len() == 1),
+        "{old_database_pids:?}"
     );
 
     // The new daemons replace the supervisors, but must not restart the databases.
     cluster.program = CURRENT_BUILD.into();
     cluster.start_all().await;
     let are_replaced = async || {
-        let now = cluster.pids("run-database");
-        (now.len() == 3 && now.iter().all(|pid| !supervisors.contains(pid))).then_some(())
+        let current_pids = cluster.pids("run-database");
+        (current_pids.len() == 3
+            && current_pids
+                .iter()
+                .all(|pid| !old_supervisor_pids.contains(pid)))
+        .then_some(())
     };
     cluster
         .wait_for("the supervisors are replaced", are_replaced)
         .await;
     assert_members_agree(&cluster).await;
     println!(
-        "database PIDs before: {databases:?}, after: {:?}",
+        "database PIDs before: {old_database_pids:?}, after: {:?}",
         cluster.database_pids()
     );
-    assert_eq!(cluster.database_pids(), databases);
+    assert_eq!(cluster.database_pids(), old_database_pids);
 
     cluster
         .run("db1", &format!("plan resume {plan} --forward --yes"))
@@ -59,10 +64,10 @@ async fn upgrading_host_by_host_also_converges() {
     order.sort_by_key(|node| leader == *node);
 
     cluster.program = CURRENT_BUILD.into();
-    for (upgraded, node) in order.into_iter().enumerate() {
+    for (upgraded_count, node) in order.into_iter().enumerate() {
         cluster.stop(node).await;
         cluster.start(node);
-        if upgraded == 0 {
+        if upgraded_count == 0 {
             cluster.get(node, "/cluster?consistency=local").await;
             // The old majority still commits writes from the old CLI.
             cluster.program = released_build();

@@ -17,16 +17,16 @@ use crate::scenario;
 
 /// The ownership marker, a file beside the database's binary that names the managing cluster.
 const MARKER: &str = ".database.aegis-updates-cluster";
-const NEWER: &str = r#"{"format":99,"unknown":true}"#;
+const NEWER_FORMAT_JSON: &str = r#"{"format":99,"unknown":true}"#;
 /// The daemon's exit code for stored data that it cannot use.
 const EXIT_STORAGE: i32 = 70;
 
-fn assert_rejected(output: &Output, what: &str) {
+fn assert_rejected(output: &Output, context: &str) {
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(!output.status.success(), "{what}: {stderr}");
+    assert!(!output.status.success(), "{context}: {stderr}");
     assert!(
         stderr.contains("format 99") && stderr.contains("newer"),
-        "{what}: {stderr}"
+        "{context}: {stderr}"
     );
 }
 
@@ -34,15 +34,15 @@ fn assert_rejected(output: &Output, what: &str) {
 async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
     let (cluster, _) = fixture::unpack(FORMAT_2, Scene::Paused).await;
     for (file, newer) in [
-        ("updater/member.json", NEWER),
-        ("updater/joining.json", NEWER),
-        ("updater/manager.json", NEWER),
-        ("updater/ledger/ledger.json", NEWER),
-        ("updater/ledger/told-to-end.json", NEWER),
-        ("updater/supervisor/database.json", NEWER),
-        ("updater/supervisor/allowed.json", NEWER),
+        ("updater/member.json", NEWER_FORMAT_JSON),
+        ("updater/joining.json", NEWER_FORMAT_JSON),
+        ("updater/manager.json", NEWER_FORMAT_JSON),
+        ("updater/ledger/ledger.json", NEWER_FORMAT_JSON),
+        ("updater/ledger/told-to-end.json", NEWER_FORMAT_JSON),
+        ("updater/supervisor/database.json", NEWER_FORMAT_JSON),
+        ("updater/supervisor/allowed.json", NEWER_FORMAT_JSON),
         ("updater/raft/format", "99\n"),
-        (MARKER, NEWER),
+        (MARKER, NEWER_FORMAT_JSON),
     ] {
         let path = cluster.path("db1").join(file);
         let original = fs::read(&path).ok();
@@ -66,14 +66,17 @@ async fn daemon_rejects_each_file_in_a_newer_format_and_leaves_it_unchanged() {
 async fn newer_backup_and_journal_export_are_rejected() {
     let mut cluster = Cluster::new(CURRENT_BUILD).await;
     scenario::form(&mut cluster).await;
-    for (write, read) in [
+    for (export_command, import_command) in [
         ("cluster backup", "cluster restore newer --yes"),
         ("journal export", "journal verify newer"),
     ] {
-        let written = cluster.run("db1", write).await;
-        let newer = written.replacen(r#""format":2"#, r#""format":99"#, 1);
+        let exported = cluster.run("db1", export_command).await;
+        let newer = exported.replacen(r#""format":2"#, r#""format":99"#, 1);
         fs::write(cluster.path("newer"), newer).unwrap();
-        assert_rejected(&cluster.try_run("db1", read).await, read);
+        assert_rejected(
+            &cluster.try_run("db1", import_command).await,
+            import_command,
+        );
     }
 }
 

@@ -55,11 +55,11 @@ async fn format_2_roll_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::InProgress).await;
     // The fixture invalidated `prices` at cache epoch 12, and all keys at epoch 5. A value from an
     // earlier epoch must still be rejected.
-    for (key, floor) in [("prices", 12), ("other", 5)] {
+    for (key, min_epoch) in [("prices", 12), ("other", 5)] {
         let set = |epoch: u64| format!("cache set {key} value --epoch {epoch}");
-        let stale = cluster.try_run("db1", &set(floor - 1)).await;
+        let stale = cluster.try_run("db1", &set(min_epoch - 1)).await;
         assert!(!stale.status.success(), "{stale:?}");
-        cluster.run("db1", &set(floor)).await;
+        cluster.run("db1", &set(min_epoch)).await;
     }
     complete(&cluster, &manifest).await;
 }
@@ -139,20 +139,23 @@ async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, sce
     let recorded = |route: &str| manifest.responses.get(route);
     for plan in recorded("/plans").unwrap()["plans"].as_array().unwrap() {
         let id = plan["id"].as_str().unwrap();
-        let now = cluster.get(node, &format!("/plans/{id}")).await["plan"].take();
+        let current = cluster.get(node, &format!("/plans/{id}")).await["plan"].take();
         // The paused scene ends with a cancellation that the followers had not applied. The active
         // plan is compared only while it is paused, because it otherwise advances.
         if id == PENDING_PLAN && scene == Scene::Paused {
-            assert_eq!(now["status"], "Cancelled", "the unapplied entry is applied");
+            assert_eq!(
+                current["status"], "Cancelled",
+                "the unapplied entry is applied"
+            );
         } else if id != manifest.open_plan || scene == Scene::Paused {
-            assert_contains(&now, plan, &format!("{node} {id}"));
+            assert_contains(&current, plan, &format!("{node} {id}"));
         }
     }
     for route in ["/tokens", "/scopes", "/releases", "/snapshots"] {
-        if let Some(before) = recorded(route) {
+        if let Some(recorded_value) = recorded(route) {
             assert_contains(
                 &cluster.get(node, route).await,
-                before,
+                recorded_value,
                 &format!("{node} {route}"),
             );
         }
@@ -166,20 +169,20 @@ async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, sce
 }
 
 /// Asserts that `now` has every field and array element of `before`, with the same value.
-fn assert_contains(now: &Value, before: &Value, path: &str) {
-    match before {
+fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
+    match recorded_value {
         Value::Object(fields) => {
             let fields = fields.iter();
             for (name, value) in fields.filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str())) {
-                assert_contains(&now[name], value, &format!("{path}/{name}"));
+                assert_contains(&current[name], value, &format!("{path}/{name}"));
             }
         }
         Value::Array(elements) => {
             for (index, value) in elements.iter().enumerate() {
-                assert_contains(&now[index], value, &format!("{path}/{index}"));
+                assert_contains(&current[index], value, &format!("{path}/{index}"));
             }
         }
-        _ => assert_eq!(now, before, "{path}"),
+        _ => assert_eq!(current, recorded_value, "{path}"),
     }
 }
 
@@ -238,11 +241,12 @@ async fn assert_credentials_are_migrated(cluster: &Cluster) {
     for node in NODES {
         let tls = cluster.path(node).join("updater/tls");
         let is_migrated = async || {
-            let own = Credentials::load(&tls).ok()??;
-            let is_renewed = pki::expiry(&own.certificate_pem)? == pki::expiry(&own.authority_pem)?;
+            let credentials = Credentials::load(&tls).ok()??;
+            let is_renewed = pki::expiry(&credentials.certificate_pem)?
+                == pki::expiry(&credentials.authority_pem)?;
             (is_renewed && Authority::load(&tls).ok()?.len() == 1).then_some(())
         };
-        let what = format!("{node} has the CA key and a renewed certificate");
-        cluster.wait_for(&what, is_migrated).await;
+        let description = format!("{node} has the CA key and a renewed certificate");
+        cluster.wait_for(&description, is_migrated).await;
     }
 }

@@ -46,9 +46,9 @@ async fn record_fixture() {
     save(&mut cluster, &plan, output.path(), Scene::InProgress).await;
 
     cluster.run("db1", &format!("plan pause {plan}")).await;
-    let is_at_rest =
+    let is_paused_and_idle =
         |plan: &Value| plan["status"] == "Paused" && !scenario::has_node(plan, "Updating");
-    cluster.wait_for_plan(&plan, is_at_rest).await;
+    cluster.wait_for_plan(&plan, is_paused_and_idle).await;
     save(&mut cluster, &plan, output.path(), Scene::Paused).await;
 
     cluster

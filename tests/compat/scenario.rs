@@ -15,7 +15,7 @@ use crate::cluster::{CURRENT_BUILD, Cluster, NODES, ORIGIN, address};
 
 /// The `plan create` options for every plan. They shorten the waits after a node restarts, and make
 /// a quorum loss pause the plan instead of rolling it back.
-const FAST: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
+const PLAN_OPTIONS: &str = "--soak 200ms --ready-settle 100ms --on-quorum-loss pause";
 /// The version that `start_roll` installs.
 pub const NEW_VERSION: &str = "1.3.0";
 /// The version that the databases run after `add_history`.
@@ -23,7 +23,7 @@ pub const OLD_VERSION: &str = "1.1.0";
 
 /// Writes a release binary to `path`, and returns its digest. The binary is the `fixture-database`
 /// example with `version` appended, so each version has its own digest.
-fn mint(cluster: &Cluster, version: &str, path: &Path) -> Digest {
+fn write_binary(cluster: &Cluster, version: &str, path: &Path) -> Digest {
     let example = Path::new(CURRENT_BUILD).with_file_name("examples/fixture-database");
     let stripped = cluster.path("stripped");
     let status = Command::new("strip")
@@ -40,7 +40,7 @@ fn mint(cluster: &Cluster, version: &str, path: &Path) -> Digest {
 
 /// Publishes a release, and returns the arguments that select it.
 fn publish(cluster: &Cluster, version: &str) -> String {
-    let digest = mint(cluster, version, &cluster.path("origin").join(version));
+    let digest = write_binary(cluster, version, &cluster.path("origin").join(version));
     format!("{version} --url http://{ORIGIN}/{version} --sha256 {digest}")
 }
 
@@ -60,7 +60,7 @@ pub fn with_token(name: &str) -> String {
 /// Creates a plan, and returns its ID.
 pub async fn create_plan(cluster: &Cluster, arguments: &str) -> String {
     let create = format!(
-        "plan create {arguments} {FAST} -o json {}",
+        "plan create {arguments} {PLAN_OPTIONS} -o json {}",
         with_token("admin")
     );
     let created: Value = serde_json::from_str(&cluster.run("db1", &create).await).unwrap();
@@ -108,7 +108,7 @@ pub async fn init(cluster: &mut Cluster) {
 /// Forms the cluster, with every database on 1.0.0.
 pub async fn form(cluster: &mut Cluster) {
     for node in NODES {
-        mint(cluster, "1.0.0", &cluster.path(node).join("database"));
+        write_binary(cluster, "1.0.0", &cluster.path(node).join("database"));
     }
     init(cluster).await;
     for node in ["db2", "db3"] {
@@ -148,7 +148,7 @@ pub async fn add_history(cluster: &Cluster) {
     roll(cluster, &bad, "RolledBack").await;
     let corrupt = publish(cluster, "1.2.1");
     // Overwrite the published file, so that its digest no longer matches and the plan fails.
-    mint(cluster, "another file", &cluster.path("origin/1.2.1"));
+    write_binary(cluster, "another file", &cluster.path("origin/1.2.1"));
     roll(cluster, &corrupt, "Failed").await;
     let cancelled = create_plan(cluster, &publish(cluster, "1.2.2")).await;
     cluster

@@ -35,7 +35,7 @@ fn flipped_bit_is_detected_before_use() {
             let name = format!("{victim:?}");
             match run_case(victim, position) {
                 Ok(installed) => tally.record(&name, Ok(installed.to_owned())),
-                Err(why) => tally.record(&name, Err(format!("position {position}: {why}"))),
+                Err(error) => tally.record(&name, Err(format!("position {position}: {error}"))),
             }
         }
     }
@@ -92,11 +92,11 @@ fn expect_failure(outcome: Result<(), String>) -> Result<(), String> {
 fn expect_installed(
     host_files: &HostFiles,
     baseline: &Baseline,
-    wanted: &'static str,
+    expected: &'static str,
 ) -> Result<&'static str, String> {
     match host_files.check_installed(baseline)? {
-        found if found == wanted => Ok(found),
-        found => Err(format!("{found} is installed, not {wanted}")),
+        installed if installed == expected => Ok(installed),
+        installed => Err(format!("{installed} is installed, not {expected}")),
     }
 }
 

@@ -34,7 +34,7 @@ impl<F: Future> Future for PollLimit<F> {
         }
         self.polls_left -= 1;
         match self.inner.as_mut().poll(context) {
-            Poll::Ready(done) => Poll::Ready(Some(done)),
+            Poll::Ready(output) => Poll::Ready(Some(output)),
             // Give up now instead of at the next wakeup, so that the drop happens while work is in
             // progress.
             Poll::Pending if self.polls_left == 0 => Poll::Ready(None),
@@ -68,8 +68,10 @@ fn sweep(suite: &'static str, operation: Operation) {
                 assert!(polls > 3, "the operation finished after only {polls} polls");
                 return tally.finish();
             }
-            Ok(Some(left)) => tally.record("drop", Ok(left.to_owned())),
-            Err(why) => tally.record("drop", Err(format!("after {polls} polls: {why}"))),
+            Ok(Some(installed_after_drop)) => {
+                tally.record("drop", Ok(installed_after_drop.to_owned()))
+            }
+            Err(error) => tally.record("drop", Err(format!("after {polls} polls: {error}"))),
         }
     }
     panic!("the operation did not finish within {POLLS_MAX} polls");
@@ -85,7 +87,7 @@ fn run_case(operation: Operation, url: &str, polls: usize) -> Result<Option<&'st
             .unwrap()
             .block_on(host_files.run(Operation::Update, url))?;
     }
-    let ended = {
+    let outcome = {
         let runtime = Runtime::new().unwrap();
         // Dropping a runtime waits for its blocking tasks, as a daemon's shutdown does.
         runtime.block_on(PollLimit {
@@ -93,24 +95,24 @@ fn run_case(operation: Operation, url: &str, polls: usize) -> Result<Option<&'st
             polls_left: polls,
         })
     };
-    if let Some(done) = ended {
-        done?;
+    if let Some(result) = outcome {
+        result?;
         return Ok(None);
     }
-    let left = host_files.check_installed(&baseline)?;
+    let installed_after_drop = host_files.check_installed(&baseline)?;
     recover(root.path(), operation, url)?;
-    let wanted = match operation {
+    let expected = match operation {
         Operation::Update => "new",
         Operation::RollBack => "old",
     };
-    let after = host_files.check_installed(&baseline)?;
-    if after != wanted {
+    let installed_after_recovery = host_files.check_installed(&baseline)?;
+    if installed_after_recovery != expected {
         return Err(format!(
-            "the {after} binary is installed after the second run"
+            "the {installed_after_recovery} binary is installed after the second run"
         ));
     }
     host_files.check_no_leftovers()?;
-    Ok(Some(left))
+    Ok(Some(installed_after_drop))
 }
 
 fn recover(root: &Path, operation: Operation, url: &str) -> Result<(), String> {

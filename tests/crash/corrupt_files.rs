@@ -78,46 +78,48 @@ async fn run_case(
 ) -> Result<String, String> {
     cluster.host_mut(name).unwrap().kill().await.unwrap();
     // Copy the data directory, so that it can be restored if the daemon refuses to start.
-    let updater = host(cluster, name).directory.join("updater");
+    let data_dir = host(cluster, name).directory.join("updater");
     let intact_copy = host(cluster, name).directory.join("updater.whole");
     let copied = Command::new("cp")
         .arg("-a")
-        .arg(&updater)
+        .arg(&data_dir)
         .arg(&intact_copy)
         .status();
     assert!(copied.unwrap().success());
-    let Some(path) = file(&updater, victim) else {
+    let Some(path) = file(&data_dir, victim) else {
         return Err("there is no such file".to_owned());
     };
-    damage(&path, victim, position);
+    corrupt(&path, victim, position);
     let log = host(cluster, name).daemon_log();
     let log_offset = fs::read_to_string(&log).unwrap().len();
-    let before = observer.observations().processes.len();
+    let process_count = observer.observations().processes.len();
     cluster.start_daemon(name).unwrap();
-    let ended = wait_for_response_or_exit(cluster, name).await;
+    let exit = wait_for_response_or_exit(cluster, name).await;
     let log_text = fs::read_to_string(&log).unwrap().split_off(log_offset);
-    let outcome = match ended {
+    let outcome = match exit {
         None => {
             control::wait_until_members_agree(cluster).await;
             "healed"
         }
-        Some(why) if why.contains("signal") => return Err(format!("{why}: {log_text}")),
+        Some(exit_reason) if exit_reason.contains("signal") => {
+            return Err(format!("{exit_reason}: {log_text}"));
+        }
         // The daemon never ran on the corrupt files, so the intact copy is still up to date.
-        Some(_) if log_text.contains(updater.to_str().unwrap()) => {
-            fs::remove_dir_all(&updater).unwrap();
-            fs::rename(&intact_copy, &updater).unwrap();
+        Some(_) if log_text.contains(data_dir.to_str().unwrap()) => {
+            fs::remove_dir_all(&data_dir).unwrap();
+            fs::rename(&intact_copy, &data_dir).unwrap();
             cluster.start_daemon(name).unwrap();
             control::wait_until_members_agree(cluster).await;
             "refused"
         }
-        Some(why) => {
+        Some(exit_reason) => {
             return Err(format!(
-                "{why}, and the log does not name the corrupt file: {log_text}"
+                "{exit_reason}, and the log does not name the corrupt file: {log_text}"
             ));
         }
     };
     let _ = fs::remove_dir_all(&intact_copy);
-    if observer.observations().processes.len() != before {
+    if observer.observations().processes.len() != process_count {
         return Err("a database was started or stopped".to_owned());
     }
     Ok(outcome.to_owned())
@@ -128,8 +130,8 @@ async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<
     let member = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
     wait_for(WAIT_TIMEOUT, "the daemon responds or exits", async || {
-        if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
-            return Some(Some(why));
+        if let Some(exit_reason) = cluster.host_mut(name).unwrap().unexpected_exit() {
+            return Some(Some(exit_reason));
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
         let path = "/cluster?consistency=local";
@@ -139,13 +141,13 @@ async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<
     .await
 }
 
-fn file(updater: &Path, victim: Victim) -> Option<PathBuf> {
+fn file(data_dir: &Path, victim: Victim) -> Option<PathBuf> {
     match victim {
-        Victim::Ledger => Some(updater.join("ledger/ledger.json")),
-        Victim::Identity => Some(updater.join("member.json")),
-        Victim::Image => newest(&updater.join("raft/images"), "image"),
-        Victim::Wal => newest(&updater.join("raft/db"), "log"),
-        Victim::Table => newest(&updater.join("raft/db"), "sst"),
+        Victim::Ledger => Some(data_dir.join("ledger/ledger.json")),
+        Victim::Identity => Some(data_dir.join("member.json")),
+        Victim::Image => newest(&data_dir.join("raft/images"), "image"),
+        Victim::Wal => newest(&data_dir.join("raft/db"), "log"),
+        Victim::Table => newest(&data_dir.join("raft/db"), "sst"),
     }
 }
 
@@ -153,15 +155,15 @@ fn file(updater: &Path, victim: Victim) -> Option<PathBuf> {
 fn newest(directory: &Path, extension: &str) -> Option<PathBuf> {
     let entries = fs::read_dir(directory).ok()?;
     let paths = entries.map(|entry| entry.unwrap().path());
-    let of_kind = paths.filter(|path| path.extension().is_some_and(|found| found == extension));
-    of_kind
+    let matching = paths.filter(|path| path.extension().is_some_and(|actual| actual == extension));
+    matching
         .filter(|path| path.metadata().is_ok_and(|file| file.len() > 0))
         .max()
 }
 
 /// Flips a bit at the fraction `position.0 / position.1` of the file. The identity file is JSON
 /// without a checksum, so it is truncated there instead.
-fn damage(path: &Path, victim: Victim, position: (u64, u64)) {
+fn corrupt(path: &Path, victim: Victim, position: (u64, u64)) {
     let mut bytes = fs::read(path).unwrap();
     let offset = usize::try_from(bytes.len() as u64 * position.0 / position.1).unwrap();
     match victim {

@@ -35,11 +35,11 @@ impl Tmpfs {
 
     fn resize(&self, bytes: usize) {
         let size = format!("remount,size={bytes}");
-        let grown = Command::new("mount")
+        let remounted = Command::new("mount")
             .args(["-o", &size])
             .arg(&self.0)
             .output();
-        assert!(grown.unwrap().status.success());
+        assert!(remounted.unwrap().status.success());
     }
 }
 
@@ -53,14 +53,14 @@ impl Drop for Tmpfs {
 #[test]
 fn update_on_full_disk_is_atomic_and_resumes() {
     let mut tally = Tally::new("full-disk");
-    let file = release("new").len().div_ceil(PAGE_SIZE) * PAGE_SIZE;
+    let binary_size = release("new").len().div_ceil(PAGE_SIZE) * PAGE_SIZE;
     // An update needs space for the host's progress record and five binaries: the installed one,
     // the download source, the downloaded copy, the backup, and the copy prepared for the swap.
-    for bytes in (2 * file..7 * file).step_by(PAGE_SIZE) {
+    for bytes in (2 * binary_size..7 * binary_size).step_by(PAGE_SIZE) {
         match run_case(bytes) {
             Ok(None) => return,
             Ok(Some(installed)) => tally.record("enospc", Ok(installed)),
-            Err(why) => tally.record("enospc", Err(format!("with {bytes} bytes: {why}"))),
+            Err(error) => tally.record("enospc", Err(format!("with {bytes} bytes: {error}"))),
         }
     }
     tally.finish();
@@ -78,9 +78,9 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
     disk.resize(bytes.max(used_bytes(root.path())));
     let url = format!("file://{}/origin/release", root.path().display());
     let runtime = Runtime::new().unwrap();
-    let first = runtime.block_on(host_files.run(Operation::Update, &url));
+    let first_attempt = runtime.block_on(host_files.run(Operation::Update, &url));
     let installed = host_files.check_installed(&baseline)?;
-    let ended = match first {
+    let outcome = match first_attempt {
         Ok(()) if installed == "new" => "fitted",
         Ok(()) => {
             return Err(format!(
@@ -100,7 +100,7 @@ fn run_case(bytes: usize) -> Result<Option<String>, String> {
             ));
         }
     }
-    Ok(Some(format!("{installed}-{ended}")))
+    Ok(Some(format!("{installed}-{outcome}")))
 }
 
 /// Returns the bytes in use. A mounted file system cannot be shrunk below this size.

@@ -88,18 +88,18 @@ impl HostFiles {
     /// Returns `"old"` or `"new"` if the installed file is exactly that release with its original
     /// metadata (invariant I9), and an error otherwise.
     pub fn check_installed(&self, baseline: &Baseline) -> Result<&'static str, String> {
-        let found = file_state(&self.install_path());
+        let actual = file_state(&self.install_path());
         let expected = |digest| FileState {
             digest,
             ..baseline.0.clone()
         };
-        if found == expected(old_digest()) {
+        if actual == expected(old_digest()) {
             Ok("old")
-        } else if found == expected(new_digest()) {
+        } else if actual == expected(new_digest()) {
             Ok("new")
         } else {
             Err(format!(
-                "I9: the installed file is neither the old nor the new release: {found:?}, originally {:?}",
+                "I9: the installed file is neither the old nor the new release: {actual:?}, originally {:?}",
                 baseline.0
             ))
         }
@@ -194,11 +194,14 @@ impl HostFiles {
         {
             return Ok(());
         }
-        let ready = match prepared(&path, digest).await.map_err(format_error)? {
-            Some(ready) => ready,
+        let prepared_binary = match prepared(&path, digest).await.map_err(format_error)? {
+            Some(prepared_binary) => prepared_binary,
             None => prepare(source, &path, digest).await.map_err(format_error)?,
         };
-        apply_binary(&ready).await.map(drop).map_err(format_error)
+        apply_binary(&prepared_binary)
+            .await
+            .map(drop)
+            .map_err(format_error)
     }
 }
 

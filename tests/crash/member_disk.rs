@@ -31,11 +31,11 @@ const WRITES_MAX: usize = 1_500;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum DiskFault {
     /// The file system itself is full.
-    Full,
+    FileSystemFull,
     /// The underlying device is full, so a sync fails and later ones falsely report success.
-    Lies,
+    DeviceFull,
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -47,7 +47,7 @@ async fn full_disk_stops_member_without_losing_writes() {
     let runs: usize = std::env::var("RUNS").map_or(4, |text| text.parse().unwrap());
     let mut tally = Tally::new("member-disk");
     for run in 0..runs {
-        for kind in [Kind::Full, Kind::Lies] {
+        for kind in [DiskFault::FileSystemFull, DiskFault::DeviceFull] {
             let is_leader = run % 2 == 0;
             let outcome = run_case(kind, is_leader, FREE_BYTES[run % FREE_BYTES.len()]).await;
             println!("{kind:?} {run}, leader {is_leader}: {outcome:?}");
@@ -58,7 +58,7 @@ async fn full_disk_stops_member_without_losing_writes() {
     tally.finish();
 }
 
-async fn run_case(kind: Kind, is_leader: bool, free_bytes: u64) -> Result<String, String> {
+async fn run_case(kind: DiskFault, is_leader: bool, free_bytes: u64) -> Result<String, String> {
     let mut cluster = control::cluster().await;
     let result = fill_disk_and_recover(&mut cluster, kind, is_leader, free_bytes).await;
     if result.is_err() {
@@ -70,15 +70,15 @@ async fn run_case(kind: Kind, is_leader: bool, free_bytes: u64) -> Result<String
 /// Returns a label for how the member behaved once it had space again, or the violation.
 async fn fill_disk_and_recover(
     cluster: &mut Cluster,
-    kind: Kind,
+    kind: DiskFault,
     is_leader: bool,
     free_bytes: u64,
 ) -> Result<String, String> {
     // Move the data directory of the leader or a follower onto a small disk.
     let leader_name = leader(cluster).await;
     let names = cluster.names();
-    let wanted = |name: &String| (*name == leader_name) == is_leader;
-    let name = names.into_iter().find(wanted).unwrap();
+    let has_wanted_role = |name: &String| (*name == leader_name) == is_leader;
+    let name = names.into_iter().find(has_wanted_role).unwrap();
     cluster.host_mut(&name).unwrap().kill().await.unwrap();
     let disk = Disk::mount_under(&host(cluster, &name).directory, kind);
     cluster.start_daemon(&name).unwrap();
@@ -106,8 +106,8 @@ async fn fill_disk_and_recover(
         }
         Some(why) => {
             let log_text = fs::read_to_string(host(cluster, &name).daemon_log()).unwrap();
-            let data = host(cluster, &name).directory.join("updater");
-            if !log_text.contains(data.to_str().unwrap()) {
+            let data_dir = host(cluster, &name).directory.join("updater");
+            if !log_text.contains(data_dir.to_str().unwrap()) {
                 return Err(format!(
                     "{why}, and its log does not name the damaged store: {log_text}"
                 ));
@@ -183,14 +183,14 @@ async fn write_until_exit(
 
 /// Waits until the daemon responds (`None`) or exits (the reason).
 async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<String> {
-    let member = host(cluster, name).ports.api.address();
+    let api_address = host(cluster, name).ports.api.address();
     let api = cluster.api.clone();
     wait_for(WAIT_TIMEOUT, "the daemon responds or exits", async || {
         if let Some(why) = cluster.host_mut(name).unwrap().unexpected_exit() {
             return Some(Some(why));
         }
         let path = "/cluster?consistency=local";
-        let request = api.request(&member, "GET", path, None, None);
+        let request = api.request(&api_address, "GET", path, None, None);
         let response = timeout(WRITE_TIMEOUT, request).await.ok()?.ok()?;
         response.status.is_success().then_some(None)
     })
@@ -199,22 +199,22 @@ async fn wait_for_response_or_exit(cluster: &mut Cluster, name: &str) -> Option<
 
 /// A fixed-size disk mounted at the daemon's data directory (`updater`). A ballast file fills it.
 struct Disk {
-    kind: Kind,
+    kind: DiskFault,
     /// The mount point of the tmpfs that limits the space.
     tmpfs: PathBuf,
-    updater: PathBuf,
+    data_dir: PathBuf,
 }
 
 impl Disk {
     /// Moves the data directory of the host at `directory` onto a new disk.
-    fn mount_under(directory: &Path, kind: Kind) -> Self {
+    fn mount_under(directory: &Path, kind: DiskFault) -> Self {
         let updater = directory.join("updater");
-        let aside = directory.join("updater.before");
+        let original_dir = directory.join("updater.before");
         let tmpfs = match kind {
-            Kind::Full => updater.clone(),
-            Kind::Lies => directory.join("room"),
+            DiskFault::FileSystemFull => updater.clone(),
+            DiskFault::DeviceFull => directory.join("room"),
         };
-        fs::rename(&updater, &aside).unwrap();
+        fs::rename(&updater, &original_dir).unwrap();
         fs::create_dir(&updater).unwrap();
         fs::create_dir_all(&tmpfs).unwrap();
         let size = format!("size={DISK_BYTES}");
@@ -225,9 +225,9 @@ impl Disk {
         let disk = Self {
             kind,
             tmpfs,
-            updater,
+            data_dir: updater,
         };
-        if kind == Kind::Lies {
+        if kind == DiskFault::DeviceFull {
             // The image is larger than the tmpfs, so the device fills up before the file system
             // does.
             let image = fs::File::create(disk.image()).unwrap();
@@ -235,9 +235,9 @@ impl Disk {
             run("mkfs.ext4", &["-q", "-F", path_str(&disk.image())]);
             disk.mount();
         }
-        let from = aside.join(".");
-        run("cp", &["-a", path_str(&from), path_str(&disk.updater)]);
-        run("sync", &["-f", path_str(&disk.updater)]);
+        let from = original_dir.join(".");
+        run("cp", &["-a", path_str(&from), path_str(&disk.data_dir)]);
+        run("sync", &["-f", path_str(&disk.data_dir)]);
         disk
     }
 
@@ -249,7 +249,7 @@ impl Disk {
         let image = self.image();
         run(
             "mount",
-            &["-o", "loop", path_str(&image), path_str(&self.updater)],
+            &["-o", "loop", path_str(&image), path_str(&self.data_dir)],
         );
     }
 
@@ -260,9 +260,9 @@ impl Disk {
         loop {
             let tmpfs = rustix::fs::statvfs(&self.tmpfs).unwrap();
             let free = tmpfs.f_bavail * tmpfs.f_frsize;
-            let taken = free.saturating_sub(free_bytes).max(1);
+            let ballast_bytes = free.saturating_sub(free_bytes).max(1);
             // Retry, because the daemon may use space between the check and the allocation.
-            match rustix::fs::fallocate(&ballast, no_flags, 0, taken) {
+            match rustix::fs::fallocate(&ballast, no_flags, 0, ballast_bytes) {
                 Err(rustix::io::Errno::NOSPC) if free > 0 => {}
                 _ => return,
             }
@@ -271,16 +271,16 @@ impl Disk {
 
     /// Frees the space. On a failed device, data that was only in the page cache is lost.
     async fn free_space(&self) {
-        if self.kind == Kind::Lies {
-            kill_processes_under(self.updater.parent().unwrap());
+        if self.kind == DiskFault::DeviceFull {
+            kill_processes_under(self.data_dir.parent().unwrap());
             wait_until(WAIT_TIMEOUT, "the disk is unmounted", async || {
-                let output = Command::new("umount").arg(&self.updater).output();
+                let output = Command::new("umount").arg(&self.data_dir).output();
                 output.unwrap().status.success()
             })
             .await;
         }
         fs::remove_file(self.tmpfs.join("ballast")).unwrap();
-        if self.kind == Kind::Lies {
+        if self.kind == DiskFault::DeviceFull {
             // Ignore the exit status, which is nonzero after a repair.
             let _ = Command::new("e2fsck")
                 .args(["-f", "-y", path_str(&self.image())])
@@ -293,7 +293,7 @@ impl Disk {
 impl Drop for Disk {
     fn drop(&mut self) {
         // Unmount lazily, so that a panic leaves nothing mounted.
-        for directory in [&self.updater, &self.tmpfs] {
+        for directory in [&self.data_dir, &self.tmpfs] {
             let _ = Command::new("umount").arg("-l").arg(directory).output();
         }
     }

@@ -45,9 +45,9 @@ async fn swap_is_durable_before_database_stops() {
     stage::wait_all_healthy(&cluster, &observer).await;
     let install_path = host(&cluster, &node).install_path();
     let directory = install_path.parent().unwrap().to_str().unwrap();
-    let found = SwapOrder::parse(&trace, directory);
+    let order = SwapOrder::parse(&trace, directory);
     let mut tally = Tally::new("swap-order");
-    tally.record("traced-roll", found.check());
+    tally.record("traced-roll", order.check());
     tally.finish();
 }
 
@@ -57,11 +57,11 @@ async fn roll(cluster: &mut Cluster, node: &str) {
     let (release, url) = published.unwrap();
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
-    let begin = journal.records.len();
+    let first_record = journal.records.len();
     let plan = helpers::start_plan(cluster, &release, &url, node).await;
-    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: of, to, .. } if *of == plan && to == "Completed");
+    let is_completed = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");
     let timeout = ROLL_TIMEOUT.max(WAIT_TIMEOUT);
-    stage::wait_for_fact(&mut journal, begin, timeout, ends)
+    stage::wait_for_fact(&mut journal, first_record, timeout, is_completed)
         .await
         .unwrap_or_else(|last| panic!("the plan did not complete; last records: {last}"));
 }
@@ -81,7 +81,7 @@ impl SwapOrder {
     /// Finds the steps in `strace` output. `directory` contains the database's binary.
     fn parse(trace: &str, directory: &str) -> Self {
         let mut order = Self::default();
-        let part = format!("<{directory}/.database.aegis-updates-part>");
+        let temporary_file = format!("<{directory}/.database.aegis-updates-part>");
         let install = format!("\"{directory}/database\"");
         let synced_directory = format!("<{directory}>");
         let calls = calls(trace);
@@ -95,25 +95,28 @@ impl SwapOrder {
         let Some(renamed) = renamed else {
             return order;
         };
-        order.renamed = Some(renamed.begin);
+        order.renamed = Some(renamed.start_line);
         // Record the last write and sync of the temporary file, and the first of each other step.
         for call in &calls {
-            let sync = call.text.contains("sync(");
+            let is_sync = call.text.contains("sync(");
             let is_write = call.text.contains("write(") || call.text.contains("copy_file_range(");
-            if is_write && call.text.contains(&part) {
-                order.written = Some(call.end);
-            } else if sync && call.text.contains(&part) {
-                order.synced = Some(call.end);
+            if is_write && call.text.contains(&temporary_file) {
+                order.written = Some(call.end_line);
+            } else if is_sync && call.text.contains(&temporary_file) {
+                order.synced = Some(call.end_line);
             } else if call.text.contains("/raft/db/")
                 && call.text.contains("Restart")
-                && call.begin < renamed.begin
+                && call.start_line < renamed.start_line
             {
-                order.permit_logged = order.permit_logged.or(Some(call.end));
-            } else if sync && call.text.contains(&synced_directory) && call.begin > renamed.begin {
-                order.directory_synced = order.directory_synced.or(Some(call.end));
+                order.permit_logged = order.permit_logged.or(Some(call.end_line));
+            } else if is_sync
+                && call.text.contains(&synced_directory)
+                && call.start_line > renamed.start_line
+            {
+                order.directory_synced = order.directory_synced.or(Some(call.end_line));
             } else if call.text.contains(r#"\"verb\":\"stop\""#) {
                 // The daemon's stop request to the database's supervisor.
-                order.stopped = order.stopped.or(Some(call.begin));
+                order.stopped = order.stopped.or(Some(call.start_line));
             }
         }
         order
@@ -121,7 +124,7 @@ impl SwapOrder {
 
     /// Returns the outcome for the tally, or an error that names the missing or early step.
     fn check(&self) -> Result<String, String> {
-        let in_order = [
+        let steps = [
             ("the file is written", self.written),
             ("the file is synced", self.synced),
             ("the restart permit is in the log", self.permit_logged),
@@ -129,13 +132,13 @@ impl SwapOrder {
             ("the directory is synced", self.directory_synced),
             ("the stop", self.stopped),
         ];
-        let mut before = ("the start of the trace", 0);
-        for (what, line) in in_order {
-            let line = line.ok_or_else(|| format!("{what} was not seen: {self:?}"))?;
-            if line <= before.1 {
-                return Err(format!("{what} came before {}: {self:?}", before.0));
+        let mut previous = ("the start of the trace", 0);
+        for (step, line) in steps {
+            let line = line.ok_or_else(|| format!("{step} was not seen: {self:?}"))?;
+            if line <= previous.1 {
+                return Err(format!("{step} came before {}: {self:?}", previous.0));
             }
-            before = (what, line);
+            previous = (step, line);
         }
         Ok("in-order".to_owned())
     }
@@ -144,13 +147,13 @@ impl SwapOrder {
 /// A system call, with the trace lines on which it started and finished.
 struct Call {
     text: String,
-    begin: usize,
-    end: usize,
+    start_line: usize,
+    end_line: usize,
 }
 
 /// Parses a trace, rejoining the calls that `strace` splits across lines when threads overlap.
 fn calls(trace: &str) -> Vec<Call> {
-    let mut done = Vec::new();
+    let mut finished = Vec::new();
     let mut unfinished: Vec<(String, Call)> = Vec::new();
     for (number, line) in trace.lines().enumerate() {
         let Some((pid, text)) = line.split_once(' ') else {
@@ -160,26 +163,26 @@ fn calls(trace: &str) -> Vec<Call> {
         if text.contains("<unfinished ...>") {
             let call = Call {
                 text: text.to_owned(),
-                begin: number,
-                end: number,
+                start_line: number,
+                end_line: number,
             };
             unfinished.push((pid.to_owned(), call));
         } else if text.contains(" resumed>") {
-            if let Some(index) = unfinished.iter().position(|(of, _)| of == pid) {
+            if let Some(index) = unfinished.iter().position(|(call_pid, _)| call_pid == pid) {
                 let (_, mut call) = unfinished.swap_remove(index);
                 call.text.push_str(text);
-                call.end = number;
-                done.push(call);
+                call.end_line = number;
+                finished.push(call);
             }
         } else {
-            done.push(Call {
+            finished.push(Call {
                 text: text.to_owned(),
-                begin: number,
-                end: number,
+                start_line: number,
+                end_line: number,
             });
         }
     }
-    done
+    finished
 }
 
 #[test]
@@ -205,15 +208,15 @@ fn trace_parser_exposes_wrong_order() {
         (Some(6), Some(7), Some(8))
     );
     // The database stops before the directory is synced.
-    let mut late = good;
-    late.swap(6, 7);
-    let order = read(&late);
+    let mut late_sync = good;
+    late_sync.swap(6, 7);
+    let order = read(&late_sync);
     assert!(order.stopped < order.directory_synced);
     // The directory is never synced.
-    let without: Vec<_> = good
+    let without_sync: Vec<_> = good
         .iter()
         .filter(|line| !line.contains("fsync(6"))
         .copied()
         .collect();
-    assert_eq!(read(&without).directory_synced, None);
+    assert_eq!(read(&without_sync).directory_synced, None);
 }

@@ -16,7 +16,7 @@ use crate::tally::Tally;
 
 /// The environment variable that passes the operation and the host's directory to the child
 /// process.
-const CHILD: &str = "SWEEP_CHILD";
+const CHILD_ENV: &str = "SWEEP_CHILD";
 
 /// The system calls that modify files or make changes durable. Each entry groups the variants of
 /// one call. A `?` tells `strace` that the call may not exist on this architecture.
@@ -35,7 +35,7 @@ const CALLS: [&str; 12] = [
     "flock",
 ];
 /// The highest call number to test. An update makes fewer calls of any one kind.
-const NTH_MAX: usize = 400;
+const CALL_NUMBER_MAX: usize = 400;
 /// An operation normally takes a fraction of a second.
 const CHILD_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -68,19 +68,22 @@ async fn sweep(suite: &'static str, operation: Operation) {
         return;
     }
     let mut tally = Tally::new(suite);
-    for (number, calls) in CALLS.into_iter().enumerate() {
+    for (kind_index, calls) in CALLS.into_iter().enumerate() {
         for fault in [Fault::Kill, Fault::Eio] {
             // Each kind starts at a different offset, so that a normal run covers both first and
             // later calls.
-            let mut nth = 1 + number % stride();
-            while nth <= NTH_MAX {
+            let mut call_number = 1 + kind_index % stride();
+            while call_number <= CALL_NUMBER_MAX {
                 let name = format!("{fault:?}:{}", calls.split(',').next().unwrap());
-                match run_case(operation, calls, fault, nth).await {
+                match run_case(operation, calls, fault, call_number).await {
                     Ok(None) => break,
                     Ok(Some(installed)) => tally.record(&name, Ok(installed.to_owned())),
-                    Err(why) => tally.record(&name, Err(format!("at {calls} number {nth}: {why}"))),
+                    Err(why) => tally.record(
+                        &name,
+                        Err(format!("at {calls} number {call_number}: {why}")),
+                    ),
                 }
-                nth += stride();
+                call_number += stride();
             }
         }
     }
@@ -124,7 +127,7 @@ async fn run_case(
     operation: Operation,
     calls: &str,
     fault: Fault,
-    nth: usize,
+    call_number: usize,
 ) -> Result<Option<&'static str>, String> {
     let root = tempfile::tempdir().unwrap();
     let host_files = HostFiles::create(root.path());
@@ -138,7 +141,7 @@ async fn run_case(
         Fault::Kill => signal,
         Fault::Eio => error,
     };
-    let inject = format!("inject={calls}:{action}:when={nth}");
+    let inject = format!("inject={calls}:{action}:when={call_number}");
     let trace = format!("trace={calls}");
     let log = root.path().join("strace");
     let strace = Strace::attach(child.id().unwrap(), &["-e", &trace, "-e", &inject], &log).await;
@@ -157,11 +160,11 @@ async fn run_case(
     let installed = host_files.check_installed(&baseline)?;
     run_to_completion(root.path(), operation).await?;
     let after = host_files.check_installed(&baseline)?;
-    let wanted = match operation {
+    let expected = match operation {
         Operation::Update => "new",
         Operation::RollBack => "old",
     };
-    if after != wanted {
+    if after != expected {
         return Err(format!("the {after} binary is installed after recovery"));
     }
     host_files.check_no_leftovers()?;
@@ -178,7 +181,7 @@ async fn spawn_child(root: &Path, operation: Operation) -> Child {
             "--ignored",
             "--nocapture",
         ])
-        .env(CHILD, format!("{operation:?}:{}", root.display()))
+        .env(CHILD_ENV, format!("{operation:?}:{}", root.display()))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -218,7 +221,7 @@ async fn run_to_completion(root: &Path, operation: Operation) -> Result<(), Stri
 #[test]
 #[ignore = "the body of a process that other tests start"]
 fn child_body() {
-    let Ok(instructions) = std::env::var(CHILD) else {
+    let Ok(instructions) = std::env::var(CHILD_ENV) else {
         return;
     };
     let (operation, root) = instructions.split_once(':').unwrap();
@@ -234,8 +237,8 @@ fn child_body() {
         .enable_all()
         .build()
         .unwrap();
-    let done = runtime.block_on(host_files.run(operation, &url));
-    if let Err(why) = done {
+    let result = runtime.block_on(host_files.run(operation, &url));
+    if let Err(why) = result {
         eprintln!("{why}");
         std::process::exit(1);
     }

@@ -14,7 +14,7 @@ pub struct Tally {
     /// The number of runs with each fault.
     faults: BTreeMap<String, usize>,
     /// The number of runs with each outcome.
-    covered: BTreeMap<String, usize>,
+    outcomes: BTreeMap<String, usize>,
     violations: Vec<String>,
 }
 
@@ -25,7 +25,7 @@ impl Tally {
             started_at: Instant::now(),
             runs: 0,
             faults: BTreeMap::new(),
-            covered: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
             violations: Vec::new(),
         }
     }
@@ -35,7 +35,7 @@ impl Tally {
         self.runs += 1;
         *self.faults.entry(fault.to_owned()).or_default() += 1;
         match outcome {
-            Ok(ended) => *self.covered.entry(ended).or_default() += 1,
+            Ok(label) => *self.outcomes.entry(label).or_default() += 1,
             Err(why) => {
                 println!("VIOLATION {fault}: {why}");
                 self.violations.push(format!("{fault}: {why}"));
@@ -58,9 +58,9 @@ impl Tally {
 
 impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let list = |counts: &BTreeMap<String, usize>| {
-            let each = counts.iter().map(|(name, count)| format!("{name}={count}"));
-            each.collect::<Vec<_>>().join(" ")
+        let format_counts = |counts: &BTreeMap<String, usize>| {
+            let entries = counts.iter().map(|(name, count)| format!("{name}={count}"));
+            entries.collect::<Vec<_>>().join(" ")
         };
         write!(
             f,
@@ -69,8 +69,8 @@ impl fmt::Display for Tally {
             self.runs,
             self.violations.len(),
             self.started_at.elapsed().as_secs_f64(),
-            list(&self.faults),
-            list(&self.covered)
+            format_counts(&self.faults),
+            format_counts(&self.outcomes)
         )
     }
 }

@@ -73,11 +73,11 @@ impl Checker {
     /// Returns the commands in the text, each with whether it must be complete.
     fn find(&self, text: &str) -> Vec<(String, bool)> {
         let text = text.replace("\\\n", " ").replace("\\\"", "'");
-        let mut found = Vec::new();
+        let mut commands = Vec::new();
         // Commands that start with the program's name. The character before the name determines
         // where the command ends.
-        for (at, _) in text.match_indices(PROGRAM) {
-            let (before, rest) = (&text[..at], &text[at + PROGRAM.len()..]);
+        for (offset, _) in text.match_indices(PROGRAM) {
+            let (before, rest) = (&text[..offset], &text[offset + PROGRAM.len()..]);
             let end = match before.chars().last() {
                 Some('`') => rest.find('`'),
                 Some('"') => rest.find(['"', '`']),
@@ -91,7 +91,7 @@ impl Checker {
                 _ => rest.find(['\n', '`']),
             };
             if before.ends_with('`') || self.starts_with_command(rest) {
-                found.push((rest[..end.unwrap_or(rest.len())].to_owned(), true));
+                commands.push((rest[..end.unwrap_or(rest.len())].to_owned(), true));
             }
         }
         // Mentions: spans in backticks that start with a subcommand.
@@ -101,8 +101,8 @@ impl Checker {
         let mentions = spans
             .filter(|span| span.contains(' ') && !span.starts_with('-') && !span.contains(" = "));
         let mentions = mentions.filter(|span| self.starts_with_command(span));
-        found.extend(mentions.map(|span| (span.to_owned(), false)));
-        found
+        commands.extend(mentions.map(|span| (span.to_owned(), false)));
+        commands
     }
 
     /// Checks that a command parses. A format placeholder may expand to nothing, so a failing
@@ -124,12 +124,12 @@ impl Checker {
     }
 
     fn parse(&mut self, words: &[String], complete: bool) -> Result<(), String> {
-        let line = || {
+        let argv = || {
             ["aegis-updates"]
                 .into_iter()
                 .chain(words.iter().map(String::as_str))
         };
-        let Err(mut error) = self.strict.try_get_matches_from_mut(line()) else {
+        let Err(mut error) = self.strict.try_get_matches_from_mut(argv()) else {
             return Ok(());
         };
         // If the rejected value is only a placeholder, parse again without validating values.
@@ -137,7 +137,7 @@ impl Checker {
             .get(ContextKind::InvalidValue)
             .map(ToString::to_string);
         if value.as_deref().is_some_and(is_placeholder) {
-            match self.lenient.try_get_matches_from_mut(line()) {
+            match self.lenient.try_get_matches_from_mut(argv()) {
                 Ok(_) => return Ok(()),
                 Err(other) => error = other,
             }
@@ -170,16 +170,16 @@ fn is_placeholder(word: &str) -> bool {
 /// Splits a command as a shell would, up to the first redirection, separator or comment. Each `{…}`
 /// becomes `PLACEHOLDER`, and the brackets around optional arguments are dropped.
 fn words(command: &str) -> Vec<String> {
-    let (mut words, mut word, mut closer) = (Vec::new(), String::new(), None);
-    for letter in command.replace("--help-all", "--help").chars().chain([' ']) {
-        match (closer, letter) {
-            (Some(end), _) if end == letter => closer = None,
+    let (mut words, mut word, mut closing_delimiter) = (Vec::new(), String::new(), None);
+    for character in command.replace("--help-all", "--help").chars().chain([' ']) {
+        match (closing_delimiter, character) {
+            (Some(end), _) if end == character => closing_delimiter = None,
             (Some('}'), _) => {}
-            (Some(_), _) => word.push(letter),
-            (None, '"' | '\'') => closer = Some(letter),
-            (None, '(') => closer = Some(')'),
+            (Some(_), _) => word.push(character),
+            (None, '"' | '\'') => closing_delimiter = Some(character),
+            (None, '(') => closing_delimiter = Some(')'),
             (None, '{') => {
-                closer = Some('}');
+                closing_delimiter = Some('}');
                 word.push_str(PLACEHOLDER);
             }
             (None, '[' | ']') => {}
@@ -190,7 +190,7 @@ fn words(command: &str) -> Vec<String> {
             }
             (None, ' ' | '\n') if word.is_empty() => {}
             (None, ' ' | '\n') => words.push(std::mem::take(&mut word)),
-            (None, _) => word.push(letter),
+            (None, _) => word.push(character),
         }
     }
     words

@@ -48,7 +48,7 @@ fn tables() -> Vec<Table> {
         }
         // The comment's last line is `[type; applies; note]`, where the note is optional.
         let brackets = comments.pop().expect(paragraph);
-        let mut facts = brackets[1..brackets.len() - 1]
+        let mut attributes = brackets[1..brackets.len() - 1]
             .split("; ")
             .map(str::to_owned);
         let (name, value) = code.split_once(" = ").expect(paragraph);
@@ -56,9 +56,9 @@ fn tables() -> Vec<Table> {
             name: name.to_owned(),
             value: value.to_owned(),
             description: comments.join(" "),
-            kind: facts.next().expect(paragraph),
-            applies: facts.next().expect(paragraph),
-            note: facts.next(),
+            kind: attributes.next().expect(paragraph),
+            applies: attributes.next().expect(paragraph),
+            note: attributes.next(),
         });
     }
     tables
@@ -140,11 +140,11 @@ fn example_lists_every_key() {
         })
     };
     // Add an unknown key to each table in turn, and finally to the top level.
-    let nested = tables.iter().map(|table| {
+    let table_cases = tables.iter().map(|table| {
         let text = file(is_required, (&table.name, "unknown = 1"));
         (format!("{}.", table.name), text)
     });
-    for (prefix, text) in nested.chain([(String::new(), "unknown = 1".to_owned())]) {
+    for (prefix, text) in table_cases.chain([(String::new(), "unknown = 1".to_owned())]) {
         let error = toml::from_str::<Config>(&text).unwrap_err();
         assert!(error.message().starts_with("unknown field"), "{error}");
         // The error quotes the unknown key first, and then every valid key.

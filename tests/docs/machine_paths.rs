@@ -22,20 +22,20 @@ impl File {
 fn tracked_files() -> Vec<File> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     // `safe.directory` lets Git read a clone that another user owns, as happens in CI.
-    let listed = Command::new("git")
+    let output = Command::new("git")
         .args(["-c", "safe.directory=*", "ls-files", "-z"])
         .current_dir(root)
         .output()
         .expect("git should start");
     assert!(
-        listed.status.success(),
+        output.status.success(),
         "git ls-files: {}",
-        String::from_utf8_lossy(&listed.stderr)
+        String::from_utf8_lossy(&output.stderr)
     );
-    let names = String::from_utf8(listed.stdout).expect("paths are UTF-8");
-    let names = names.split_terminator('\0');
+    let contains_path = String::from_utf8(output.stdout).expect("paths are UTF-8");
+    let contains_path = contains_path.split_terminator('\0');
     // A file that is deleted but not yet committed is listed and cannot be read.
-    names
+    contains_path
         .filter_map(|name| {
             Some(File::new(
                 name,
@@ -67,11 +67,11 @@ const PATH_PREFIXES: [(&str, &str); 4] = [
 /// Returns a message, with the file and line, for each machine-specific path.
 pub fn violations(files: &[File]) -> Vec<String> {
     let prefixes = PATH_PREFIXES.map(|(front, back)| format!("{front}{back}"));
-    let mut found = Vec::new();
+    let mut messages = Vec::new();
     for file in files {
         for (number, line) in file.text.lines().enumerate() {
-            let matches = prefixes.iter().filter(|prefix| names(line, prefix));
-            found.extend(matches.map(|prefix| {
+            let matches = prefixes.iter().filter(|prefix| contains_path(line, prefix));
+            messages.extend(matches.map(|prefix| {
                 format!(
                     "{}:{}: contains the machine-specific path {prefix}",
                     file.path,
@@ -80,12 +80,12 @@ pub fn violations(files: &[File]) -> Vec<String> {
             }));
         }
     }
-    found
+    messages
 }
 
 /// Returns whether `line` contains an absolute path with the given prefix. The same characters
 /// inside a URL or a relative path do not count.
-fn names(line: &str, prefix: &str) -> bool {
+fn contains_path(line: &str, prefix: &str) -> bool {
     line.match_indices(prefix).any(|(at, _)| {
         let before = line[..at].chars().next_back();
         let after = line[at + prefix.len()..].chars().next();
@@ -102,9 +102,9 @@ mod tests {
     fn a_machine_path_is_found() {
         for (front, back) in PATH_PREFIXES {
             let text = format!("ok\nlet x = \"{front}{back}me/project\";\n");
-            let found = violations(&[File::new("README.md", &text)]);
-            assert_eq!(found.len(), 1, "{text}");
-            assert!(found[0].starts_with("README.md:2: "), "{found:?}");
+            let messages = violations(&[File::new("README.md", &text)]);
+            assert_eq!(messages.len(), 1, "{text}");
+            assert!(messages[0].starts_with("README.md:2: "), "{messages:?}");
         }
     }
 

@@ -34,16 +34,16 @@ fn files(path: impl AsRef<Path>) -> Vec<PathBuf> {
         return vec![path];
     }
     let entries = std::fs::read_dir(path).unwrap();
-    let mut found: Vec<_> = entries
+    let mut paths: Vec<_> = entries
         .flat_map(|entry| files(entry.unwrap().path()))
         .collect();
-    found.sort();
-    found
+    paths.sort();
+    paths
 }
 
 fn markdown_files() -> Vec<PathBuf> {
-    let places = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "docs"];
-    let all = places.into_iter().flat_map(files);
+    let locations = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "docs"];
+    let all = locations.into_iter().flat_map(files);
     all.filter(|path| path.extension().is_some_and(|extension| extension == "md"))
         .collect()
 }

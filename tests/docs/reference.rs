@@ -66,13 +66,13 @@ fn add_command(page: &mut String, path: &str, command: &Command, roll: &Command)
         let same = |other| argument_row(other) == argument_row(arg);
         path != "roll" && !arg.is_positional() && roll.get_arguments().any(same)
     };
-    let (shared, own): (Vec<_>, Vec<_>) = arguments.partition(is_shared);
-    if !own.is_empty() {
+    let (shared, specific): (Vec<_>, Vec<_>) = arguments.partition(is_shared);
+    if !specific.is_empty() {
         *page += &format!(
             "\n{}",
             table(
                 ["Argument", "Description"],
-                own.into_iter().map(argument_row)
+                specific.into_iter().map(argument_row)
             )
         );
     }
@@ -85,12 +85,12 @@ fn add_command(page: &mut String, path: &str, command: &Command, roll: &Command)
             flags.collect::<Vec<_>>().join(", ")
         );
     }
-    let after = command
+    let after_help = command
         .get_after_help()
         .map(ToString::to_string)
         .unwrap_or_default();
     // The first line of this text is the heading of the examples.
-    if let Some((_, examples)) = after.split_once('\n') {
+    if let Some((_, examples)) = after_help.split_once('\n') {
         let lines: Vec<_> = examples.lines().map(str::trim).collect();
         *page += &format!("\n```sh\n{}\n```\n", lines.join("\n"));
     }

@@ -31,10 +31,10 @@ fn state_diagrams_match_transition_tables() {
         // The combinations of a scope's status fields. A scope is a named group of nodes.
         ("combined scope status", scope_status::PRODUCT),
     ] {
-        let drawn = diagram(edges);
+        let expected = diagram(edges);
         assert!(
-            text.contains(&drawn),
-            "the {name} diagram in state-machines.md is missing or out of date; expected:\n{drawn}"
+            text.contains(&expected),
+            "the {name} diagram in state-machines.md is missing or out of date; expected:\n{expected}"
         );
     }
 }

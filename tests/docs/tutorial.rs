@@ -70,18 +70,18 @@ fn tutorial_runs_as_written() {
     assert!(output.contains("roll 1.1.0 exited with 0"));
     // The tutorial's second release is broken. Exit code 10 means that the plan failed.
     assert!(output.contains("roll 1.2.0 exited with 10"));
-    for shown in blocks(&page, "text") {
+    for expected_output in blocks(&page, "text") {
         assert!(
-            output.contains(shown),
-            "the tutorial shows output that was not printed:\n{shown}"
+            output.contains(expected_output),
+            "the tutorial shows output that was not printed:\n{expected_output}"
         );
     }
     // The tutorial must leave no directory or process behind.
     assert!(!home.path().join("aegis-tour").exists());
-    let left = Command::new("pgrep")
+    let leftover_processes = Command::new("pgrep")
         .arg("-af")
         .arg(home.path())
         .output()
         .unwrap();
-    assert_eq!(String::from_utf8_lossy(&left.stdout), "");
+    assert_eq!(String::from_utf8_lossy(&leftover_processes.stdout), "");
 }

@@ -44,45 +44,45 @@ async fn two_scopes_roll_at_once_and_share_the_budget() {
         ];
         run_cli_ok(&cluster, "n2", &roll.concat()).await;
     }
-    let live = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
-    assert_eq!(live["live_plans"], json!(["p-1", "p-2"]));
+    let cluster_status = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(cluster_status["live_plans"], json!(["p-1", "p-2"]));
     // A third roll overlaps an active plan, so it is rejected.
     let third = ["--yes", "roll", "1.2.0", "--nodes", "n1", "--detach"];
     let refused = run_cli(&cluster, "n3", &third).await;
     let stderr = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(stderr.contains("plan p-1 is still active"), "{stderr}");
     wait_until(2 * WAIT_TIMEOUT, "both plans have ended", async || {
-        let now = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
-        now.is_ok_and(|now| now["live_plans"] == json!([]))
+        let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+        response.is_ok_and(|response| response["live_plans"] == json!([]))
     })
     .await;
     let mut journal = Journal::new(cluster.api.clone());
     journal.fetch_new().await.unwrap();
     // Count the nodes that are out of service at once, from the journal (the audit log). A node
     // counts from its first `Granted` (the leader's permission to update it) until `SlotFreed`.
-    let (mut slots_held, mut max_slots_held, mut done) = (0, 0, 0);
+    let (mut slots_held, mut max_slots_held, mut completed_plans) = (0, 0, 0);
     for record in &journal.records {
         match &record.fact {
             Fact::Granted { first: true, .. } => slots_held += 1,
             Fact::SlotFreed { .. } => slots_held -= 1,
-            Fact::PlanStatus { to, .. } if to == "Completed" => done += 1,
+            Fact::PlanStatus { to, .. } if to == "Completed" => completed_plans += 1,
             _ => {}
         }
         max_slots_held = max_slots_held.max(slots_held);
     }
-    assert_eq!((done, max_slots_held, slots_held), (2, 1, 0));
+    assert_eq!((completed_plans, max_slots_held, slots_held), (2, 1, 0));
     drop(observer);
 }
 
 /// Runs a shell command line in `directory`, with the CLI connected to n2.
 async fn shell(cluster: &Cluster, directory: &Path, line: &str) -> Output {
-    let programs = cluster.tools.updater.parent().unwrap().display();
+    let bin_dir = cluster.tools.updater.parent().unwrap().display();
     let socket = cluster.hosts[1].directory.join("control.sock");
     let mut bash = Command::new("bash");
     bash.args(["-eo", "pipefail", "-c", line])
         .env(
             "PATH",
-            format!("{programs}:{}", std::env::var("PATH").unwrap()),
+            format!("{bin_dir}:{}", std::env::var("PATH").unwrap()),
         )
         .env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
     bash.current_dir(directory).output().await.unwrap()
@@ -96,16 +96,20 @@ fn documented_command(prefix: &str) -> &'static str {
 
 /// Backs up a cluster and restores it into a new one with the guide's own commands, which encrypt with
 /// `age`.
-async fn restore_through_age(lost: &Cluster, new: &Cluster) {
-    let directory = &lost.hosts[0].directory;
+async fn restore_through_age(old_cluster: &Cluster, new_cluster: &Cluster) {
+    let directory = &old_cluster.hosts[0].directory;
     let run_ok = async |cluster, line: &str| {
-        let done = shell(cluster, directory, line).await;
-        assert!(done.status.success(), "{line}: {done:?}");
+        let output = shell(cluster, directory, line).await;
+        assert!(output.status.success(), "{line}: {output:?}");
     };
-    run_ok(lost, "age-keygen -o key.txt; age-keygen -o other.txt").await;
+    run_ok(
+        old_cluster,
+        "age-keygen -o key.txt; age-keygen -o other.txt",
+    )
+    .await;
     let save = documented_command("aegis-updates cluster backup | age");
     run_ok(
-        lost,
+        old_cluster,
         &save.replace("age1YOURPUBLICKEY", "$(age-keygen -y key.txt)"),
     )
     .await;
@@ -116,24 +120,41 @@ async fn restore_through_age(lost: &Cluster, new: &Cluster) {
     // The restore must reject a wrong key and a truncated archive.
     let restore = documented_command("age -d").replace("2026-12-22", "new");
     for (good, bad) in [("key.txt", "other.txt"), ("new.age", "cut.age")] {
-        let refused = shell(new, directory, &restore.replace(good, bad)).await;
+        let refused = shell(new_cluster, directory, &restore.replace(good, bad)).await;
         assert_eq!(refused.status.code(), Some(2), "{bad}: {refused:?}");
     }
-    run_ok(new, &restore).await;
+    run_ok(new_cluster, &restore).await;
 }
 
 /// Tokens and scopes survive the loss of all hosts through a cluster-state backup.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restores_state_into_a_new_cluster() {
     // Create a token and a scope. Save a backup of them, and a copy with one character altered.
-    let lost = stage::cluster().await;
-    let published = lost.publish(&Recipe::healthy("1.1.0"), "server").await;
+    let old_cluster = stage::cluster().await;
+    let published = old_cluster
+        .publish(&Recipe::healthy("1.1.0"), "server")
+        .await;
     let (release, url) = published.unwrap();
-    let path_to = |name: &str| lost.hosts[0].directory.join(name).display().to_string();
-    let created = ["token", "create", "--role", "operator", "--id", "dora"];
-    fs::write(path_to("dora"), run_cli(&lost, "n1", &created).await.stdout).unwrap();
-    run_cli_ok(&lost, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
-    let backup = run_cli(&lost, "n2", &["cluster", "backup"]).await;
+    let path_to = |name: &str| {
+        old_cluster.hosts[0]
+            .directory
+            .join(name)
+            .display()
+            .to_string()
+    };
+    let create_token = ["token", "create", "--role", "operator", "--id", "dora"];
+    fs::write(
+        path_to("dora"),
+        run_cli(&old_cluster, "n1", &create_token).await.stdout,
+    )
+    .unwrap();
+    run_cli_ok(
+        &old_cluster,
+        "n1",
+        &["scope", "set", "search", "--nodes", "n2"],
+    )
+    .await;
+    let backup = run_cli(&old_cluster, "n2", &["cluster", "backup"]).await;
     assert!(backup.status.success(), "{backup:?}");
     let text = String::from_utf8(backup.stdout).unwrap();
     fs::write(path_to("whole"), &text).unwrap();
@@ -144,20 +165,20 @@ async fn backup_restores_state_into_a_new_cluster() {
     .unwrap();
 
     // A new cluster rejects the altered backup and accepts the intact one.
-    let new = stage::cluster().await;
-    let observer = stage::observe(&new).await;
+    let new_cluster = stage::cluster().await;
+    let observer = stage::observe(&new_cluster).await;
     let restore = async |name: &str| {
         let file = path_to(name);
-        run_cli(&new, "n3", &["--yes", "cluster", "restore", &file]).await
+        run_cli(&new_cluster, "n3", &["--yes", "cluster", "restore", &file]).await
     };
     let refused = restore("changed").await;
     assert_eq!(refused.status.code(), Some(2), "{refused:?}");
     if Command::new("age").arg("--version").output().await.is_ok() {
-        restore_through_age(&lost, &new).await;
+        restore_through_age(&old_cluster, &new_cluster).await;
     } else {
         println!("skipped: the encrypted archive needs age");
         run_cli_ok(
-            &new,
+            &new_cluster,
             "n3",
             &["--yes", "cluster", "restore", &path_to("whole")],
         )
@@ -166,7 +187,7 @@ async fn backup_restores_state_into_a_new_cluster() {
     // The restored token can roll the restored scope, and then the other nodes.
     let roll = ["--yes", "--token-file", &path_to("dora"), "roll", "1.1.0"].map(str::to_owned);
     let roll: Vec<&str> = roll.iter().map(String::as_str).collect();
-    let from = [
+    let release_args = [
         "--url",
         &url,
         "--sha256",
@@ -175,20 +196,26 @@ async fn backup_restores_state_into_a_new_cluster() {
         "search",
     ];
     run_cli_ok(
-        &new,
+        &new_cluster,
         "n1",
-        &[&roll[..], &from, &FAST_ROLL_FLAGS[..]].concat(),
+        &[&roll[..], &release_args, &FAST_ROLL_FLAGS[..]].concat(),
     )
     .await;
-    let rest = ["--nodes", "n1,n3"];
+    let other_nodes = ["--nodes", "n1,n3"];
     run_cli_ok(
-        &new,
+        &new_cluster,
         "n1",
         // The first four arguments are the URL and the digest, without the scope.
-        &[&roll[..], &from[..4], &rest, &FAST_ROLL_FLAGS[..]].concat(),
+        &[
+            &roll[..],
+            &release_args[..4],
+            &other_nodes,
+            &FAST_ROLL_FLAGS[..],
+        ]
+        .concat(),
     )
     .await;
-    assert_all_run(&new, &observer, &release).await;
+    assert_all_run(&new_cluster, &observer, &release).await;
     // A second restore is rejected, because the new cluster now has its own history.
     let second_restore = restore("whole").await;
     assert_eq!(second_restore.status.code(), Some(3), "{second_restore:?}");
@@ -261,7 +288,7 @@ async fn approvers_replace_an_administrator() {
     )
     .await;
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
-    let revenge = [&as_mallory[..], &["token", "revoke", "dora"]].concat();
-    let refused = run_cli(&cluster, "n1", &revenge).await;
+    let revoke_dora = [&as_mallory[..], &["token", "revoke", "dora"]].concat();
+    let refused = run_cli(&cluster, "n1", &revoke_dora).await;
     assert_eq!(refused.status.code(), Some(4), "{refused:?}");
 }

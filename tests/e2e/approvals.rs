@@ -55,8 +55,8 @@ impl Approver {
 
     async fn approve_with_cli(&self, cluster: &Cluster) -> Output {
         let approve = ["plan", "approve", "p-1", "--key", &self.key];
-        let words = [&["--yes", "--token-file", &self.token], &approve[..]].concat();
-        run_cli(cluster, "n2", &words).await
+        let arguments = [&["--yes", "--token-file", &self.token], &approve[..]].concat();
+        run_cli(cluster, "n2", &arguments).await
     }
 
     /// Returns an API client that uses this approver's token.
@@ -76,15 +76,15 @@ impl Approver {
         revision: u64,
         release: &Release,
     ) -> Value {
-        let shown = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
         let (
-            id,
+            cluster_id,
             Release {
                 version, sha256, ..
             },
-        ) = (shown["cluster"].as_str().unwrap(), release);
+        ) = (response["cluster"].as_str().unwrap(), release);
         let statement = format!(
-            "aegis-updates: I approve\ncluster {id}\nplan {plan}\nrevision {revision}\n\
+            "aegis-updates: I approve\ncluster {cluster_id}\nplan {plan}\nrevision {revision}\n\
              version {version}\nsha256 {sha256}\n"
         );
         let signature = keys::signature(Path::new(&self.key), statement.as_bytes()).await;
@@ -123,16 +123,16 @@ async fn propose_plan(cluster: &Cluster) -> Release {
     let recipe = Recipe::healthy("1.1.0");
     let (release, url) = cluster.publish(&recipe, "server").await.unwrap();
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--detach"];
-    let case = ["--sha256", &release.sha256, "--scope", "payments"];
-    let roll = [&roll[..], &case, &FAST_ROLL_FLAGS[..]].concat();
+    let plan_flags = ["--sha256", &release.sha256, "--scope", "payments"];
+    let roll = [&roll[..], &plan_flags, &FAST_ROLL_FLAGS[..]].concat();
     // The control socket does not identify the caller, who could be one of the approvers, so a
     // token is required.
-    let unknown = run_cli(cluster, "n3", &roll).await;
-    let message = String::from_utf8_lossy(&unknown.stderr).into_owned();
+    let anonymous_roll = run_cli(cluster, "n3", &roll).await;
+    let message = String::from_utf8_lossy(&anonymous_roll.stderr).into_owned();
     assert!(message.contains("--token-file"), "{message}");
-    let created = ["token", "create", "--role", "operator", "--id", "dora"];
+    let create_token = ["token", "create", "--role", "operator", "--id", "dora"];
     let dora = cluster.hosts[0].directory.join("dora.token");
-    std::fs::write(&dora, run_cli(cluster, "n1", &created).await.stdout).unwrap();
+    std::fs::write(&dora, run_cli(cluster, "n1", &create_token).await.stdout).unwrap();
     let as_dora = ["--token-file", dora.to_str().unwrap()];
     let rolled = run_cli(cluster, "n3", &[&as_dora, &roll[..]].concat()).await;
     // Exit code 13: the plan has not started.
@@ -142,11 +142,11 @@ async fn propose_plan(cluster: &Cluster) -> Release {
 
 /// Asserts that p-1 cannot start, and that exactly these approvals are missing.
 async fn assert_missing_approvals(cluster: &Cluster, missing: &[&str]) {
-    let early = run_cli(cluster, "n1", &["plan", "execute", "p-1"]).await;
-    let message = String::from_utf8_lossy(&early.stderr).into_owned();
-    assert!(message.contains("not_approved"), "{early:?}");
-    let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
-    assert_eq!(shown["plan"]["approvals_missing"], json!(missing));
+    let execute_output = run_cli(cluster, "n1", &["plan", "execute", "p-1"]).await;
+    let message = String::from_utf8_lossy(&execute_output.stderr).into_owned();
+    assert!(message.contains("not_approved"), "{execute_output:?}");
+    let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(response["plan"]["approvals_missing"], json!(missing));
     let scope = scope_status(cluster, "payments").await;
     assert_eq!(
         (scope.kind, scope.residency, scope.transition),
@@ -162,7 +162,10 @@ async fn restart_leader(cluster: &mut Cluster) {
     let leader = cluster.leader().await.unwrap();
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
     wait_until(WAIT_TIMEOUT, "another member is the leader", async || {
-        cluster.leader().await.is_ok_and(|now| now != leader)
+        cluster
+            .leader()
+            .await
+            .is_ok_and(|current| current != leader)
     })
     .await;
     cluster.start_daemon(&leader).unwrap();
@@ -182,46 +185,81 @@ async fn check_invalid_approvals(cluster: &Cluster) -> Approver {
     set_approvers(cluster, "payments", "n1,n2", "anna,ben,carl").await;
     set_approvers(cluster, "search", "n3", "erik").await;
     let release = propose_plan(cluster).await;
-    let signed =
-        async |by: &Approver, revision| by.sign_approval(cluster, "p-1", revision, &release).await;
+    let sign = async |signer: &Approver, revision| {
+        signer
+            .sign_approval(cluster, "p-1", revision, &release)
+            .await
+    };
 
     // Editing the plan creates revision 2, which voids Ben's approval of revision 1.
-    let older = signed(&ben, 1).await;
-    assert_eq!(ben.submit_approval(cluster, &older, "first").await, None);
+    let old_approval = sign(&ben, 1).await;
+    assert_eq!(
+        ben.submit_approval(cluster, &old_approval, "first").await,
+        None
+    );
     assert_missing_approvals(cluster, &["anna", "carl"]).await;
     run_cli_ok(cluster, "n1", &["plan", "edit", "p-1", "--soak", "500ms"]).await;
     assert_missing_approvals(cluster, &["anna", "ben", "carl"]).await;
-    let carls = signed(&carl, 2).await;
-    assert_eq!(carl.submit_approval(cluster, &carls, "second").await, None);
+    let carl_approval = sign(&carl, 2).await;
+    assert_eq!(
+        carl.submit_approval(cluster, &carl_approval, "second")
+            .await,
+        None
+    );
     assert_missing_approvals(cluster, &["anna", "ben"]).await;
     run_cli_ok(cluster, "n1", &["--yes", "token", "revoke", "carl"]).await;
 
     // Each of these approvals must be rejected. This one presents Ben's signature of revision 1 as
     // one of revision 2.
-    let relabelled = json!({ "revision": 2, "signature": older["signature"] });
-    let (outsider, foreign) = (
+    let relabelled = json!({ "revision": 2, "signature": old_approval["signature"] });
+    let (not_approver_error, bad_signature_error) = (
         "can approve plans for these nodes (not_an_approver)",
         "or this plan (not_an_approver)",
     );
-    for (case, approver, approval, refusal) in [
-        ("a-non-member", &frank, signed(&frank, 2).await, outsider),
-        ("of-another-scope", &erik, signed(&erik, 2).await, outsider),
+    for (case, approver, approval, expected_error) in [
+        (
+            "a-non-member",
+            &frank,
+            sign(&frank, 2).await,
+            not_approver_error,
+        ),
+        (
+            "of-another-scope",
+            &erik,
+            sign(&erik, 2).await,
+            not_approver_error,
+        ),
         (
             "a-revoked-member",
             &carl,
-            carls.clone(),
+            carl_approval.clone(),
             "revoked (unauthorized)",
         ),
-        ("signed-by-another-approver", &ben, carls, foreign),
-        ("an-older-revision", &ben, older, "(revision_mismatch)"),
-        ("old-signature-with-new-revision", &ben, relabelled, foreign),
+        (
+            "signed-by-another-approver",
+            &ben,
+            carl_approval,
+            bad_signature_error,
+        ),
+        (
+            "an-older-revision",
+            &ben,
+            old_approval,
+            "(revision_mismatch)",
+        ),
+        (
+            "old-signature-with-new-revision",
+            &ben,
+            relabelled,
+            bad_signature_error,
+        ),
     ] {
         let message = approver
             .submit_approval(cluster, &approval, case)
             .await
             .expect(case);
         println!("{case}: {message}");
-        assert!(message.ends_with(refusal), "{case}: {message}");
+        assert!(message.ends_with(expected_error), "{case}: {message}");
     }
     let approved = anna.approve_with_cli(cluster).await;
     assert!(approved.status.success(), "{approved:?}");
@@ -242,17 +280,17 @@ async fn plan_waits_for_last_approver() {
     let before = processes();
     let ben = check_invalid_approvals(&cluster).await;
 
-    let since = Instant::now();
+    let started_at = Instant::now();
     assert_missing_approvals(&cluster, &["ben"]).await;
     restart_leader(&mut cluster).await;
-    while since.elapsed() < APPROVAL_DELAY {
+    while started_at.elapsed() < APPROVAL_DELAY {
         sleep(RETRY_INTERVAL).await;
         assert_missing_approvals(&cluster, &["ben"]).await;
     }
     assert_eq!(processes(), before);
     println!(
         "the plan waited {:?} without restarting a database",
-        since.elapsed()
+        started_at.elapsed()
     );
 
     let approved = ben.approve_with_cli(&cluster).await;

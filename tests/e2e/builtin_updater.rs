@@ -10,14 +10,14 @@ use serde_json::json;
 async fn original_routes_have_upstream_fields_and_report_failure() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let (api, member) = (&cluster.api, cluster.hosts[0].ports.api.address());
+    let (api, api_address) = (&cluster.api, cluster.hosts[0].ports.api.address());
     // `/version` identifies the node and its version.
     let version = aegis_updates_testbed::support::wait::wait_for(
         WAIT_TIMEOUT,
         "n1 reports its version",
         async || {
             let body = api
-                .request(&member, "GET", "/version", None, None)
+                .request(&api_address, "GET", "/version", None, None)
                 .await
                 .ok()?
                 .body;
@@ -28,9 +28,9 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
     assert_eq!([&version["node_id"], &version["node_name"]], ["n1", "n1"]);
 
     // The status of an unknown plan ID is 404.
-    let unknown = "/status/123e4567-e89b-12d3-a456-426614174000";
+    let unknown_plan_path = "/status/123e4567-e89b-12d3-a456-426614174000";
     assert_eq!(
-        api.request(&member, "GET", unknown, None, None)
+        api.request(&api_address, "GET", unknown_plan_path, None, None)
             .await
             .unwrap()
             .status,
@@ -52,7 +52,13 @@ async fn original_routes_have_upstream_fields_and_report_failure() {
 
     let execute = json!({ "plan_id": created["plan"]["id"] });
     let executed = api
-        .request(&member, "POST", "/execute?wait=true", Some(&execute), None)
+        .request(
+            &api_address,
+            "POST",
+            "/execute?wait=true",
+            Some(&execute),
+            None,
+        )
         .await
         .unwrap()
         .body;

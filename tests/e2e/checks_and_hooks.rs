@@ -33,10 +33,10 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     let origin = cluster.origin.as_ref().unwrap();
     let (prometheus, response_file) = (origin.url(""), origin.path("api/v1/query"));
     let hook = |what| HOOK.replace("WHAT", what).replace("DIRECTORY", &directory);
-    let unset = "[hooks]\nafter_drain = []\nafter_undrain = []";
+    let empty_hooks = "[hooks]\nafter_drain = []\nafter_undrain = []";
     // Replace the empty hooks with four that log their calls, and add two checks: a Prometheus
     // query, and a command that fails while the file `complaint` exists.
-    stage::configure(&mut cluster, unset, |_| {
+    stage::configure(&mut cluster, empty_hooks, |_| {
         let orders = format!("prometheus = \"{prometheus}\"\nquery = \"orders_failed\"\nmost = 0");
         let smoke = format!(
             r#"command = ["/bin/sh", "-c", "cat {directory}/complaint && exit 1; exit 0"]"#
@@ -52,7 +52,7 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
     })
     .await;
     let observer = stage::observe(&cluster).await;
-    let (hook_log, complaint) = (
+    let (hook_log, failure_file) = (
         format!("{directory}/heard"),
         format!("{directory}/complaint"),
     );
@@ -63,11 +63,11 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
 
     // The command check fails, so the release is rolled back.
     write_query_response(&response_file, &["0"]);
-    fs::write(&complaint, "orders fail\n").unwrap();
-    let refused = roll(&cluster, "1.1.0", &[]).await;
-    let stdout = String::from_utf8_lossy(&refused.stdout);
+    fs::write(&failure_file, "orders fail\n").unwrap();
+    let failed_roll = roll(&cluster, "1.1.0", &[]).await;
+    let stdout = String::from_utf8_lossy(&failed_roll.stdout);
     // Exit code 11: the update was rolled back.
-    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
     assert!(
         stdout.contains("smoke") && stdout.contains("orders fail"),
         "{stdout}"
@@ -78,14 +78,14 @@ async fn checks_gate_the_roll_and_hooks_run_per_node() {
 
     // The query returns no data, which blocks the next roll until it returns a value.
     write_query_response(&response_file, &[]);
-    fs::remove_file(&complaint).unwrap();
+    fs::remove_file(&failure_file).unwrap();
     fs::write(&hook_log, "").unwrap();
     let unblock = async {
         assert_roll_blocked(&cluster).await;
         write_query_response(&response_file, &["0"]);
     };
-    let (done, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
-    assert!(done.status.success(), "{done:?}");
+    let (output, ()) = tokio::join!(roll(&cluster, "1.2.0", &["--hook", "migrate"]), unblock);
+    assert!(output.status.success(), "{output:?}");
     assert_eq!(
         ["drained", "before", "after", "rejoined"].map(hook_count),
         [3; 4]
@@ -142,12 +142,12 @@ async fn assert_roll_blocked(cluster: &Cluster) {
         "a node is waiting for a check result",
         async || {
             let summary = summary(cluster).await;
-            let waits = summary["nodes"].as_array()?.iter().any(|node| {
-                let doing = node["doing"].as_str().unwrap_or_default();
-                doing.contains("check orders returned no result")
+            let is_blocked = summary["nodes"].as_array()?.iter().any(|node| {
+                let activity = node["doing"].as_str().unwrap_or_default();
+                activity.contains("check orders returned no result")
                     && node["for_ms"].as_u64() > Some(MIN_BLOCKED_MS)
             });
-            waits.then_some(summary)
+            is_blocked.then_some(summary)
         },
     );
     let blocked_summary = blocked_summary.await;

@@ -82,14 +82,14 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     let from_ms = cluster.tools.clock.now_ms();
     // Start the plan, and kill the victim when the node enters the cell's step.
     let plan = start_plan(cluster, &release, &url, &node).await;
-    let enters = |fact: &Fact| matches!(fact, Fact::StepEntered { node: entered_node, step, .. } if entered_node.as_str() == node && *step == cell.step);
-    stage::wait_for_fact(&mut journal, first_record, WAIT_TIMEOUT, enters)
+    let is_step_entry = |fact: &Fact| matches!(fact, Fact::StepEntered { node: entered_node, step, .. } if entered_node.as_str() == node && *step == cell.step);
+    stage::wait_for_fact(&mut journal, first_record, WAIT_TIMEOUT, is_step_entry)
         .await
         .map_err(|last| format!("the step was never entered; last records: {last}"))?;
     kill_victim(cluster, &observer, &node, cell.victim).await;
     let killed_at = Instant::now();
     // Wait for the plan to end, then check its status and the databases.
-    let ends = |fact: &Fact| match fact {
+    let is_plan_end = |fact: &Fact| match fact {
         Fact::PlanStatus {
             plan: plan_id, to, ..
         } if *plan_id == plan => {
@@ -97,8 +97,8 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
         }
         _ => false,
     };
-    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
-    let took = killed_at.elapsed();
+    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
+    let elapsed = killed_at.elapsed();
     let (status, why) = match ended {
         Ok(Record {
             fact: Fact::PlanStatus { to, detail, .. },
@@ -118,7 +118,7 @@ async fn run_cell(cluster: &mut Cluster, cell: Cell, version: &str) -> Result<St
     check_databases(&observer, &node, &release, from_ms, &expected.starts).map(|starts| {
         format!(
             "{status} {:.1} s after the kill, {starts} database starts",
-            took.as_secs_f64()
+            elapsed.as_secs_f64()
         )
     })
 }
@@ -130,21 +130,21 @@ fn check_databases(
     node: &str,
     release: &Release,
     from_ms: u64,
-    allowed: &std::ops::RangeInclusive<usize>,
+    allowed_starts: &std::ops::RangeInclusive<usize>,
 ) -> Result<usize, String> {
-    let record = observer.observations();
+    let observations = observer.observations();
     for other in ["n1", "n2", "n3"].into_iter().filter(|name| *name != node) {
-        let starts = record.starts(other, from_ms);
+        let starts = observations.starts(other, from_ms);
         if starts > 0 {
             return Err(format!("{other} was started {starts} times"));
         }
     }
-    let starts = record.starts(node, from_ms);
-    if !allowed.contains(&starts) {
-        return Err(format!("{starts} starts, not {allowed:?}"));
+    let starts = observations.starts(node, from_ms);
+    if !allowed_starts.contains(&starts) {
+        return Err(format!("{starts} starts, not {allowed_starts:?}"));
     }
     // `u64::MAX` selects the latest health sample.
-    let version = match record.health_at(node, u64::MAX) {
+    let version = match observations.health_at(node, u64::MAX) {
         Some(Health::Healthy { version }) => version.clone(),
         other => return Err(format!("the database is {other:?}")),
     };

@@ -130,11 +130,11 @@ fn default_cells_cover_every_step_role_and_victim() {
         assert!(default_cells.iter().any(|cell| cell.step == step), "{step}");
     }
     for victim in VICTIMS {
-        let times = default_cells
+        let count = default_cells
             .iter()
             .filter(|cell| cell.victim == victim)
             .count();
-        assert_eq!(times, 4, "{victim:?}");
+        assert_eq!(count, 4, "{victim:?}");
     }
     for role in ROLES {
         assert_eq!(

@@ -29,7 +29,7 @@ async fn database_survives_repeated_daemon_kills() {
     let before = observer.observations().running("n2").unwrap().instance;
     let (_balancer, load) = start_traffic(&cluster).await;
     let clock = cluster.tools.clock;
-    let mut spans = Vec::new();
+    let mut intervals = Vec::new();
     for _ in 0..KILL_COUNT {
         let died_us = clock.now_us();
         cluster.host_mut("n2").unwrap().kill().await.unwrap();
@@ -38,28 +38,28 @@ async fn database_survives_repeated_daemon_kills() {
         cluster.start_daemon("n2").unwrap();
         cluster.wait_for_api("n2").await.unwrap();
         wait_for_more_requests(&load).await;
-        spans.extend([died_us..started_us, started_us..clock.now_us()]);
+        intervals.extend([died_us..started_us, started_us..clock.now_us()]);
     }
     let log = load.finish().await;
     assert_nothing_failed(&cluster, &log).await;
     // n2's database must have received writes in every interval, whether its daemon was down or up.
     let count_writes = |span: &Range<u64>| {
-        let within = |sent: &&RequestRecord| {
+        let is_write_in_interval = |sent: &&RequestRecord| {
             sent.kind == RequestKind::Write
                 && sent.backend.as_deref() == Some("n2")
                 && span.contains(&sent.start_us)
         };
-        log.sent.iter().filter(within).count()
+        log.sent.iter().filter(is_write_in_interval).count()
     };
-    let writes: Vec<usize> = spans.iter().map(count_writes).collect();
+    let writes: Vec<usize> = intervals.iter().map(count_writes).collect();
     println!("writes to n2 per interval, with its daemon alternately down and up: {writes:?}");
     assert!(
         writes.iter().all(|writes| *writes > 0),
         "the database received no write in one of the intervals: {writes:?}"
     );
-    let record = observer.finish().await;
+    let observations = observer.finish().await;
     assert_eq!(
-        record.running("n2").map(|process| process.instance),
+        observations.running("n2").map(|process| process.instance),
         Some(before)
     );
     assert_eq!(cluster.host("n2").unwrap().daemon_starts, KILL_COUNT + 1);
@@ -81,10 +81,10 @@ async fn database_survives_daemon_and_supervisor_kills() {
     for signal in [Signal::KILL, Signal::TERM].repeat(5) {
         let directory = cluster.host("n2").unwrap().directory.clone();
         let updater_pids = wait_for(WAIT_TIMEOUT, "the database has a supervisor", async || {
-            let found = processes_under(&directory)
+            let pids = processes_under(&directory)
                 .into_iter()
                 .filter(is_updater_process);
-            Some(found.collect::<Vec<u32>>()).filter(|updater_pids| updater_pids.len() > 1)
+            Some(pids.collect::<Vec<u32>>()).filter(|updater_pids| updater_pids.len() > 1)
         })
         .await;
         for pid in updater_pids {
@@ -98,9 +98,9 @@ async fn database_survives_daemon_and_supervisor_kills() {
         cluster.wait_for_api("n2").await.unwrap();
     }
     assert_nothing_failed(&cluster, &load.finish().await).await;
-    let record = observer.finish().await;
+    let observations = observer.finish().await;
     assert_eq!(
-        record.running("n2").map(|process| process.instance),
+        observations.running("n2").map(|process| process.instance),
         Some(before)
     );
 }
@@ -133,14 +133,19 @@ async fn traffic_continues_while_all_daemons_are_down() {
     let log = load.finish().await;
     assert_nothing_failed(&cluster, &log).await;
     let during_downtime = |sent: &&RequestRecord| sent.start_us >= from_us && sent.end_us < to_us;
-    let answered = log.sent.iter().filter(during_downtime).count();
-    let rate = answered as f64 / downtime.as_secs_f64();
+    let completed_requests = log.sent.iter().filter(during_downtime).count();
+    let rate = completed_requests as f64 / downtime.as_secs_f64();
     println!(
-        "all daemons down for {downtime:?} ({DOWNTIME_VARIABLE} sets it): {answered} requests on {CONNECTIONS} connections, {rate:.0}/s, 0 failed"
+        "all daemons down for {downtime:?} ({DOWNTIME_VARIABLE} sets it): {completed_requests} requests on {CONNECTIONS} connections, {rate:.0}/s, 0 failed"
     );
     assert!(rate >= RATE_MIN_PER_S, "only {rate:.0} requests a second");
-    let record = observer.finish().await;
-    assert_eq!(record.processes.len(), 3, "{:#?}", record.processes);
+    let observations = observer.finish().await;
+    assert_eq!(
+        observations.processes.len(),
+        3,
+        "{:#?}",
+        observations.processes
+    );
     // The only events are the three backends entering rotation at the start.
     assert!(balancer.events().len() == 3, "{:#?}", balancer.events());
 }
@@ -148,19 +153,24 @@ async fn traffic_continues_while_all_daemons_are_down() {
 /// Waits for enough further requests that each database receives some.
 async fn wait_for_more_requests(load: &Load) {
     let sent = load.sent();
-    let more = async || load.sent() > sent + 60;
-    wait_until(WAIT_TIMEOUT, "more requests have been sent", more).await;
+    let has_more = async || load.sent() > sent + 60;
+    wait_until(WAIT_TIMEOUT, "more requests have been sent", has_more).await;
 }
 
 /// Starts a balancer in front of the databases, and a load through it.
 async fn start_traffic(cluster: &Cluster) -> (Balancer, Load) {
     let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-    let any = SocketAddr::from(([127, 0, 0, 1], 0));
-    let balancer = Balancer::start(any, backends, cluster.tools.clock)
+    let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
+    let balancer = Balancer::start(any_port, backends, cluster.tools.clock)
         .await
         .unwrap();
-    let all = async || balancer.in_rotation().len() == 3;
-    wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+    let all_in_rotation = async || balancer.in_rotation().len() == 3;
+    wait_until(
+        WAIT_TIMEOUT,
+        "every database is in rotation",
+        all_in_rotation,
+    )
+    .await;
     let load_config = load::LoadConfig {
         balancer: balancer.address(),
         connections: CONNECTIONS,

@@ -47,20 +47,27 @@ fn read_documents(cluster: &Cluster) -> Vec<String> {
 
 /// Publishes a release that has this fault, and runs the CLI subcommand on it. Each call needs a
 /// new version.
-async fn release(
+async fn run_with_release(
     cluster: &Cluster,
-    verb: &[&str],
+    subcommand: &[&str],
     version: &str,
     fault: &str,
     flags: &[&str],
 ) -> Output {
     let recipe = Recipe::faulty(version, fault);
-    let (release, url) = cluster.publish(&recipe, version).await.unwrap();
-    let release_args = ["--yes", version, "--url", &url, "--sha256", &release.sha256];
+    let (published, url) = cluster.publish(&recipe, version).await.unwrap();
+    let release_args = [
+        "--yes",
+        version,
+        "--url",
+        &url,
+        "--sha256",
+        &published.sha256,
+    ];
     run_cli(
         cluster,
         "n1",
-        &[verb, &release_args, &FAST_ROLL_FLAGS, flags].concat(),
+        &[subcommand, &release_args, &FAST_ROLL_FLAGS, flags].concat(),
     )
     .await
 }
@@ -105,13 +112,13 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
     ];
     for (version, fault, phrases) in cases {
         assert_output(
-            &release(&cluster, &["roll"], version, fault, &[]).await,
+            &run_with_release(&cluster, &["roll"], version, fault, &[]).await,
             FAILED,
             &phrases,
         );
     }
     // A preview can also rehearse, and warns if a rollback would lose data.
-    let previewed = release(
+    let previewed = run_with_release(
         &cluster,
         &["plan", "preview", "--rehearse"],
         "1.4.0",
@@ -133,7 +140,7 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
     }
     // The roll succeeds once the operator accepts the loss.
     let flags = ["--accept-loss", "documents"];
-    let accepted = release(&cluster, &["roll"], "1.5.0", "loses-documents", &flags).await;
+    let accepted = run_with_release(&cluster, &["roll"], "1.5.0", "loses-documents", &flags).await;
     assert_output(&accepted, 0, &["accepted loss of documents: 1 of 3"]);
 }
 
@@ -142,7 +149,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
     let cluster = cluster().await;
     // Without a rehearsal, the check after the restart finds the problem and rolls back.
     let skip = ["--skip-rehearsal"];
-    let failing = release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
+    let failing = run_with_release(&cluster, &["roll"], "1.1.0", "data-routes-fail", &skip).await;
     assert_output(
         &failing,
         ROLLED_BACK,
@@ -150,8 +157,15 @@ async fn node_that_lost_data_stays_drained_until_restored() {
     );
 
     // With `--on-node-failure pause`, the damaged node stays out of rotation.
-    let pausing = ["--skip-rehearsal", "--on-node-failure", "pause"];
-    let paused = release(&cluster, &["roll"], "1.2.0", "loses-documents", &pausing).await;
+    let pause_flags = ["--skip-rehearsal", "--on-node-failure", "pause"];
+    let paused = run_with_release(
+        &cluster,
+        &["roll"],
+        "1.2.0",
+        "loses-documents",
+        &pause_flags,
+    )
+    .await;
     assert_output(&paused, NEEDS_OPERATOR, &["documents: 1 of 3"]);
     let damaged = read_documents(&cluster)
         .iter()
@@ -183,7 +197,7 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
         "--on-node-failure",
         "pause",
     ];
-    let paused = release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
+    let paused = run_with_release(&cluster, &["roll"], "1.1.0", "loses-documents", &flags).await;
     assert_output(&paused, NEEDS_OPERATOR, &["data is missing"]);
     assert_output(
         &run_cli(&cluster, "n1", &["--yes", "plan", "cancel", "p-1"]).await,
@@ -202,8 +216,12 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
         FAILED,
         &["--accept-loss MODEL"],
     );
-    let accepting = [&restart[..], &["--accept-loss", "documents"]].concat();
-    assert_output(&run_cli(&cluster, "n1", &accepting).await, 0, &[]);
+    let restart_accepting_loss = [&restart[..], &["--accept-loss", "documents"]].concat();
+    assert_output(
+        &run_cli(&cluster, "n1", &restart_accepting_loss).await,
+        0,
+        &[],
+    );
     let ready = request(
         "GET",
         &cluster.hosts[1].ports.probes.address(),
@@ -220,7 +238,7 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
     // The new release changes the documents' format, so a rollback must restore the old copy. That
     // would discard the edit on n2.
     assert_output(
-        &release(&cluster, &["roll"], "1.1.0", "compresses-documents", &[]).await,
+        &run_with_release(&cluster, &["roll"], "1.1.0", "compresses-documents", &[]).await,
         0,
         &[],
     );
@@ -272,7 +290,7 @@ async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
             .await;
         }
     }
-    let deleting = tokio::spawn(async move {
+    let delete_task = tokio::spawn(async move {
         for key in 0..790 {
             for address in addresses.iter() {
                 // The request fails while that node restarts.
@@ -282,10 +300,13 @@ async fn deletes_that_bypass_the_balancer_cause_no_alarm() {
         }
     });
     assert_output(
-        &release(&cluster, &["roll"], "1.1.0", "none", &[]).await,
+        &run_with_release(&cluster, &["roll"], "1.1.0", "none", &[]).await,
         0,
         &[],
     );
-    assert!(!deleting.is_finished(), "the deletes ended before the roll");
-    deleting.abort();
+    assert!(
+        !delete_task.is_finished(),
+        "the deletes ended before the roll"
+    );
+    delete_task.abort();
 }

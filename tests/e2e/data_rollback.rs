@@ -48,9 +48,9 @@ fn address(cluster: &Cluster, host: usize) -> String {
 async fn write(cluster: &Cluster, key: &str) {
     for host in 0..3 {
         let body = json!({ "key": key, "value": key });
-        let to = address(cluster, host);
+        let database = address(cluster, host);
         wait_for(WAIT_TIMEOUT, "a write succeeds", async || {
-            let response = request("POST", &to, "/api/v1/kv/keys", Some(&body))
+            let response = request("POST", &database, "/api/v1/kv/keys", Some(&body))
                 .await
                 .ok()?;
             (response.status == 200).then_some(())
@@ -76,9 +76,9 @@ async fn rollback_restores_data_directory_copy() {
     // The binary reports a different version than the plan expects, so it never serves clients and
     // is rolled back automatically.
     let (url, release) = publish_format_change(&cluster, "1.1.0").await;
-    let refused = roll(&cluster, "1.0.5", &url, &release.sha256, BACK_UP_DATA).await;
+    let failed_roll = roll(&cluster, "1.0.5", &url, &release.sha256, BACK_UP_DATA).await;
     // Exit code 11: the update was rolled back.
-    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
     assert!(has_key(&cluster, 0, "before").await && has_key(&cluster, 2, "before").await);
 
@@ -115,7 +115,7 @@ fn set_restore_hook(cluster: &Cluster, script: &str) {
     for host in &cluster.hosts {
         let text = std::fs::read_to_string(host.config_path()).unwrap();
         let text = text.replace("\nrestore =", "\n# restore =");
-        let words = json!([
+        let hook_command = json!([
             "sh",
             "-c",
             format!("cd $0 && {script}"),
@@ -124,7 +124,7 @@ fn set_restore_hook(cluster: &Cluster, script: &str) {
         ]);
         std::fs::write(
             host.config_path(),
-            text.replace("[hooks]", &format!("[hooks]\nrestore = {words}")),
+            text.replace("[hooks]", &format!("[hooks]\nrestore = {hook_command}")),
         )
         .unwrap();
     }
@@ -138,11 +138,11 @@ async fn rollback_restores_database_backups_after_irreversible_release() {
     let observer = stage::observe(&cluster).await;
     // Runs the CLI, asserts that the output contains the text, and returns whether the command
     // succeeded.
-    let run_expecting = async |words: &[&str], what: &str| {
+    let run_expecting = async |words: &[&str], expected_text: &str| {
         let output = run_cli(&cluster, "n1", words).await;
         let printed = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
         println!("$ {}\n{printed}", words.join(" "));
-        assert!(printed.contains(what), "{what}");
+        assert!(printed.contains(expected_text), "{expected_text}");
         output.status.success()
     };
     let restore = ["--yes", "rollback", "--restore"];

@@ -30,12 +30,12 @@ async fn long_outage_of_two_databases_rolls_back() {
     let mut roll = Roll::begin(&cluster).await;
     let order = roll.until_second_enters(Step::Soaking).await;
     let updating_process = process_identity(&observer, &order.updating).unwrap();
-    let dying = [order.updated.clone(), order.last.clone()];
+    let victims = [order.updated.clone(), order.last.clone()];
     let first_kill = Instant::now();
     let mut killed = BTreeSet::new();
     // The condition is never true, so this keeps killing until the other branch completes.
     let keep_killing = wait_until(2 * WAIT_TIMEOUT, "the quorum loss is detected", || {
-        kill_restarted(&observer, &dying, &mut killed);
+        kill_restarted(&observer, &victims, &mut killed);
         ready(false)
     });
     tokio::select! {
@@ -56,7 +56,7 @@ async fn long_outage_of_two_databases_rolls_back() {
     let losses = roll.quorum_losses();
     println!("detected {detected_after:?} after the first kill: {losses:?}");
     assert!(
-        dying.iter().all(|name| losses[0].contains(name.as_str())),
+        victims.iter().all(|name| losses[0].contains(name.as_str())),
         "{losses:?}"
     );
 
@@ -76,17 +76,17 @@ async fn short_outage_of_two_databases_is_tolerated() {
     let observer = stage::observe(&cluster).await;
     let mut roll = Roll::begin(&cluster).await;
     let order = roll.until_second_enters(Step::Soaking).await;
-    let dying = [order.updated.clone(), order.last.clone()];
+    let victims = [order.updated.clone(), order.last.clone()];
     let mut killed = BTreeSet::new();
     let first_kill_ms = cluster.tools.clock.now_ms();
     wait_until(
         WAIT_TIMEOUT,
         "both databases have been killed enough times",
         || {
-            if killed.len() < SHORT_OUTAGE_KILLS * dying.len() {
-                kill_restarted(&observer, &dying, &mut killed);
+            if killed.len() < SHORT_OUTAGE_KILLS * victims.len() {
+                kill_restarted(&observer, &victims, &mut killed);
             }
-            ready(killed.len() >= SHORT_OUTAGE_KILLS * dying.len())
+            ready(killed.len() >= SHORT_OUTAGE_KILLS * victims.len())
         },
     )
     .await;
@@ -113,12 +113,12 @@ fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> 
 
 /// Kills each named database's current process, unless it is already in `killed`.
 fn kill_restarted(observer: &Observer, names: &[String], killed: &mut BTreeSet<ProcessInstance>) {
-    for process_identity in names
+    for process in names
         .iter()
         .filter_map(|name| process_identity(observer, name))
     {
-        if killed.insert(process_identity) {
-            stage::kill(process_identity.pid);
+        if killed.insert(process) {
+            stage::kill(process.pid);
         }
     }
 }

@@ -51,10 +51,10 @@ fn anonymous_memory(pid: u32) -> u64 {
 /// Returns the highest disk use (excluding binaries) and the highest daemon memory use of any host.
 fn peak_usage(cluster: &Cluster) -> (u64, u64) {
     let hosts = || cluster.hosts.iter();
-    let records = ["raft", "ledger", "supervisor", "trust"];
+    let state_dirs = ["raft", "ledger", "supervisor", "trust"];
     let disk = hosts().map(|host| {
         let usage_of = |name: &&str| disk_usage(&host.directory.join("updater").join(name));
-        records.iter().map(usage_of).sum::<u64>()
+        state_dirs.iter().map(usage_of).sum::<u64>()
     });
     let memory = hosts().map(|host| anonymous_memory(host.daemon_pid().unwrap()));
     (disk.max().unwrap(), memory.max().unwrap())
@@ -109,12 +109,12 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
         let plan = cluster.api.start_plan(&body, &key).await.unwrap();
         let path = format!("/plans/{plan}");
         let ended = wait_for(WAIT_TIMEOUT, "the roll ends", async || {
-            let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
-            let status = shown["plan"]["status"].as_str()?.to_owned();
-            (!["Pending", "InProgress"].contains(&status.as_str())).then_some((status, shown))
+            let response = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
+            let status = response["plan"]["status"].as_str()?.to_owned();
+            (!["Pending", "InProgress"].contains(&status.as_str())).then_some((status, response))
         });
-        let (status, shown) = ended.await;
-        assert_eq!(status, "Completed", "roll {roll}: {shown:#}");
+        let (status, response) = ended.await;
+        assert_eq!(status, "Completed", "roll {roll}: {response:#}");
         // Prune the journal and sample the usage ten times during the run.
         if roll % (rolls / 10).max(1) == 0 {
             let exported = cluster.hosts[0].directory.join(format!("{roll}.jsonl"));
@@ -129,14 +129,20 @@ async fn disk_and_memory_stay_flat_over_many_rolls() {
             samples.push((disk, memory));
         }
     }
-    let (early, late) = samples.split_at(samples.len() / 2);
+    let (first_half, second_half) = samples.split_at(samples.len() / 2);
     let disk = |samples: &[(u64, u64)]| samples.iter().map(|(disk, _)| *disk).max().unwrap();
     let memory = |samples: &[(u64, u64)]| samples.iter().map(|(_, memory)| *memory).max().unwrap();
     // The second half may use at most 25% more than the first. Short runs are exempt, because usage
     // grows until fifty plans are retained and RocksDB starts compacting.
     if rolls >= ROLLS {
-        assert!(disk(late) <= disk(early) * 5 / 4, "disk: {samples:?}");
-        assert!(memory(late) <= memory(early) * 5 / 4, "memory: {samples:?}");
+        assert!(
+            disk(second_half) <= disk(first_half) * 5 / 4,
+            "disk: {samples:?}"
+        );
+        assert!(
+            memory(second_half) <= memory(first_half) * 5 / 4,
+            "memory: {samples:?}"
+        );
     }
     // Old binaries are deleted once a minute.
     wait_for(3 * WAIT_TIMEOUT, "old binaries are deleted", async || {

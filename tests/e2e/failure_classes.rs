@@ -98,8 +98,8 @@ async fn setup() -> Cluster {
     });
     // While the file `remove` exists, this hook deletes the new binary (`Cause::FileRemoved`).
     for host in &cluster.hosts {
-        let removes = "test ! -e $0/remove || rm $1/.database.*";
-        let hook = json!(["sh", "-c", removes, root, host.directory]);
+        let remove_script = "test ! -e $0/remove || rm $1/.database.*";
+        let hook = json!(["sh", "-c", remove_script, root, host.directory]);
         let text = fs::read_to_string(host.config_path()).unwrap();
         let text = text.replace("after_drain = []", &format!("after_drain = {hook}"));
         fs::write(host.config_path(), text).unwrap();
@@ -159,14 +159,14 @@ async fn prepare_failing_plan(
         deadlines[wait] = json!("100ms");
     }
     (deadlines["verify"], deadlines["rejoin"]) = (json!("6s"), json!("2s"));
-    let aside = |path: PathBuf| {
+    let move_aside = |path: PathBuf| {
         fs::rename(&path, path.with_extension("aside")).unwrap();
         InjectedFault::MovedAside(path)
     };
     let injected = match cause {
         Cause::Release(_) => InjectedFault::None,
-        Cause::Route(route) => aside(cluster.origin.as_ref().unwrap().path(route)),
-        Cause::NoWorkingDirectory => aside(cluster.directory().join("place")),
+        Cause::Route(route) => move_aside(cluster.origin.as_ref().unwrap().path(route)),
+        Cause::NoWorkingDirectory => move_aside(cluster.directory().join("place")),
         Cause::WrongDigest => {
             body["sha256"] = json!("0".repeat(64));
             InjectedFault::None

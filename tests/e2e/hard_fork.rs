@@ -22,25 +22,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Polls all databases until stopped, and returns each distinct set of versions that responded
 /// within one pass.
-async fn concurrent_versions(
+async fn poll_versions(
     addresses: Vec<String>,
     stop: CancellationToken,
 ) -> BTreeSet<BTreeSet<String>> {
-    let mut concurrent_versions = BTreeSet::new();
+    let mut version_sets = BTreeSet::new();
     while !stop.is_cancelled() {
-        let mut at_once = BTreeSet::new();
+        let mut versions_in_pass = BTreeSet::new();
         for address in &addresses {
             let response = request("GET", address, "/health", None).await;
             let version = response.ok().and_then(|response| {
                 let version = response.json()["version"].as_str()?.to_owned();
                 Some(version)
             });
-            at_once.extend(version);
+            versions_in_pass.extend(version);
         }
-        concurrent_versions.insert(at_once);
+        version_sets.insert(versions_in_pass);
         sleep(POLL_INTERVAL).await;
     }
-    concurrent_versions
+    version_sets
 }
 
 /// Publishes the release, and rolls it out as a hard fork.
@@ -82,7 +82,7 @@ async fn old_and_new_versions_never_overlap() {
     let addresses = cluster.hosts.iter();
     let addresses = addresses.map(|host| host.ports.database.address().to_string());
     let stop = CancellationToken::new();
-    let watching = tokio::spawn(concurrent_versions(addresses.collect(), stop.clone()));
+    let poller = tokio::spawn(poll_versions(addresses.collect(), stop.clone()));
 
     let rolled = roll(&cluster, Recipe::healthy("1.1.0"), &[]).await;
     assert!(rolled.status.success(), "{rolled:?}");
@@ -98,17 +98,14 @@ async fn old_and_new_versions_never_overlap() {
     stage::wait_all_healthy(&cluster, &observer).await;
 
     stop.cancel();
-    let concurrent_versions = watching.await.unwrap();
-    let overlaps: Vec<_> = concurrent_versions
+    let version_sets = poller.await.unwrap();
+    let overlaps: Vec<_> = version_sets
         .iter()
         .filter(|versions| versions.len() > 1)
         .collect();
-    assert!(
-        overlaps.is_empty(),
-        "{overlaps:?} of {concurrent_versions:?}"
-    );
+    assert!(overlaps.is_empty(), "{overlaps:?} of {version_sets:?}");
     // At least the old version, the new version, and no version while all were stopped.
-    assert!(concurrent_versions.len() >= 3, "{concurrent_versions:?}");
+    assert!(version_sets.len() >= 3, "{version_sets:?}");
 }
 
 /// Simulates a reboot by killing every process of the host and restarting its daemon.
@@ -127,8 +124,8 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     // n1's drain hook freezes its database.
-    let frozen = observer.observations().running("n1").unwrap().instance.pid;
-    let hook = json!(["sh", "-c", format!("kill -STOP {frozen}")]);
+    let frozen_pid = observer.observations().running("n1").unwrap().instance.pid;
+    let hook = json!(["sh", "-c", format!("kill -STOP {frozen_pid}")]);
     let path = cluster.hosts[0].config_path();
     let text = std::fs::read_to_string(&path).unwrap();
     std::fs::write(
@@ -159,8 +156,8 @@ async fn rebooted_host_waits_until_all_old_databases_stop() {
     assert!(is_down().await);
 
     // Once n1's database can stop, the plan completes.
-    stage::signal(frozen, Signal::CONT);
-    let ended = run_cli(&cluster, "n3", &["plan", "watch", "p-1"]).await;
-    assert!(ended.status.success(), "{ended:?}");
+    stage::signal(frozen_pid, Signal::CONT);
+    let watch_output = run_cli(&cluster, "n3", &["plan", "watch", "p-1"]).await;
+    assert!(watch_output.status.success(), "{watch_output:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
 }

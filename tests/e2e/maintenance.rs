@@ -21,14 +21,14 @@ use tokio::time::timeout;
 /// Returns the PID of a host's database, and its command line and environment as one string.
 pub fn database_process(cluster: &Cluster, node: &str) -> Option<(u32, String)> {
     let host = cluster.host(node).unwrap();
-    let started_with = |pid: u32| {
+    let describe_if_database = |pid: u32| {
         let read = |file| fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
         let words = [read("cmdline"), read("environ")].concat();
         let words = String::from_utf8_lossy(&words).replace('\0', " ");
         words.contains("--node-id").then_some((pid, words))
     };
     let mut running = processes_under(&host.directory).into_iter();
-    running.find_map(started_with)
+    running.find_map(describe_if_database)
 }
 
 async fn is_ready(cluster: &Cluster, node: &str) -> bool {
@@ -54,8 +54,8 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     kill(before);
     cluster.start_daemon("n2").unwrap();
     wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
-        let (now, _) = database_process(&cluster, "n2")?;
-        (now != before).then_some(())
+        let (pid, _) = database_process(&cluster, "n2")?;
+        (pid != before).then_some(())
     })
     .await;
     stage::wait_all_healthy(&cluster, &observer).await;
@@ -69,10 +69,10 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
 
     // The drained node can be stopped. A second node cannot, until n2 is back in rotation.
     run_cli_ok(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
-    let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
+    let can_stop_process = spawn_blocked_can_stop(&cluster, "n3").await;
     run_cli_ok(&cluster, "n1", &["node", "undrain", "n2"]).await;
     assert!(is_ready(&cluster, "n2").await);
-    assert_can_stop_succeeds(waiting).await;
+    assert_can_stop_succeeds(can_stop_process).await;
 
     // `node logs` reads another host's log, and replaces control characters.
     let log = cluster.host("n2").unwrap().directory.join("database.log");
@@ -85,9 +85,9 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     // `can-stop` also blocks while n2's daemon is stopped, as during a package upgrade. It may be
     // the leader.
     cluster.host_mut("n2").unwrap().stop().await.unwrap();
-    let waiting = spawn_blocked_can_stop(&cluster, "n3").await;
+    let can_stop_process = spawn_blocked_can_stop(&cluster, "n3").await;
     cluster.start_daemon("n2").unwrap();
-    assert_can_stop_succeeds(waiting).await;
+    assert_can_stop_succeeds(can_stop_process).await;
 }
 
 /// Waits until `can-stop` fails for the node, then starts `can-stop --wait` and returns it once it
@@ -102,29 +102,32 @@ async fn spawn_blocked_can_stop(cluster: &Cluster, node: &str) -> Child {
     .await;
     let mut command = stage::command(cluster, "n1");
     command.args(can_stop).arg("--wait").stderr(Stdio::piped());
-    let mut waiting = command.kill_on_drop(true).spawn().unwrap();
-    let mut stderr_lines = BufReader::new(waiting.stderr.as_mut().unwrap()).lines();
+    let mut can_stop_process = command.kill_on_drop(true).spawn().unwrap();
+    let mut stderr_lines = BufReader::new(can_stop_process.stderr.as_mut().unwrap()).lines();
     let first = timeout(WAIT_TIMEOUT, stderr_lines.next_line())
         .await
         .unwrap()
         .unwrap();
     assert_eq!(first, Some(format!("{node} cannot be stopped safely now")));
-    waiting
+    can_stop_process
 }
 
 /// Asserts that the waiting `can-stop --wait` process exits successfully.
-async fn assert_can_stop_succeeds(waiting: Child) {
-    let ended = timeout(WAIT_TIMEOUT, waiting.wait_with_output()).await;
-    let ended = ended.unwrap().unwrap();
-    assert!(ended.status.success(), "{ended:?}");
+async fn assert_can_stop_succeeds(can_stop_process: Child) {
+    let output = timeout(WAIT_TIMEOUT, can_stop_process.wait_with_output()).await;
+    let output = output.unwrap().unwrap();
+    assert!(output.status.success(), "{output:?}");
 }
 
 /// Rewrites every host's configuration file with `edit_config`, and runs `restart`.
-pub async fn restart(cluster: &Cluster, settings: impl Fn(&str) -> String) -> std::process::Output {
+pub async fn restart(
+    cluster: &Cluster,
+    edit_config: impl Fn(&str) -> String,
+) -> std::process::Output {
     for host in &cluster.hosts {
         let path = host.config_path();
         let text = fs::read_to_string(&path).unwrap();
-        fs::write(&path, settings(&text)).unwrap();
+        fs::write(&path, edit_config(&text)).unwrap();
     }
     run_cli(
         cluster,
@@ -145,22 +148,22 @@ async fn restart_applies_new_settings_and_reverts_bad_ones() {
             &format!("{section_header}SETTING = \"new\"\n"),
         )
     };
-    let done = restart(&cluster, add_setting).await;
-    assert!(done.status.success(), "{done:?}");
+    let output = restart(&cluster, add_setting).await;
+    assert!(output.status.success(), "{output:?}");
     for host in ["n1", "n2", "n3"] {
-        let (_, started_with) = database_process(&cluster, host).unwrap();
-        assert!(started_with.contains("SETTING=new"), "{started_with}");
+        let (_, invocation) = database_process(&cluster, host).unwrap();
+        assert!(invocation.contains("SETTING=new"), "{invocation}");
     }
 
     // The database cannot start with this flag, so the previous settings are restored.
     let add_unknown_flag =
         |text: &str| text.replacen("\"--host\"", "\"--no-such-thing\", \"--host\"", 1);
-    let refused = restart(&cluster, add_unknown_flag).await;
-    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    let failed_restart = restart(&cluster, add_unknown_flag).await;
+    assert_eq!(failed_restart.status.code(), Some(11), "{failed_restart:?}");
     stage::wait_all_healthy(&cluster, &observer).await;
     for host in ["n1", "n2", "n3"] {
-        let (_, started_with) = database_process(&cluster, host).unwrap();
-        assert!(started_with.contains("SETTING=new"), "{started_with}");
-        assert!(!started_with.contains("--no-such-thing"), "{started_with}");
+        let (_, invocation) = database_process(&cluster, host).unwrap();
+        assert!(invocation.contains("SETTING=new"), "{invocation}");
+        assert!(!invocation.contains("--no-such-thing"), "{invocation}");
     }
 }

@@ -16,20 +16,20 @@ use crate::rounds::host_faults::FAKETIME;
 /// Gives the host a new peer port from its next start, as if it had moved to another network.
 /// Returns the new address.
 fn change_peer_address(host: &mut Host) -> String {
-    let before = host.ports.members.address();
+    let old_address = host.ports.members.address();
     host.ports.members = Port::lease().unwrap();
-    let now = host.ports.members.address();
+    let new_address = host.ports.members.address();
     let text = std::fs::read_to_string(host.config_path()).unwrap();
-    assert!(text.contains(&before), "{text}");
-    std::fs::write(host.config_path(), text.replace(&before, &now)).unwrap();
-    now
+    assert!(text.contains(&old_address), "{text}");
+    std::fs::write(host.config_path(), text.replace(&old_address, &new_address)).unwrap();
+    new_address
 }
 
 /// Creates a join token, which also proves that the cluster accepts writes.
 async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
-    let create_join_token = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
-    create_join_token.unwrap()
+    let response = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
+    response.unwrap()
 }
 
 /// Waits until the cluster state records this peer address for the member.
@@ -244,8 +244,8 @@ async fn cluster_replace_swaps_the_leader_for_a_new_member() {
         "n4 has caught up and replaces the leader",
         async || {
             let replace = ["cluster", "replace", &leader, "--with", "n4", "--yes"];
-            let done = run_cli(&cluster, &leader, &replace).await;
-            done.status.success().then_some(())
+            let output = run_cli(&cluster, &leader, &replace).await;
+            output.status.success().then_some(())
         },
     )
     .await;
@@ -288,8 +288,8 @@ async fn cluster_restarts_after_400_days() {
     for name in cluster.names() {
         cluster.start_daemon(&name).unwrap();
     }
-    let late = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
-    assert!(late.is_err(), "the token must have expired");
+    let response = cluster.api.get("/cluster", WAIT_TIMEOUT).await;
+    assert!(response.is_err(), "the token must have expired");
     wait_until(WAIT_TIMEOUT, "a host can create a join token", async || {
         let token_created = run_cli(&cluster, "n2", &["cluster", "join-token"]).await;
         token_created.status.success()

@@ -40,8 +40,8 @@ impl Prometheus {
         let directory = cluster.directory().join("prometheus");
         fs::create_dir(&directory).unwrap();
         fs::write(directory.join("prometheus.yml"), config).unwrap();
-        let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
-        let address = free.unwrap().to_string();
+        let free_address = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
+        let address = free_address.unwrap().to_string();
         let mut command = Command::new("prometheus");
         command.current_dir(&directory);
         command.arg(format!("--web.listen-address={address}"));
@@ -92,14 +92,14 @@ async fn every_dashboard_panel_has_data_after_rollback() {
     let (url, sha256) = (origin.url("1.1.0"), release.unwrap().sha256);
     let roll = ["--yes", "roll", "1.1.0", "--url", &url, "--sha256", &sha256];
     let short_deadline = ["--verify-deadline", "3s"];
-    let refused = run_cli(
+    let failed_roll = run_cli(
         &cluster,
         "n2",
         &[&roll[..], &short_deadline, &FAST_ROLL_FLAGS].concat(),
     )
     .await;
     // Exit code 11: the update was rolled back.
-    assert_eq!(refused.status.code(), Some(11), "{refused:?}");
+    assert_eq!(failed_roll.status.code(), Some(11), "{failed_roll:?}");
 
     // Each of these conditions must have held at some time during the roll.
     for query in [

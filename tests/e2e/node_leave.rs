@@ -50,8 +50,8 @@ async fn leave_removes_updater_files_and_keeps_database_running() {
     let host = cluster.host(&name).unwrap();
     // The one file is the ownership marker, which names the cluster that manages the database.
     assert_eq!(updater_files(&host.directory).len(), 1);
-    let left = host.run(cluster.tools.command(), &leave).await.unwrap();
-    assert!(left.status.success(), "{left:?}");
+    let output = host.run(cluster.tools.command(), &leave).await.unwrap();
+    assert!(output.status.success(), "{output:?}");
     assert!(!host.directory.join("updater").exists());
     assert_eq!(updater_files(&host.directory), Vec::<String>::new());
     assert_eq!(

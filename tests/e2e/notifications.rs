@@ -23,45 +23,49 @@ const SECRET: &str = "only-theirs";
 #[derive(Debug, Clone)]
 struct Delivery {
     /// The sender's node name, which each host uses as its URL path.
-    path: String,
+    sender: String,
     is_signed: bool,
     is_accepted: bool,
     message: Value,
 }
 
 #[derive(Default)]
-struct Hook {
+struct WebhookState {
     deliveries: Vec<Delivery>,
     /// The leader that was killed.
     killed_leader: Option<String>,
 }
 
-type Shared = Arc<Mutex<Hook>>;
+type SharedState = Arc<Mutex<WebhookState>>;
 
 /// The webhook handler. It redirects the first message, and accepts `plan_completed` only from the
 /// successor of the killed leader.
 async fn hook(
-    State(hook): State<Shared>,
+    State(hook): State<SharedState>,
     Path(path): Path<String>,
     headers: HeaderMap,
     body: String,
 ) -> impl IntoResponse {
-    let signed = headers["x-aegis-updates-signature"].to_str().unwrap();
-    let time = signed.trim_start_matches("t=").split(',').next().unwrap();
+    let signature_header = headers["x-aegis-updates-signature"].to_str().unwrap();
+    let time = signature_header
+        .trim_start_matches("t=")
+        .split(',')
+        .next()
+        .unwrap();
     let message: Value = serde_json::from_str(&body).unwrap();
     let mut hook = hook.lock().unwrap();
     let is_successor = hook
         .killed_leader
         .as_ref()
-        .is_some_and(|dead| *dead != path);
+        .is_some_and(|killed| *killed != path);
     let status = match message["event"].as_str() {
         _ if hook.deliveries.is_empty() => StatusCode::TEMPORARY_REDIRECT,
         Some("plan_completed") if !is_successor => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::NO_CONTENT,
     };
     hook.deliveries.push(Delivery {
-        path,
-        is_signed: signed == signature(SECRET, time.parse().unwrap(), &body),
+        sender: path,
+        is_signed: signature_header == signature(SECRET, time.parse().unwrap(), &body),
         is_accepted: status.is_success(),
         message,
     });
@@ -73,7 +77,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     let mut cluster = stage::cluster().await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let shared = Shared::default();
+    let shared = SharedState::default();
     let webhook = Router::new().route("/{path}", post(hook));
     tokio::spawn(axum::serve(listener, webhook.with_state(shared.clone())).into_future());
     stage::configure(&mut cluster, "[notify]", |host| {
@@ -109,24 +113,24 @@ async fn each_event_is_delivered_once_across_leader_changes() {
     };
     // Kill the leader once its `plan_completed` has been rejected. Its successor must send the same
     // message.
-    let refused = wait_for(WAIT_TIMEOUT, "plan_completed is sent", async || {
+    let rejected = wait_for(WAIT_TIMEOUT, "plan_completed is sent", async || {
         find_completion(false)
     })
     .await;
     cluster
-        .host_mut(&refused.path)
+        .host_mut(&rejected.sender)
         .unwrap()
         .kill()
         .await
         .unwrap();
-    shared.lock().unwrap().killed_leader = Some(refused.path);
+    shared.lock().unwrap().killed_leader = Some(rejected.sender);
     let accepted = wait_for(
         WAIT_TIMEOUT,
         "the new leader delivers plan_completed",
         async || find_completion(true),
     )
     .await;
-    assert_eq!(accepted.message["id"], refused.message["id"]);
+    assert_eq!(accepted.message["id"], rejected.message["id"]);
     assert_eq!(
         accepted.message["text"],
         "the roll to 1.1.0 (p-1) completed"
@@ -136,7 +140,7 @@ async fn each_event_is_delivered_once_across_leader_changes() {
 
     // Every delivery is signed, none followed the redirect, and each event was accepted once.
     let deliveries = deliveries();
-    let is_valid = |delivery: &Delivery| delivery.is_signed && delivery.path != "elsewhere";
+    let is_valid = |delivery: &Delivery| delivery.is_signed && delivery.sender != "elsewhere";
     assert!(deliveries.iter().all(is_valid), "{deliveries:#?}");
     let accepted: Vec<&Delivery> = deliveries
         .iter()

@@ -25,7 +25,7 @@ const PRINCIPALS: usize = 8;
 const REQUEST_INTERVAL: Duration = Duration::from_millis(150);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Kind {
+enum RequestKind {
     /// A read that the member serves from its own state.
     Local,
     /// A linearizable read, which needs a quorum.
@@ -37,7 +37,7 @@ enum Kind {
 
 #[derive(Debug, Clone)]
 struct ApiRequest {
-    kind: Kind,
+    kind: RequestKind,
     method: &'static str,
     path: String,
     body: Option<Value>,
@@ -57,7 +57,7 @@ struct Call {
 /// A set of running clients.
 pub struct Callers {
     stop: CancellationToken,
-    answered: Arc<AtomicUsize>,
+    completed_count: Arc<AtomicUsize>,
     clients: JoinSet<Vec<Call>>,
 }
 
@@ -97,7 +97,7 @@ pub async fn principals(api: &Api) -> Vec<Api> {
 impl Callers {
     pub fn start(principals: &[Api], target: &CallTarget) -> Self {
         let stop = CancellationToken::new();
-        let answered = Arc::new(AtomicUsize::new(0));
+        let completed_count = Arc::new(AtomicUsize::new(0));
         let mut clients = JoinSet::new();
         for number in 0..CLIENTS {
             clients.spawn(run_client(
@@ -105,19 +105,19 @@ impl Callers {
                 target.clone(),
                 number,
                 stop.clone(),
-                Arc::clone(&answered),
+                Arc::clone(&completed_count),
             ));
         }
         Self {
             stop,
-            answered,
+            completed_count,
             clients,
         }
     }
 
     /// Returns the number of requests completed so far.
-    pub fn answered(&self) -> usize {
-        self.answered.load(Ordering::Relaxed)
+    pub fn completed_count(&self) -> usize {
+        self.completed_count.load(Ordering::Relaxed)
     }
 
     pub async fn finish(self) -> CallLog {
@@ -138,14 +138,14 @@ async fn run_client(
     target: CallTarget,
     client: usize,
     stop: CancellationToken,
-    answered: Arc<AtomicUsize>,
+    completed_count: Arc<AtomicUsize>,
 ) -> Vec<Call> {
     let mut calls = Vec::new();
     // Clients start at different offsets, so that every kind of request is in flight at any time.
     for number in client.. {
         let request = request(&target, client, number);
-        let key =
-            matches!(request.kind, Kind::Write | Kind::Long).then(|| format!("{client}-{number}"));
+        let key = matches!(request.kind, RequestKind::Write | RequestKind::Long)
+            .then(|| format!("{client}-{number}"));
         let start = Instant::now();
         let sent = api.request(
             &target.member,
@@ -156,7 +156,7 @@ async fn run_client(
         );
         let response = sent.await.map_err(|error| error.to_string());
         let end = Instant::now();
-        answered.fetch_add(1, Ordering::Relaxed);
+        completed_count.fetch_add(1, Ordering::Relaxed);
         calls.push(Call {
             request,
             start,
@@ -179,59 +179,77 @@ fn request(target: &CallTarget, client: usize, number: usize) -> ApiRequest {
     let name = format!("made-{client}-{number}");
     let get = |kind, path: String| (kind, "GET", path, None);
     let (kind, method, path, body) = match number % 20 {
-        0 => get(Kind::Local, "/cluster?consistency=local".to_owned()),
+        0 => get(RequestKind::Local, "/cluster?consistency=local".to_owned()),
         1 => (
-            Kind::Write,
+            RequestKind::Write,
             "POST",
             "/tokens".to_owned(),
             Some(json!({ "id": name, "role": "viewer" })),
         ),
-        2 => get(Kind::Read, format!("/plans/{plan}")),
+        2 => get(RequestKind::Read, format!("/plans/{plan}")),
         3 => (
-            Kind::Write,
+            RequestKind::Write,
             "POST",
             "/cluster/join-tokens".to_owned(),
             Some(json!({})),
         ),
-        4 => get(Kind::Local, format!("/plans/{plan}?consistency=local")),
-        5 => (Kind::Write, "POST", format!("/nodes/{node}/clear"), None),
-        6 => get(Kind::Read, "/nodes".to_owned()),
-        7 => (Kind::Write, "POST", "/plan".to_owned(), Some(body.clone())),
-        8 => get(Kind::Local, "/nodes?consistency=local".to_owned()),
+        4 => get(
+            RequestKind::Local,
+            format!("/plans/{plan}?consistency=local"),
+        ),
+        5 => (
+            RequestKind::Write,
+            "POST",
+            format!("/nodes/{node}/clear"),
+            None,
+        ),
+        6 => get(RequestKind::Read, "/nodes".to_owned()),
+        7 => (
+            RequestKind::Write,
+            "POST",
+            "/plan".to_owned(),
+            Some(body.clone()),
+        ),
+        8 => get(RequestKind::Local, "/nodes?consistency=local".to_owned()),
         9 => (
-            Kind::Write,
+            RequestKind::Write,
             "POST",
             "/plans/p-999999/pause".to_owned(),
             None,
         ),
-        10 => get(Kind::Read, format!("/plans/{plan}/explain")),
-        11 => (Kind::Write, "DELETE", "/tokens/nobody".to_owned(), None),
+        10 => get(RequestKind::Read, format!("/plans/{plan}/explain")),
+        11 => (
+            RequestKind::Write,
+            "DELETE",
+            "/tokens/nobody".to_owned(),
+            None,
+        ),
         12 => get(
-            Kind::Local,
+            RequestKind::Local,
             format!("/plans/{plan}/explain?consistency=local"),
         ),
         13 => (
-            Kind::Long,
+            RequestKind::Long,
             "POST",
             "/plans/preview".to_owned(),
             Some(body.clone()),
         ),
-        14 => get(Kind::Local, "/version?consistency=local".to_owned()),
+        14 => get(RequestKind::Local, "/version?consistency=local".to_owned()),
         15 => (
-            Kind::Long,
+            RequestKind::Long,
             "POST",
             format!("/cluster/members/{node}/promote"),
             None,
         ),
-        16 => get(Kind::Read, "/version".to_owned()),
+        16 => get(RequestKind::Read, "/version".to_owned()),
         17 => (
-            Kind::Long,
+            RequestKind::Long,
             "POST",
             "/cluster/leader".to_owned(),
             Some(json!({ "to": node })),
         ),
-        18 => get(Kind::Local, "/journal?limit=20".to_owned()),
-        _ => get(Kind::Read, "/history".to_owned()),
+        18 => get(RequestKind::Local, "/journal?limit=20".to_owned()),
+        _ => get(RequestKind::Read, "/history".to_owned()),
     };
     let creates_token = (path == "/tokens" && method == "POST").then_some(name);
     ApiRequest {
@@ -246,37 +264,30 @@ fn request(target: &CallTarget, client: usize, number: usize) -> ApiRequest {
 impl CallLog {
     /// Checks the calls that overlapped the outage between these two times, and prints them as a
     /// table. `tokens` holds the names of all tokens that exist at the end.
-    pub fn check(&self, lost: Instant, restored: Instant, tokens: &BTreeSet<String>) {
-        let during_outage = |completed: &&Call| completed.end > lost && completed.start < restored;
+    pub fn check(&self, lost_at: Instant, restored_at: Instant, tokens: &BTreeSet<String>) {
+        let during_outage = |call: &&Call| call.end > lost_at && call.start < restored_at;
         let during_outage: Vec<&Call> = self.0.iter().filter(during_outage).collect();
         let mut violations = Vec::new();
         let mut table: BTreeMap<String, usize> = BTreeMap::new();
-        for completed in &during_outage {
+        for call in &during_outage {
             // A request in flight at either end of the outage may have reached a quorum.
-            let may_have_had_quorum = completed.start < lost || completed.end > restored;
-            if let Err(why) = completed.check(
+            let may_have_had_quorum = call.start < lost_at || call.end > restored_at;
+            if let Err(why) = call.check(
                 may_have_had_quorum,
-                completed.bounded_latency(lost, restored),
+                call.bounded_latency(lost_at, restored_at),
             ) {
-                violations.push(format!("{why}: {completed:?}"));
+                violations.push(format!("{why}: {call:?}"));
             }
-            *table.entry(completed.row()).or_default() += 1;
+            *table.entry(call.row()).or_default() += 1;
         }
-        violations.extend(
-            self.0
-                .iter()
-                .filter_map(|completed| completed.contradiction(tokens)),
-        );
+        violations.extend(self.0.iter().filter_map(|call| call.contradiction(tokens)));
         // This count varies, because a request takes only a few milliseconds while there is a
         // quorum.
         let in_flight = during_outage
             .iter()
-            .filter(|completed| completed.start < lost)
+            .filter(|call| call.start < lost_at)
             .count();
-        let slowest = during_outage
-            .iter()
-            .map(|completed| completed.latency())
-            .max();
+        let slowest = during_outage.iter().map(|call| call.latency()).max();
         println!(
             "{} requests without quorum, {in_flight} of them in flight at its loss, the slowest {slowest:?}",
             during_outage.len()
@@ -304,7 +315,7 @@ impl Call {
     }
 
     /// Returns the HTTP status and the error code, or `None` if there was no response.
-    fn code(&self) -> Option<(u16, &str)> {
+    fn status_and_code(&self) -> Option<(u16, &str)> {
         let response = self.response.as_ref().ok()?;
         let code = response.body.get("code").and_then(Value::as_str);
         Some((response.status.as_u16(), code.unwrap_or_default()))
@@ -312,10 +323,10 @@ impl Call {
 
     /// Returns the part of the latency that must be bounded. For `RequestKind::Long` that is only the time
     /// without a quorum.
-    fn bounded_latency(&self, lost: Instant, restored: Instant) -> Duration {
+    fn bounded_latency(&self, lost_at: Instant, restored_at: Instant) -> Duration {
         match self.request.kind {
-            Kind::Long => self.end.min(restored) - self.start.max(lost),
-            Kind::Local | Kind::Read | Kind::Write => self.latency(),
+            RequestKind::Long => self.end.min(restored_at) - self.start.max(lost_at),
+            RequestKind::Local | RequestKind::Read | RequestKind::Write => self.latency(),
         }
     }
 
@@ -324,12 +335,12 @@ impl Call {
         if waited > MAX_LATENCY {
             return Err(format!("the response took {waited:?}"));
         }
-        match (self.request.kind, self.code()) {
+        match (self.request.kind, self.status_and_code()) {
             (_, None) => Err("no response".to_owned()),
-            (Kind::Local, Some((200, _))) => Ok(()),
-            (Kind::Local, Some(_)) => Err("a local read failed".to_owned()),
+            (RequestKind::Local, Some((200, _))) => Ok(()),
+            (RequestKind::Local, Some(_)) => Err("a local read failed".to_owned()),
             (_, Some((503, "quorum_lost" | "no_leader"))) => Ok(()),
-            (Kind::Write | Kind::Long, Some((503, "outcome_unknown"))) => Ok(()),
+            (RequestKind::Write | RequestKind::Long, Some((503, "outcome_unknown"))) => Ok(()),
             (_, Some((200..500, _))) if may_have_had_quorum => Ok(()),
             (_, Some((status, code))) => Err(format!("{status} {code}")),
         }
@@ -340,7 +351,7 @@ impl Call {
     fn contradiction(&self, tokens: &BTreeSet<String>) -> Option<String> {
         let name = self.request.creates_token.as_ref()?;
         let exists = tokens.contains(name);
-        let contradicts = match self.code()? {
+        let contradicts = match self.status_and_code()? {
             (201, _) => !exists,
             (503, "quorum_lost" | "no_leader") => exists,
             _ => false,
@@ -351,7 +362,7 @@ impl Call {
     /// Returns the call's row in the printed table.
     fn row(&self) -> String {
         let path = self.request.path.split('?').next().unwrap_or_default();
-        let (status, code) = self.code().unwrap_or((0, "no response"));
+        let (status, code) = self.status_and_code().unwrap_or((0, "no response"));
         let kind = format!("{:?}", self.request.kind);
         format!(
             "{kind:<6} {:<6} {path:<32} {status} {code}",

@@ -15,10 +15,10 @@ use crate::roll_tracker::assert_all_run;
 
 /// Runs the CLI on n2, and returns the exit code and all output.
 async fn run_and_capture(cluster: &Cluster, arguments: &[&str]) -> (i32, String) {
-    let done = run_cli(cluster, "n2", arguments).await;
-    let text = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
+    let output = run_cli(cluster, "n2", arguments).await;
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     println!("$ aegis-updates {}\n{text}", arguments.join(" "));
-    (done.status.code().unwrap(), text)
+    (output.status.code().unwrap(), text)
 }
 
 /// The origin (the test's web server) accepts connections but never responds, so the plan's URL is
@@ -42,8 +42,8 @@ async fn plan_edit_switches_hung_download_to_mirror() {
     origin.block_downloads(Some("hangs"));
     run_cli_ok(&cluster, "n1", &["plan", "execute", "p-1"]).await;
     wait_until(WAIT_TIMEOUT, "every node is downloading", async || {
-        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
-        let nodes = &shown["plan"]["node_statuses"];
+        let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        let nodes = &response["plan"]["node_statuses"];
         ["n1", "n2", "n3"]
             .iter()
             .all(|node| nodes[node] == "Staging")
@@ -58,8 +58,8 @@ async fn plan_edit_switches_hung_download_to_mirror() {
     assert_eq!(code, 0, "{text}");
     // The timeout must be under 15 s, after which the hosts would abandon the first URL anyway.
     let has_staged = async || {
-        let shown = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
-        shown["plan"]["node_statuses"]["n1"] != "Staging"
+        let response = cluster.api.get("/plans/p-1", WAIT_TIMEOUT).await.unwrap();
+        response["plan"]["node_statuses"]["n1"] != "Staging"
     };
     wait_until(
         Duration::from_secs(10),
@@ -90,10 +90,10 @@ async fn scope_cutover_and_rollback_by_name() {
         &FAST_ROLL_FLAGS[..],
     ]
     .concat();
-    let assert_scope_version = async |versions: &str| {
+    let assert_scope_version = async |version: &str| {
         let (_, text) = run_and_capture(&cluster, &["scope", "show", "search", "-o", "json"]).await;
-        let shown: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(shown["versions"], serde_json::json!([versions]));
+        let response: serde_json::Value = serde_json::from_str(&text).unwrap();
+        assert_eq!(response["versions"], serde_json::json!([version]));
     };
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     let cutover = ["--yes", "scope", "cutover", "search"];
@@ -113,8 +113,13 @@ async fn scope_cutover_and_rollback_by_name() {
     for node in ["n1", "n2"] {
         run_cli_ok(&cluster, "n1", &["node", "label", node, "rack=a"]).await;
     }
-    let labelled = ["--yes", "roll", "--labels", "rack=a"];
-    run_cli_ok(&cluster, "n1", &[&labelled[..], &release_args].concat()).await;
+    let roll_by_label = ["--yes", "roll", "--labels", "rack=a"];
+    run_cli_ok(
+        &cluster,
+        "n1",
+        &[&roll_by_label[..], &release_args].concat(),
+    )
+    .await;
     let (code, text) = run_and_capture(&cluster, &rollback).await;
     assert!(code == 3 && text.contains("also includes n1\n"), "{text}");
     let (_, text) = run_and_capture(&cluster, &["plan", "diff", "p-1", "p-3"]).await;
@@ -131,9 +136,14 @@ async fn superseding_plan_inherits_nodes_and_deadlines() {
     let published = cluster.publish(&Recipe::healthy("1.1.0"), "server").await;
     let (release, url) = published.unwrap();
     // Create a plan with a wrong digest.
-    let wrong = "ab".repeat(32);
+    let wrong_digest = "ab".repeat(32);
     let create = ["plan", "create", "1.1.0", "--url", &url, "--nodes", "n2"];
-    let create = [&create[..], &["--sha256", &wrong], &FAST_ROLL_FLAGS[..]].concat();
+    let create = [
+        &create[..],
+        &["--sha256", &wrong_digest],
+        &FAST_ROLL_FLAGS[..],
+    ]
+    .concat();
     run_cli_ok(&cluster, "n1", &create).await;
     run_cli_ok(&cluster, "n1", &["scope", "set", "search", "--nodes", "n2"]).await;
     // `scope approve` finds the pending plan and asks for confirmation.

@@ -89,9 +89,9 @@ async fn run_outage(mode: StopMode, outage: Outage) {
         async || !is_healthy(&observer, &updating),
     )
     .await;
-    let min_responses = callers.answered() + 20;
+    let min_responses = callers.completed_count() + 20;
     wait_until(WAIT_TIMEOUT, "the clients receive responses", async || {
-        callers.answered() >= min_responses
+        callers.completed_count() >= min_responses
     })
     .await;
 
@@ -100,20 +100,21 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     let identities = others
         .each_ref()
         .map(|name| process_identity(&observer, name));
-    let lost = Instant::now();
+    let lost_at = Instant::now();
     stop_daemons(&mut cluster, &others, mode).await;
     assert!(
         !is_healthy(&observer, &updating),
         "the database was up again before the quorum was lost"
     );
-    let served = wait_until_serving(&cluster, &observer, &updating, &roll.new.version, lost).await;
+    let recovery_time =
+        wait_until_serving(&cluster, &observer, &updating, &roll.new.version, lost_at).await;
     let grace = cluster.tools.timings.quorum_loss_grace.as_duration();
-    let long_enough = match outage {
+    let outage_length = match outage {
         Outage::Longer => grace + LONG_OUTAGE_MARGIN,
         Outage::Shorter => SHORT_OUTAGE,
     };
     wait_until(WAIT_TIMEOUT, "the outage is over", async || {
-        lost.elapsed() >= long_enough
+        lost_at.elapsed() >= outage_length
     })
     .await;
     assert_eq!(
@@ -124,12 +125,12 @@ async fn run_outage(mode: StopMode, outage: Outage) {
         "a database was restarted while its daemon was down"
     );
     // Restore the quorum.
-    let restored = Instant::now();
+    let restored_at = Instant::now();
     resume_daemons(&mut cluster, &others, mode).await;
     let calls = callers.finish().await;
     println!(
-        "{mode:?}, {outage:?}: the database being updated served {served:?} after the loss, which lasted {:?}",
-        restored - lost
+        "{mode:?}, {outage:?}: the database being updated served {recovery_time:?} after the loss, which lasted {:?}",
+        restored_at - lost_at
     );
 
     // Check the plan's result, the database starts and the clients' responses.
@@ -145,25 +146,25 @@ async fn run_outage(mode: StopMode, outage: Outage) {
     assert_all_run(&cluster, &observer, release).await;
     if outage == Outage::Longer {
         let path = format!("/plans/{}", roll.plan);
-        let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.unwrap();
+        let response = cluster.api.get(&path, WAIT_TIMEOUT).await.unwrap();
         // `turned_for` is the API's name for the cause of a rollback.
-        assert_eq!(shown["plan"]["turned_for"], "quorum_lost");
+        assert_eq!(response["plan"]["turned_for"], "quorum_lost");
     }
-    starts(&observer, roll.from_ms, &order, outage);
-    calls.check(lost, restored, &tokens(&cluster).await);
+    assert_start_counts(&observer, roll.from_ms, &order, outage);
+    calls.check(lost_at, restored_at, &token_names(&cluster).await);
 }
 
 /// Asserts each database's start count: one for an update and one for a rollback. The last node was
 /// untouched when the quorum was lost.
-fn starts(observer: &Observer, from_ms: u64, order: &NodeOrder, outage: Outage) {
-    let record = observer.observations();
+fn assert_start_counts(observer: &Observer, from_ms: u64, order: &NodeOrder, outage: Outage) {
+    let observations = observer.observations();
     let expected = match outage {
         Outage::Longer => [2, 2, 0],
         Outage::Shorter => [1, 1, 1],
     };
     let names = [&order.updated, &order.updating, &order.last];
-    let starts = names.map(|name| record.starts(name, from_ms));
-    assert_eq!(starts, expected, "{:#?}", record.processes);
+    let start_counts = names.map(|name| observations.starts(name, from_ms));
+    assert_eq!(start_counts, expected, "{:#?}", observations.processes);
 }
 
 fn call_target(cluster: &Cluster, roll: &Roll, order: &NodeOrder) -> CallTarget {
@@ -215,45 +216,49 @@ async fn wait_until_serving(
     observer: &Observer,
     name: &str,
     version: &str,
-    lost: Instant,
+    lost_at: Instant,
 ) -> Duration {
     let timings = &cluster.tools.timings;
-    let within = Duration::from_millis(STOP_MS) + timings.verify.as_duration();
+    let timeout = Duration::from_millis(STOP_MS) + timings.verify.as_duration();
     let wanted = Health::Healthy {
         version: version.to_owned(),
     };
     wait_until(
-        within,
+        timeout,
         "the database being updated serves again",
         async || observer.observations().health_at(name, u64::MAX) == Some(&wanted),
     )
     .await;
-    let served = lost.elapsed();
-    let within = timings.verify.as_duration() + timings.rejoin.as_duration();
-    wait_for_ready_status(cluster, name, StatusCode::OK, within).await;
-    served
+    let recovery_time = lost_at.elapsed();
+    let timeout = timings.verify.as_duration() + timings.rejoin.as_duration();
+    wait_for_ready_status(cluster, name, StatusCode::OK, timeout).await;
+    recovery_time
 }
 
 /// Waits until the host's `/ready` endpoint returns this status.
 pub async fn wait_for_ready_status(
     cluster: &Cluster,
     name: &str,
-    ready: StatusCode,
-    within: Duration,
+    expected_status: StatusCode,
+    timeout: Duration,
 ) {
     let probe = cluster.host(name).unwrap().ports.probes.address();
-    wait_until(within, &format!("{name} reports {ready}"), async || {
-        let response = http_client::get(&probe, "/ready", WAIT_TIMEOUT).await;
-        matches!(response, Ok((status, _)) if status == ready)
-    })
+    wait_until(
+        timeout,
+        &format!("{name} reports {expected_status}"),
+        async || {
+            let response = http_client::get(&probe, "/ready", WAIT_TIMEOUT).await;
+            matches!(response, Ok((status, _)) if status == expected_status)
+        },
+    )
     .await;
 }
 
 /// Checks the latest health sample, which `u64::MAX` selects.
 fn is_healthy(observer: &Observer, name: &str) -> bool {
-    let record = observer.observations();
+    let observations = observer.observations();
     matches!(
-        record.health_at(name, u64::MAX),
+        observations.health_at(name, u64::MAX),
         Some(Health::Healthy { .. })
     )
 }
@@ -262,13 +267,13 @@ fn process_identity(observer: &Observer, name: &str) -> Option<ProcessInstance> 
     Some(observer.observations().running(name)?.instance)
 }
 
-async fn tokens(cluster: &Cluster) -> BTreeSet<String> {
+async fn token_names(cluster: &Cluster) -> BTreeSet<String> {
     let body = wait_for(WAIT_TIMEOUT, "the tokens are listed", async || {
         cluster.api.get("/tokens", WAIT_TIMEOUT).await.ok()
     })
     .await;
-    let tokens = body["tokens"].as_array().unwrap().iter();
-    tokens
+    let entries = body["tokens"].as_array().unwrap().iter();
+    entries
         .map(|token| token["id"].as_str().unwrap().to_owned())
         .collect()
 }

@@ -36,8 +36,8 @@ async fn drained_node_returns_to_rotation_without_quorum() {
     )
     .await;
     let processes = || {
-        let record = observer.observations();
-        let instance_of = |name| record.running(name).map(|process| process.instance);
+        let observations = observer.observations();
+        let instance_of = |name| observations.running(name).map(|process| process.instance);
         NAMES.map(instance_of)
     };
     let before = processes();
@@ -45,7 +45,7 @@ async fn drained_node_returns_to_rotation_without_quorum() {
     // again.
     let others = [order.updated.clone(), order.last.clone()];
     stop_daemons(&mut cluster, &others, StopMode::Frozen).await;
-    let lost = Instant::now();
+    let lost_at = Instant::now();
     let started = observer.observations().starts(updating, roll.from_ms);
     assert_eq!(
         started, 0,
@@ -60,7 +60,7 @@ async fn drained_node_returns_to_rotation_without_quorum() {
     .await;
     println!(
         "back in rotation {:?} after the quorum loss",
-        lost.elapsed()
+        lost_at.elapsed()
     );
     assert_eq!(processes(), before, "a database was restarted");
     resume_daemons(&mut cluster, &others, StopMode::Frozen).await;

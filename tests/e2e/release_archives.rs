@@ -24,7 +24,7 @@ async fn rolls_from_an_archived_repository() {
     stage::observe(&cluster).await;
     // Sign 1.1.0, and pack the repository into an archive.
     let signer = SignedRepository::new(&cluster, "carried").await;
-    let older = signer.sign("1.1.0").await;
+    let release_1_1 = signer.sign("1.1.0").await;
     let root = cluster.hosts[0].directory.join("1.root.json");
     fs::copy(signer.root(), &root).unwrap();
     let origin = cluster.origin.as_ref().unwrap();
@@ -44,7 +44,7 @@ async fn rolls_from_an_archived_repository() {
         &["--yes", "cluster", "set", "--url-allow", &allowed],
     )
     .await;
-    let (root, copy) = (root.display().to_string(), archive.display().to_string());
+    let (root, archive_path) = (root.display().to_string(), archive.display().to_string());
     let repository_url = origin.url("nowhere");
     let trust = [
         "--yes",
@@ -54,14 +54,14 @@ async fn rolls_from_an_archived_repository() {
         "--at",
         &repository_url,
         "--copy",
-        &copy,
+        &archive_path,
     ];
     run_cli_ok(&cluster, "n1", &trust).await;
     // Sign two more releases. Export only 1.2.0, and import it on n2.
-    let newest = signer.sign("1.2.0").await;
+    let release_1_2 = signer.sign("1.2.0").await;
     signer.sign("1.3.0").await;
     pack();
-    let (repository, single_archive) = (origin.path("carried"), format!("{copy}.one"));
+    let (repository, single_archive) = (origin.path("carried"), format!("{archive_path}.one"));
     let repository = repository.display().to_string();
     let export = [
         "release",
@@ -84,20 +84,20 @@ async fn rolls_from_an_archived_repository() {
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
     // Roll 1.1.0 directly from the repository's archive.
     let roll = [
-        &["--yes", "roll", "1.1.0", "--file", &copy],
+        &["--yes", "roll", "1.1.0", "--file", &archive_path],
         &FAST_ROLL_FLAGS[..],
     ]
     .concat();
     let rolled = run_cli(&cluster, "n2", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
-    let sent = fs::read(&older).unwrap();
-    assert!((0..3).all(|host| installed(host) == sent));
+    let expected_binary = fs::read(&release_1_1).unwrap();
+    assert!((0..3).all(|host| installed(host) == expected_binary));
     // This release was imported on n2, and no member can fetch it from the origin.
     let roll = [&["--yes", "roll", "1.2.0"], &FAST_ROLL_FLAGS[..]].concat();
     let rolled = run_cli(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
-    let sent = fs::read(&newest).unwrap();
-    assert!((0..3).all(|host| installed(host) == sent));
+    let expected_binary = fs::read(&release_1_2).unwrap();
+    assert!((0..3).all(|host| installed(host) == expected_binary));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -129,8 +129,8 @@ async fn rolls_an_archive_given_only_its_url() {
     let rolled = run_cli(&cluster, "n2", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| fs::read(cluster.hosts[host].install_path()).unwrap();
-    let sent = fs::read(&program).unwrap();
-    assert!((0..3).all(|host| installed(host) == sent));
+    let expected_binary = fs::read(&program).unwrap();
+    assert!((0..3).all(|host| installed(host) == expected_binary));
 }
 
 /// The binary needs the files next to it, so the whole release directory is installed and rolled

@@ -14,7 +14,7 @@ async fn uploaded_binary_rolls_without_an_origin() {
     let binary = cluster.hosts[0].directory.join("in-hand");
     let recipe = Recipe::healthy("1.1.0");
     recipe.build(&reference_node(), &binary).await.unwrap();
-    let before = cluster.origin.as_ref().unwrap().sent();
+    let origin_bytes_before = cluster.origin.as_ref().unwrap().bytes_sent();
     let file = binary.display().to_string();
     let roll = [
         &["--yes", "roll", "1.1.0", "--file", &file],
@@ -29,8 +29,8 @@ async fn uploaded_binary_rolls_without_an_origin() {
     let command = stderr.split('`').find(|part| part.contains("--url-allow"));
     let command = command.unwrap_or_else(|| panic!("{stderr}"));
     assert!(command.contains("upload://"), "{command}");
-    let words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
-    run_cli_ok(&cluster, "n3", &words).await;
+    let arguments: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
+    run_cli_ok(&cluster, "n3", &arguments).await;
 
     run_cli_ok(&cluster, "n2", &["release", "upload", "1.1.0", &file]).await;
     let listed = run_cli(&cluster, "n1", &["release", "list"]).await;
@@ -40,7 +40,10 @@ async fn uploaded_binary_rolls_without_an_origin() {
     let rolled = run_cli(&cluster, "n3", &roll).await;
     assert!(rolled.status.success(), "{rolled:?}");
     let installed = |host: usize| std::fs::read(cluster.hosts[host].install_path()).unwrap();
-    let sent = std::fs::read(&binary).unwrap();
-    assert!((0..3).all(|host| installed(host) == sent));
-    assert_eq!(cluster.origin.as_ref().unwrap().sent(), before);
+    let uploaded_binary = std::fs::read(&binary).unwrap();
+    assert!((0..3).all(|host| installed(host) == uploaded_binary));
+    assert_eq!(
+        cluster.origin.as_ref().unwrap().bytes_sent(),
+        origin_bytes_before
+    );
 }

@@ -17,26 +17,26 @@ use serde_json::{Value, json};
 const BACKED_UP_ENTRIES: [&str; 4] = ["raft", "ledger", "tls", "member.json"];
 
 /// Copies `BACKED_UP_ENTRIES`, replacing any that exist in `to`.
-fn copy(from: &Path, to: &Path) {
+fn copy_member_data(from: &Path, to: &Path) {
     std::fs::create_dir_all(to).unwrap();
     for name in BACKED_UP_ENTRIES {
         let _ = std::fs::remove_dir_all(to.join(name));
-        let mut copied = Command::new("cp");
-        copied.arg("-a").arg(from.join(name)).arg(to);
-        assert!(copied.status().unwrap().success(), "{name}");
+        let mut command = Command::new("cp");
+        command.arg("-a").arg(from.join(name)).arg(to);
+        assert!(command.status().unwrap().success(), "{name}");
     }
 }
 
-fn log_contains(host: &Host, words: &str) -> bool {
+fn log_contains(host: &Host, text: &str) -> bool {
     let log = std::fs::read_to_string(host.daemon_log()).unwrap();
-    log.contains(words)
+    log.contains(text)
 }
 
 /// Creates a join token with this idempotency key, and returns the response.
 async fn create_join_token(cluster: &Cluster, key: &str) -> Value {
     let (path, body) = ("/cluster/join-tokens", json!({}));
-    let create_join_token = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
-    create_join_token.unwrap()
+    let response = cluster.api.post(path, &body, key, WAIT_TIMEOUT).await;
+    response.unwrap()
 }
 
 async fn voter_count(cluster: &Cluster) -> usize {
@@ -50,7 +50,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
     let observer = stage::observe(&cluster).await;
     let leader = cluster.leader().await.unwrap();
     let others = cluster.names().into_iter().filter(|name| *name != leader);
-    let [second, restored] = <[String; 2]>::try_from(others.collect::<Vec<_>>()).unwrap();
+    let [other_follower, restored] = <[String; 2]>::try_from(others.collect::<Vec<_>>()).unwrap();
     let database_instance = || {
         observer
             .observations()
@@ -63,15 +63,20 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
 
     // Take the backup.
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
-    copy(&data, &backup);
+    copy_member_data(&data, &backup);
     cluster.start_daemon(&restored).unwrap();
     // With the second follower stopped, this write needs the acknowledgement of the member whose
     // backup is then restored.
-    cluster.host_mut(&second).unwrap().stop().await.unwrap();
+    cluster
+        .host_mut(&other_follower)
+        .unwrap()
+        .stop()
+        .await
+        .unwrap();
     let acknowledged = create_join_token(&cluster, "kept").await;
     // Restore the backup, which lacks that write. The daemon must notice.
     cluster.host_mut(&restored).unwrap().stop().await.unwrap();
-    copy(&backup, &data);
+    copy_member_data(&backup, &data);
     cluster.start_daemon(&restored).unwrap();
     let host = cluster.host(&restored).unwrap();
     wait_until(
@@ -80,7 +85,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
         async || log_contains(host, "aegis-updates cluster join --join-token-file"),
     )
     .await;
-    cluster.start_daemon(&second).unwrap();
+    cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(
         create_join_token(&cluster, "kept").await["id"],

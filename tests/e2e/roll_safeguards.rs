@@ -23,19 +23,19 @@ async fn run_expecting(cluster: &Cluster, code: i32, line: &str) -> String {
         .split(' ')
         .chain(["--yes", "--timeout", "90s"])
         .collect();
-    let done = run_cli(cluster, "n1", &words).await;
-    let output = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
-    assert_eq!(done.status.code(), Some(code), "{line}: {output}");
+    let result = run_cli(cluster, "n1", &words).await;
+    let output = String::from_utf8_lossy(&result.stderr) + String::from_utf8_lossy(&result.stdout);
+    assert_eq!(result.status.code(), Some(code), "{line}: {output}");
     output.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 /// Publishes a release with this fault (`none` for a healthy one), and returns the `roll` arguments
 /// that select it.
-async fn published(cluster: &Cluster, version: &str, fault: &str) -> String {
-    let published = cluster
+async fn publish_release(cluster: &Cluster, version: &str, fault: &str) -> String {
+    let result = cluster
         .publish(&Recipe::faulty(version, fault), version)
         .await;
-    let (release, url) = published.unwrap();
+    let (release, url) = result.unwrap();
     format!(
         "{version} --url {url} --sha256 {} {}",
         release.sha256,
@@ -64,8 +64,8 @@ async fn external_program_approves_plans_for_its_scope() {
     .await;
     fs::write(path_to("dora"), created.stdout).unwrap();
     run_expecting(&cluster, 0, "scope set payments --nodes n2 --approvers ci").await;
-    let untested = published(&cluster, "1.0.1", "none").await;
-    let tested = published(&cluster, "1.1.0", "none").await;
+    let untested = publish_release(&cluster, "1.0.1", "none").await;
+    let tested = publish_release(&cluster, "1.1.0", "none").await;
     fs::write(path_to("tested"), &tested).unwrap();
     let _approver = Command::new("python3")
         .arg(concat!(env!("CARGO_MANIFEST_DIR"), "/examples/approver.py"))
@@ -113,7 +113,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     let backups = |host: usize| cluster.hosts[host].database_dir().join("backups");
     // A file in place of n3's backup directory makes its database backup fail.
     fs::write(backups(2), "in the way").unwrap();
-    let bad = published(&cluster, "1.1.0", "never-healthy").await;
+    let bad = publish_release(&cluster, "1.1.0", "never-healthy").await;
     // The preview must warn about a world-writable configuration file.
     let world_writable = fs::Permissions::from_mode(0o666);
     fs::set_permissions(cluster.hosts[1].config_path(), world_writable).unwrap();
@@ -164,7 +164,7 @@ async fn irreversible_roll_takes_backups_and_can_be_superseded() {
     assert!(output.contains("past its point of no return"), "{output}");
 
     // `--instead` with a wrong URL must not cancel the paused plan.
-    let good = published(&cluster, "1.1.1", "none").await;
+    let good = publish_release(&cluster, "1.1.1", "none").await;
     let mistyped = good.replace("/1.1.1", "/nope");
     let output = run_expecting(&cluster, 3, &format!("roll {mistyped} --instead")).await;
     assert!(output.contains("p-1 was not cancelled"), "{output}");

@@ -58,7 +58,7 @@ impl Roll {
         body["strategy"]["rollback_notice"] = json!(ROLLBACK_NOTICE);
         let mut journal = Journal::new(cluster.api.clone());
         journal.fetch_new().await.unwrap();
-        let begin = journal.records.len();
+        let first_record = journal.records.len();
         let from_ms = cluster.tools.clock.now_ms();
         let plan = cluster.api.start_plan(&body, "create").await.unwrap();
         Self {
@@ -68,29 +68,35 @@ impl Roll {
             new,
             journal,
             from_ms,
-            begin,
+            begin: first_record,
             api: cluster.api.clone(),
         }
     }
 
     /// Waits for a matching fact since the plan's start, and panics on a timeout.
-    pub async fn wait_for_fact(&mut self, what: &str, predicate: impl Fn(&Fact) -> bool) -> Record {
-        self.wait_for_fact_within(WAIT_TIMEOUT, what, predicate)
+    pub async fn wait_for_fact(
+        &mut self,
+        description: &str,
+        predicate: impl Fn(&Fact) -> bool,
+    ) -> Record {
+        self.wait_for_fact_within(WAIT_TIMEOUT, description, predicate)
             .await
     }
 
     async fn wait_for_fact_within(
         &mut self,
         timeout: Duration,
-        what: &str,
+        description: &str,
         predicate: impl Fn(&Fact) -> bool,
     ) -> Record {
-        let found = stage::wait_for_fact(&mut self.journal, self.begin, timeout, predicate).await;
-        match found {
+        let result = stage::wait_for_fact(&mut self.journal, self.begin, timeout, predicate).await;
+        match result {
             Ok(record) => record,
             Err(last) => {
                 let summary = self.api.get("/summary", WAIT_TIMEOUT).await;
-                panic!("timed out waiting until {what}; summary: {summary:?}; last records:{last}")
+                panic!(
+                    "timed out waiting until {description}; summary: {summary:?}; last records:{last}"
+                )
             }
         }
     }
@@ -108,9 +114,9 @@ impl Roll {
             other => panic!("unexpected fact: {other:?}"),
         };
         let first = updated.clone();
-        let enters = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: entered_step, .. } if node.as_str() != first && *entered_step == step);
-        let what = format!("the second node enters {step}");
-        let updating = match self.wait_for_fact(&what, enters).await.fact {
+        let is_step_entry = move |fact: &Fact| matches!(fact, Fact::StepEntered { node, step: entered_step, .. } if node.as_str() != first && *entered_step == step);
+        let description = format!("the second node enters {step}");
+        let updating = match self.wait_for_fact(&description, is_step_entry).await.fact {
             Fact::StepEntered { node, .. } => node.to_string(),
             other => panic!("unexpected fact: {other:?}"),
         };
@@ -128,7 +134,7 @@ impl Roll {
     /// Waits until the plan ends or pauses, and returns its status.
     pub async fn wait_for_end(&mut self) -> String {
         let plan = self.plan;
-        let ends = move |fact: &Fact| match fact {
+        let is_plan_end = move |fact: &Fact| match fact {
             Fact::PlanStatus {
                 plan: plan_id, to, ..
             } if *plan_id == plan => {
@@ -137,7 +143,7 @@ impl Roll {
             _ => false,
         };
         let record = self
-            .wait_for_fact_within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", ends)
+            .wait_for_fact_within(CRASH_COOLDOWN + WAIT_TIMEOUT, "the plan ends", is_plan_end)
             .await;
         match record.fact {
             Fact::PlanStatus { to, .. } => to,

@@ -12,10 +12,10 @@ async fn roll_under_load_fails_no_request() {
         .unwrap();
     // Ignore two checks that depend on how busy the machine is. `load` checks the request rate.
     // `observer` checks that the test scanned the process list often enough.
-    let bad: Vec<_> = check_all(&result.result)
+    let failed_checks: Vec<_> = check_all(&result.result)
         .into_iter()
         .filter(|verdict| !verdict.ok && !["load", "observer"].contains(&verdict.name))
         .collect();
-    assert!(bad.is_empty(), "{bad:#?}");
+    assert!(failed_checks.is_empty(), "{failed_checks:#?}");
     assert!(result.result.load.sent.len() > 1_000);
 }

@@ -36,17 +36,17 @@ pub async fn trust_repository(
 
 /// Runs `roll` on a host, and returns whether it succeeded and its output.
 async fn roll(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> (bool, String) {
-    let words = [&["--yes", "roll"], arguments, &FAST_ROLL_FLAGS[..]].concat();
-    let done = run_cli(cluster, host_name, &words).await;
-    let output = String::from_utf8_lossy(&done.stderr) + String::from_utf8_lossy(&done.stdout);
-    (done.status.success(), output.into_owned())
+    let cli_arguments = [&["--yes", "roll"], arguments, &FAST_ROLL_FLAGS[..]].concat();
+    let result = run_cli(cluster, host_name, &cli_arguments).await;
+    let output = String::from_utf8_lossy(&result.stderr) + String::from_utf8_lossy(&result.stdout);
+    (result.status.success(), output.into_owned())
 }
 
 /// Returns the cluster's status summary, or null if the request fails. Its `progress` field is null
 /// while no plan is running.
 pub async fn summary(cluster: &Cluster) -> Value {
-    let read = cluster.api.get("/summary", WAIT_TIMEOUT).await;
-    read.unwrap_or_default()
+    let response = cluster.api.get("/summary", WAIT_TIMEOUT).await;
+    response.unwrap_or_default()
 }
 
 /// Returns the database version of each node in the summary.
@@ -62,16 +62,16 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     let cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
     // Sign a release, trust its repository, and roll it by version alone.
-    let signer = SignedRepository::new(&cluster, "releases").await;
-    let signed = signer.sign("1.1.0").await;
-    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
-    assert!(trusted.status.success(), "{trusted:?}");
+    let repository = SignedRepository::new(&cluster, "releases").await;
+    let signed_binary = repository.sign("1.1.0").await;
+    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
+    assert!(trust_output.status.success(), "{trust_output:?}");
     let origin = cluster.origin.as_ref().unwrap();
-    let before = origin.sent();
-    let (rolled, output) = roll(&cluster, "n2", &["1.1.0"]).await;
-    assert!(rolled, "{output}");
-    let size = std::fs::metadata(&signed).unwrap().len();
-    let sent = origin.sent() - before;
+    let before = origin.bytes_sent();
+    let (succeeded, output) = roll(&cluster, "n2", &["1.1.0"]).await;
+    assert!(succeeded, "{output}");
+    let size = std::fs::metadata(&signed_binary).unwrap().len();
+    let sent = origin.bytes_sent() - before;
     println!("the origin sent {sent} bytes for a release of {size} on three hosts");
     // The hosts share the release, so the origin sends less than 1.1 copies.
     assert!(sent * 10 < size * 11, "{sent} of {size}");
@@ -79,8 +79,8 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
 
     // Revoked while installed: the databases keep serving, and the summary suggests a rollback
     // command.
-    signer.revoke("1.1.0").await;
-    let revoked = async || {
+    repository.revoke("1.1.0").await;
+    let find_revocation = async || {
         let summary = summary(&cluster).await;
         let mut waits = summary["waits"].as_array().into_iter().flatten().cloned();
         waits.find(|wait| wait["code"] == "revoked")
@@ -88,52 +88,53 @@ async fn signed_release_rolls_by_version_and_can_be_revoked() {
     wait_until(
         WAIT_TIMEOUT,
         "the summary reports the revocation",
-        async || revoked().await.is_some(),
+        async || find_revocation().await.is_some(),
     )
     .await;
-    let command = revoked().await.unwrap()["help"][0]["command"].clone();
+    let command = find_revocation().await.unwrap()["help"][0]["command"].clone();
     let command = command.as_str().unwrap().to_owned();
     assert!(command.starts_with("aegis-updates rollback"), "{command}");
-    let words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
-    run_cli_ok(&cluster, "n3", &words).await;
+    let cli_arguments: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
+    run_cli_ok(&cluster, "n3", &cli_arguments).await;
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
-    let (rolled, output) = roll(&cluster, "n2", &["1.1.0"]).await;
-    assert!(!rolled && output.contains("it loses writes"), "{output}");
+    let (succeeded, output) = roll(&cluster, "n2", &["1.1.0"]).await;
+    assert!(!succeeded && output.contains("it loses writes"), "{output}");
 
     // Revoked during the roll: all nodes roll back automatically.
-    signer.sign("1.2.0").await;
+    repository.sign("1.2.0").await;
     let revoke_mid_roll = async {
         let has_updated_node = async || {
-            let nodes = summary(&cluster).await;
-            versions(&nodes).contains(&"1.2.0")
+            let current_summary = summary(&cluster).await;
+            versions(&current_summary).contains(&"1.2.0")
         };
         wait_until(WAIT_TIMEOUT, "a node runs 1.2.0", has_updated_node).await;
-        signer.revoke("1.2.0").await;
+        repository.revoke("1.2.0").await;
     };
-    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), revoke_mid_roll);
-    assert!(!rolled && output.contains("it loses writes"), "{output}");
+    let ((succeeded, output), ()) = tokio::join!(roll(&cluster, "n2", &["1.2.0"]), revoke_mid_roll);
+    assert!(!succeeded && output.contains("it loses writes"), "{output}");
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
 
     // Revoked during staging: no database is restarted.
-    signer.sign("1.3.0").await;
+    repository.sign("1.3.0").await;
     origin.block_downloads(Some("-1.3.0-"));
     let starts = || NAMES.map(|name| observer.observations().starts(name, 0));
     let before = starts();
-    let staging = async {
-        let stages = async || !summary(&cluster).await["progress"].is_null();
-        wait_until(WAIT_TIMEOUT, "the plan is staging the release", stages).await;
-        signer.revoke("1.3.0").await;
+    let revoke_during_staging = async {
+        let is_staging = async || !summary(&cluster).await["progress"].is_null();
+        wait_until(WAIT_TIMEOUT, "the plan is staging the release", is_staging).await;
+        repository.revoke("1.3.0").await;
     };
-    let ((rolled, output), ()) = tokio::join!(roll(&cluster, "n3", &["1.3.0"]), staging);
-    assert!(!rolled && output.contains("it loses writes"), "{output}");
+    let ((succeeded, output), ()) =
+        tokio::join!(roll(&cluster, "n3", &["1.3.0"]), revoke_during_staging);
+    assert!(!succeeded && output.contains("it loses writes"), "{output}");
     assert_eq!(starts(), before);
     origin.block_downloads(None);
-    check_scope_rollback_policies(&cluster, &signer).await;
+    check_scope_rollback_policies(&cluster, &repository).await;
 }
 
 /// Revokes a release that two scopes (named groups of nodes) run. One rolls back automatically, and
 /// the other stays failed until an operator rolls it back.
-async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedRepository<'_>) {
+async fn check_scope_rollback_policies(cluster: &Cluster, repository: &SignedRepository<'_>) {
     for (name, nodes, rollback) in [("shop", "n1", "automatic"), ("bank", "n2,n3", "manual")] {
         let set = [
             "scope",
@@ -146,28 +147,33 @@ async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedReposit
         ];
         run_cli_ok(cluster, "n1", &set).await;
     }
-    signer.sign("1.4.0").await;
-    let (rolled, output) = roll(cluster, "n2", &["1.4.0"]).await;
-    assert!(rolled && output.contains("stays in place"), "{output}");
-    signer.revoke("1.4.0").await;
+    repository.sign("1.4.0").await;
+    let (succeeded, output) = roll(cluster, "n2", &["1.4.0"]).await;
+    assert!(succeeded && output.contains("stays in place"), "{output}");
+    repository.revoke("1.4.0").await;
     // Waits until the scopes, in name order (bank, shop), have these states.
-    let scope_states = async |wanted: Value| {
-        wait_until(WAIT_TIMEOUT, &format!("scopes are {wanted}"), async || {
-            let read = cluster
-                .api
-                .get("/scopes", WAIT_TIMEOUT)
-                .await
-                .unwrap_or_default();
-            let all = read["scopes"].as_array().into_iter().flatten();
-            let scope_states =
-                |scope: &Value| json!([scope["residency"], scope["transition"], scope["failure"]]);
-            all.map(scope_states).collect::<Value>() == wanted
-        })
+    let scope_states = async |expected: Value| {
+        wait_until(
+            WAIT_TIMEOUT,
+            &format!("scopes are {expected}"),
+            async || {
+                let response = cluster
+                    .api
+                    .get("/scopes", WAIT_TIMEOUT)
+                    .await
+                    .unwrap_or_default();
+                let scopes = response["scopes"].as_array().into_iter().flatten();
+                let scope_states = |scope: &Value| {
+                    json!([scope["residency"], scope["transition"], scope["failure"]])
+                };
+                scopes.map(scope_states).collect::<Value>() == expected
+            },
+        )
         .await;
     };
     // `target_only` means that a scope runs the new release, and `legacy_only` the previous one.
-    let [on_revoked, on_previous] =
-        ["target_only", "legacy_only"].map(|runs| json!([runs, "idle", "release_revoked"]));
+    let [on_revoked, on_previous] = ["target_only", "legacy_only"]
+        .map(|residency| json!([residency, "idle", "release_revoked"]));
     scope_states(json!([on_revoked, on_previous])).await;
     run_cli_ok(cluster, "n3", &["--yes", "rollback"]).await;
     scope_states(json!([on_previous, on_previous])).await;
@@ -178,18 +184,18 @@ async fn check_scope_rollback_policies(cluster: &Cluster, signer: &SignedReposit
 async fn release_is_prefetched_before_its_activation_time() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let signer = SignedRepository::new(&cluster, "releases").await;
-    let later = ["--not-before", "2999-01-01T00:00"];
-    let signed = signer.sign_with("1.1.0", &later).await;
+    let repository = SignedRepository::new(&cluster, "releases").await;
+    let not_before_flags = ["--not-before", "2999-01-01T00:00"];
+    let signed_binary = repository.sign_with("1.1.0", &not_before_flags).await;
     let origin = cluster.origin.as_ref().unwrap();
-    let before = origin.sent();
-    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
-    assert!(trusted.status.success(), "{trusted:?}");
+    let before = origin.bytes_sent();
+    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
+    assert!(trust_output.status.success(), "{trust_output:?}");
     // This update window is always open, so only `--not-before` delays the roll.
-    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
-    run_cli_ok(&cluster, "n2", &hours).await;
-    let bytes = std::fs::read(&signed).unwrap();
-    let name = Digest::of(&bytes).to_string();
+    let set_window = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
+    run_cli_ok(&cluster, "n2", &set_window).await;
+    let bytes = std::fs::read(&signed_binary).unwrap();
+    let artifact_name = Digest::of(&bytes).to_string();
     wait_until(
         WAIT_TIMEOUT,
         "every host has downloaded the release",
@@ -198,14 +204,14 @@ async fn release_is_prefetched_before_its_activation_time() {
             hosts.all(|host| {
                 host.directory
                     .join("updater/artifacts")
-                    .join(&name)
+                    .join(&artifact_name)
                     .exists()
             })
         },
     )
     .await;
     // The origin sent less than 1.2 copies, and no update has started.
-    let sent = origin.sent() - before;
+    let sent = origin.bytes_sent() - before;
     assert!(
         sent * 10 < bytes.len() as u64 * 12,
         "{sent} of {}",
@@ -233,9 +239,9 @@ async fn release_is_prefetched_before_its_activation_time() {
     );
     let shown = run_cli(&cluster, "n1", &["policy", "get", "-o", "json"]).await;
     let shown: Value = serde_json::from_slice(&shown.stdout).unwrap();
-    assert_eq!(shown["activation"]["window"], hours[4], "{shown}");
+    assert_eq!(shown["activation"]["window"], set_window[4], "{shown}");
     // `release verify --rebuilt` accepts the signed binary and rejects a different one.
-    for (built, code) in [(signed, 0), (reference_node(), 3)] {
+    for (built, code) in [(signed_binary, 0), (reference_node(), 3)] {
         let verify = [
             "release",
             "verify",
@@ -243,8 +249,8 @@ async fn release_is_prefetched_before_its_activation_time() {
             "--rebuilt",
             built.to_str().unwrap(),
         ];
-        let done = run_cli(&cluster, "n1", &verify).await;
-        assert_eq!(done.status.code(), Some(code), "{done:?}");
+        let result = run_cli(&cluster, "n1", &verify).await;
+        assert_eq!(result.status.code(), Some(code), "{result:?}");
     }
 }
 
@@ -255,24 +261,24 @@ async fn release_is_prefetched_before_its_activation_time() {
 async fn cluster_follows_repository_within_window_hours() {
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let signer = SignedRepository::new(&cluster, "releases").await;
-    signer.sign("1.1.0").await;
-    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
-    assert!(trusted.status.success(), "{trusted:?}");
+    let repository = SignedRepository::new(&cluster, "releases").await;
+    repository.sign("1.1.0").await;
+    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
+    assert!(trust_output.status.success(), "{trust_output:?}");
     // This update window is always open.
-    let hours = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
-    run_cli_ok(&cluster, "n2", &hours).await;
-    let runs = async |version: &str| {
-        let arguments = format!("every node runs {version}");
-        wait_until(5 * WAIT_TIMEOUT, &arguments, async || {
+    let set_window = ["--yes", "policy", "set", "--window", "daily 00:00-00:00"];
+    run_cli_ok(&cluster, "n2", &set_window).await;
+    let wait_for_version = async |version: &str| {
+        let description = format!("every node runs {version}");
+        wait_until(5 * WAIT_TIMEOUT, &description, async || {
             let summary = summary(&cluster).await;
             summary["progress"].is_null() && versions(&summary) == [version; 3]
         })
         .await;
     };
-    runs("1.1.0").await;
-    signer.revoke("1.1.0").await;
-    runs("1.0.0").await;
+    wait_for_version("1.1.0").await;
+    repository.revoke("1.1.0").await;
+    wait_for_version("1.0.0").await;
 }
 
 /// An attacker who controls n3 proposes an unsigned binary and then a repository with another root,
@@ -282,19 +288,19 @@ async fn compromised_host_cannot_distribute_a_binary() {
     let mut cluster = stage::cluster().await;
     stage::observe(&cluster).await;
     // The attacker reconfigures n3's daemon to allow unsigned binaries.
-    let hostile = cluster.host("n3").unwrap().config_path();
-    let text = std::fs::read_to_string(&hostile).unwrap();
-    let lax = text.replace("allow_unsigned = false", "allow_unsigned = true");
-    assert_ne!(text, lax);
-    std::fs::write(&hostile, lax).unwrap();
+    let config_file = cluster.host("n3").unwrap().config_path();
+    let text = std::fs::read_to_string(&config_file).unwrap();
+    let permissive_config = text.replace("allow_unsigned = false", "allow_unsigned = true");
+    assert_ne!(text, permissive_config);
+    std::fs::write(&config_file, permissive_config).unwrap();
     cluster.host_mut("n3").unwrap().stop().await.unwrap();
     cluster.start_daemon("n3").unwrap();
     cluster.wait_for_api("n3").await.unwrap();
 
-    let signer = SignedRepository::new(&cluster, "releases").await;
-    let signed = signer.sign("1.1.0").await;
-    let trusted = trust_repository(&cluster, "n1", &signer.root(), "releases").await;
-    assert!(trusted.status.success(), "{trusted:?}");
+    let repository = SignedRepository::new(&cluster, "releases").await;
+    let signed_binary = repository.sign("1.1.0").await;
+    let trust_output = trust_repository(&cluster, "n1", &repository.root(), "releases").await;
+    assert!(trust_output.status.success(), "{trust_output:?}");
     // Wait until every host has stored the root.
     wait_until(WAIT_TIMEOUT, "every host has stored the root", async || {
         let mut hosts = cluster.hosts.iter();
@@ -309,14 +315,14 @@ async fn compromised_host_cannot_distribute_a_binary() {
     let release = recipe.build(&reference_node(), &forged).await.unwrap();
     let url = cluster.origin.as_ref().unwrap().url("forged");
     let unsigned = ["6.6.6", "--url", &url, "--sha256", &release.sha256];
-    let (rolled, output) = roll(&cluster, "n1", &unsigned).await;
+    let (succeeded, output) = roll(&cluster, "n1", &unsigned).await;
     assert!(
-        !rolled && output.contains("has no signed release"),
+        !succeeded && output.contains("has no signed release"),
         "{output}"
     );
-    let (rolled, output) = roll(&cluster, "n3", &unsigned).await;
+    let (succeeded, output) = roll(&cluster, "n3", &unsigned).await;
     assert!(
-        !rolled && output.contains("is not a signed release"),
+        !succeeded && output.contains("is not a signed release"),
         "{output}"
     );
 
@@ -333,14 +339,14 @@ async fn compromised_host_cannot_distribute_a_binary() {
     std::fs::write(compromised_directory.join("updater/trust/root.json"), &root).unwrap();
     let api = cluster.host("n3").unwrap().ports.api.address();
     let body = json!({ "url": url, "root": root });
-    let put = cluster
+    let root_response = cluster
         .api
         .request(&api, "POST", "/roots", Some(&body), Some("own"));
-    let put = put.await.unwrap();
-    assert!(put.status.is_success(), "{put:?}");
-    let (rolled, output) = roll(&cluster, "n3", &["6.6.6"]).await;
+    let root_response = root_response.await.unwrap();
+    assert!(root_response.status.is_success(), "{root_response:?}");
+    let (succeeded, output) = roll(&cluster, "n3", &["6.6.6"]).await;
     assert!(
-        !rolled && output.contains("failed to verify the release repository"),
+        !succeeded && output.contains("failed to verify the release repository"),
         "{output}"
     );
 
@@ -357,5 +363,5 @@ async fn compromised_host_cannot_distribute_a_binary() {
         );
     }
     assert_eq!(versions(&summary(&cluster).await), ["1.0.0"; 3]);
-    assert!(signed.exists());
+    assert!(signed_binary.exists());
 }

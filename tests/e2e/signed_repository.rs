@@ -22,10 +22,10 @@ impl<'a> SignedRepository<'a> {
         let repository = Self { cluster, directory };
         for key in ["root", "key"] {
             repository
-                .run_release_command(&["keygen", &repository.key(key)])
+                .run_release_command(&["keygen", &repository.key_path(key)])
                 .await;
         }
-        let (root, key) = (repository.key("root"), repository.key("key"));
+        let (root, key) = (repository.key_path("root"), repository.key_path("key"));
         let repository_path = repository.path();
         repository
             .run_release_command(&["init", &repository_path, "--root-key", &root, "--key", &key])
@@ -39,10 +39,11 @@ impl<'a> SignedRepository<'a> {
 
     /// Returns the path of a key. Keys are stored outside the repository, so that the origin does
     /// not serve them.
-    fn key(&self, name: &str) -> String {
-        let host = &self.cluster.hosts[0].directory;
+    fn key_path(&self, name: &str) -> String {
+        let host_directory = &self.cluster.hosts[0].directory;
         let repository_name = self.directory.file_name().unwrap().to_str().unwrap();
-        host.join(format!("{repository_name}.{name}"))
+        host_directory
+            .join(format!("{repository_name}.{name}"))
             .display()
             .to_string()
     }
@@ -61,7 +62,7 @@ impl<'a> SignedRepository<'a> {
         let binary = self.cluster.hosts[0].directory.join(version);
         let recipe = Recipe::healthy(version);
         recipe.build(&reference_node(), &binary).await.unwrap();
-        let (repository_path, key) = (self.path(), self.key("key"));
+        let (repository_path, key) = (self.path(), self.key_path("key"));
         let file = binary.display().to_string();
         let add = [
             "add",
@@ -78,12 +79,12 @@ impl<'a> SignedRepository<'a> {
 
     /// Revokes a release. Tests look for the fixed reason in the CLI's output.
     pub async fn revoke(&self, version: &str) {
-        let (repository_path, key) = (self.path(), self.key("key"));
-        let why = ["--reason", "it loses writes"];
+        let (repository_path, key) = (self.path(), self.key_path("key"));
+        let reason_flags = ["--reason", "it loses writes"];
         self.run_release_command(
             &[
                 &["revoke", &repository_path, version, "--key", &key],
-                &why[..],
+                &reason_flags[..],
             ]
             .concat(),
         )

@@ -27,7 +27,7 @@ pub async fn create_token(cluster: &Cluster, id: &str, extra_flags: &[&str]) -> 
 pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<i32> {
     let version = &recipe.version;
     let (release, url) = cluster.publish(recipe, version).await.unwrap();
-    let roll = [
+    let roll_arguments = [
         "--yes",
         "roll",
         version,
@@ -36,22 +36,33 @@ pub async fn roll(cluster: &Cluster, recipe: &Recipe, flags: &[&str]) -> Option<
         "--sha256",
         &release.sha256,
     ];
-    let waits = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
-    let output = run_cli(cluster, "n1", &[&roll[..], &waits, flags].concat()).await;
+    let timing_flags = ["--drain-grace", "1500ms", "--ready-settle", "300ms"];
+    let output = run_cli(
+        cluster,
+        "n1",
+        &[&roll_arguments[..], &timing_flags, flags].concat(),
+    )
+    .await;
     println!("{}", String::from_utf8_lossy(&output.stderr));
     output.status.code()
 }
 
 /// Creates the plan `p-1` as Alice, approves it as Bob and starts it, checking the page at each
 /// step.
-async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) {
+async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice_token: &str) {
     // Give Bob a signing key and the approver role, and require one approval per plan.
     let file = |name: &str| cluster.directory().join(name).display().to_string();
-    let (key, public, alices, bobs) = (file("key"), file("key.pub"), file("alice"), file("bob"));
+    let (key, public_key, alice_token_file, bob_token_file) =
+        (file("key"), file("key.pub"), file("alice"), file("bob"));
     run_cli_ok(cluster, "n1", &["release", "keygen", &key]).await;
-    let bob = create_token(cluster, "bob", &["--role", "approver", "--key", &public]).await;
-    std::fs::write(&alices, alice).unwrap();
-    std::fs::write(&bobs, bob).unwrap();
+    let bob_token = create_token(
+        cluster,
+        "bob",
+        &["--role", "approver", "--key", &public_key],
+    )
+    .await;
+    std::fs::write(&alice_token_file, alice_token).unwrap();
+    std::fs::write(&bob_token_file, bob_token).unwrap();
     run_cli_ok(
         cluster,
         "n1",
@@ -59,7 +70,13 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) 
     )
     .await;
     // The soak time, for which each updated node is observed, is long enough to pause the roll.
-    let long_soak = ["--soak", "60s", "--detach", "--token-file", &alices];
+    let long_soak = [
+        "--soak",
+        "60s",
+        "--detach",
+        "--token-file",
+        &alice_token_file,
+    ];
     // Exit code 13: the plan needs an operator, here for its approval.
     assert_eq!(
         roll(cluster, &Recipe::healthy("1.1.0"), &long_soak).await,
@@ -75,7 +92,7 @@ async fn start_approved_roll(cluster: &Cluster, browser: &Browser, alice: &str) 
         "--key",
         &key,
         "--token-file",
-        &bobs,
+        &bob_token_file,
     ];
     run_cli_ok(cluster, "n1", &approve).await;
     browser.wait_for_text("1 of 1 approvals: bob").await;
@@ -90,30 +107,32 @@ async fn web_page_pauses_and_rolls_back_a_roll() {
     };
     let cluster = stage::cluster().await;
     stage::observe(&cluster).await;
-    let alice = create_token(&cluster, "alice", &["--role", "operator"]).await;
+    let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;
     let port = cluster.hosts[1].ports.api.number;
     // A request for an unknown host name is rejected.
     browser.open(&format!("stranger.example:{port}")).await;
     browser.wait_for_text("unknown_host").await;
-    browser.sign_in(&format!("localhost:{port}"), &alice).await;
+    browser
+        .sign_in(&format!("localhost:{port}"), &alice_token)
+        .await;
     browser.wait_for_text("3 nodes on 1.0.0").await;
 
-    start_approved_roll(&cluster, &browser, &alice).await;
+    start_approved_roll(&cluster, &browser, &alice_token).await;
     browser.wait_for_text("UPDATING").await;
     // The page must have requested the journal's event stream.
-    let streams = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
-    assert_eq!(browser.evaluate(streams).await, true);
+    let uses_event_stream = "performance.getEntriesByType('resource').some((got) => got.name.endsWith('/journal/events'))";
+    assert_eq!(browser.evaluate(uses_event_stream).await, true);
     // There is nothing to roll back until a node has been updated.
     browser.wait_for_text("soaking for another").await;
     browser.confirm_action("Pause", "clients complain").await;
     browser.wait_for_text("ATTENTION").await;
     // The page and the CLI each show the reason for the pause exactly once.
-    let shown = browser
+    let page_text = browser
         .evaluate("document.body.innerText")
         .await
         .to_string();
     let explained = run_cli(&cluster, "n3", &["explain", "p-1"]).await.stdout;
-    for text in [shown, String::from_utf8(explained).unwrap()] {
+    for text in [page_text, String::from_utf8(explained).unwrap()] {
         assert_eq!(text.matches("clients complain").count(), 1, "{text}");
     }
     browser

@@ -41,7 +41,7 @@ const ROLLED_BACK: i32 = 11;
 const NEEDS_OPERATOR: i32 = 13;
 
 /// The expected notifications, in order. `p-1` and so on are plan IDs.
-const MESSAGES: [&str; 15] = [
+const EXPECTED_NOTIFICATIONS: [&str; 15] = [
     "the drain of n2 (p-1) started",
     "the drain of n2 (p-1) completed",
     "the roll to 1.1.0 (p-2) started",
@@ -66,19 +66,27 @@ async fn week_of_operations_fails_no_request() {
     let prometheus = Prometheus::start(&cluster).expect("Prometheus is installed");
     set_failed_orders(&cluster, 0);
     // Configure a health check on a Prometheus metric, and append notifications to a file.
-    let messages = cluster.directory().join("messages");
-    let host = format!(
+    let notifications_file = cluster.directory().join("messages");
+    let extra_config = format!(
         "[checks.orders]\nprometheus = \"http://{}\"\nquery = \"orders_failed\"\nmost = 0\n\n[notify]\n\
          command = [\"/bin/sh\", \"-c\", \"(cat; echo) >> {}\"]",
         prometheus.address,
-        messages.display()
+        notifications_file.display()
     );
-    stage::configure(&mut cluster, "[notify]\ncommand = []", |_| host.clone()).await;
+    stage::configure(&mut cluster, "[notify]\ncommand = []", |_| {
+        extra_config.clone()
+    })
+    .await;
     let observer = stage::observe(&cluster).await;
     // Send traffic through HAProxy for the whole test.
     let haproxy = Haproxy::start(&cluster, AGENT_CHECK_INTERVAL).expect("HAProxy is installed");
-    let all = async || haproxy.in_rotation().len() == NAMES.len();
-    wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
+    let all_in_rotation = async || haproxy.in_rotation().len() == NAMES.len();
+    wait_until(
+        WAIT_TIMEOUT,
+        "every database is in rotation",
+        all_in_rotation,
+    )
+    .await;
     let load_config = load::LoadConfig {
         balancer: haproxy.address(),
         connections: CONNECTIONS,
@@ -105,48 +113,53 @@ async fn week_of_operations_fails_no_request() {
         .filter(failed)
         .map(ToString::to_string)
         .collect();
-    let week = ["journal", "list", "--since", "7d", "--overview"];
-    let journal = run_expecting(&cluster, DONE, &week).await;
-    let texts = wait_for(WAIT_TIMEOUT, "the last notification arrives", async || {
-        let texts = texts(&messages);
-        texts
+    let overview_arguments = ["journal", "list", "--since", "7d", "--overview"];
+    let journal = run_expecting(&cluster, DONE, &overview_arguments).await;
+    let notifications = wait_for(WAIT_TIMEOUT, "the last notification arrives", async || {
+        let notifications = read_notifications(&notifications_file);
+        notifications
             .last()?
             .ends_with("1.4.0 (p-6) completed")
-            .then_some(texts)
+            .then_some(notifications)
     })
     .await;
-    println!("{}", fs::read_to_string(messages).unwrap());
-    let (count, lost) = (log.sent.len(), failed.len());
-    println!("net week: runs=1 violations={lost} requests={count}");
+    println!("{}", fs::read_to_string(notifications_file).unwrap());
+    let (count, failure_count) = (log.sent.len(), failed.len());
+    println!("net week: runs=1 violations={failure_count} requests={count}");
     assert!(failed.is_empty(), "{failed:#?}");
-    assert_eq!(texts, MESSAGES);
+    assert_eq!(notifications, EXPECTED_NOTIFICATIONS);
     assert!(journal.contains("incident 4711") && !journal.contains("is draining"));
 }
 
 /// Returns each notification's text without its reason. Retries with the same ID count once.
-fn texts(messages: &Path) -> Vec<String> {
-    let lines = fs::read_to_string(messages).unwrap();
-    let mut all: Vec<Value> = lines.lines().filter_map(|line| line.parse().ok()).collect();
-    all.dedup_by_key(|message| message["id"].clone());
-    let what = |message: &Value| Some(message["text"].as_str()?.split(": ").next()?.to_owned());
-    all.iter().filter_map(what).collect()
+fn read_notifications(notifications_file: &Path) -> Vec<String> {
+    let lines = fs::read_to_string(notifications_file).unwrap();
+    let mut notifications: Vec<Value> =
+        lines.lines().filter_map(|line| line.parse().ok()).collect();
+    notifications.dedup_by_key(|message| message["id"].clone());
+    let text_without_reason =
+        |message: &Value| Some(message["text"].as_str()?.split(": ").next()?.to_owned());
+    notifications
+        .iter()
+        .filter_map(text_without_reason)
+        .collect()
 }
 
 /// Runs the CLI on n1, prints the command and its output, and asserts the exit code.
-async fn run_expecting(cluster: &Cluster, code: i32, words: &[&str]) -> String {
-    let done = run_cli(cluster, "n1", words).await;
+async fn run_expecting(cluster: &Cluster, code: i32, arguments: &[&str]) -> String {
+    let result = run_cli(cluster, "n1", arguments).await;
     let output =
-        [done.stderr, done.stdout].map(|output| String::from_utf8_lossy(&output).into_owned());
+        [result.stderr, result.stdout].map(|output| String::from_utf8_lossy(&output).into_owned());
     let output = output.join("\n");
-    println!("$ aegis-updates {}\n{output}", words.join(" "));
-    assert_eq!(done.status.code(), Some(code), "{words:?}: {output}");
+    println!("$ aegis-updates {}\n{output}", arguments.join(" "));
+    assert_eq!(result.status.code(), Some(code), "{arguments:?}: {output}");
     output
 }
 
 /// Sets the metric that the `orders` check queries from Prometheus.
 fn set_failed_orders(cluster: &Cluster, count: u32) {
-    let numbers = cluster.origin.as_ref().unwrap().path("numbers");
-    fs::write(numbers, format!("orders_failed {count}\n")).unwrap();
+    let metrics_file = cluster.origin.as_ref().unwrap().path("numbers");
+    fs::write(metrics_file, format!("orders_failed {count}\n")).unwrap();
 }
 
 /// Builds and publishes a release, runs `roll`, and asserts the exit code. Returns the output.
@@ -154,18 +167,18 @@ async fn roll(cluster: &Cluster, code: i32, recipe: Recipe, flags: &[&str]) -> S
     let (origin, version) = (cluster.origin.as_ref().unwrap(), &recipe.version);
     let release = recipe.build(&reference_node(), &origin.path(version)).await;
     let (url, sha256) = (origin.url(version), release.unwrap().sha256);
-    let roll = ["--yes", "roll", version, "--url", &url, "--sha256", &sha256];
+    let roll_arguments = ["--yes", "roll", version, "--url", &url, "--sha256", &sha256];
     run_expecting(
         cluster,
         code,
-        &[&roll[..], flags, &FAST_ROLL_FLAGS].concat(),
+        &[&roll_arguments[..], flags, &FAST_ROLL_FLAGS].concat(),
     )
     .await
 }
 
 async fn wait_for_version(cluster: &Cluster, version: &str) {
-    let what = format!("every node runs {version} and no plan is running");
-    wait_until(UPDATE_TIMEOUT, &what, async || {
+    let description = format!("every node runs {version} and no plan is running");
+    wait_until(UPDATE_TIMEOUT, &description, async || {
         let summary = summary(cluster).await;
         summary["progress"].is_null() && versions(&summary) == [version; 3]
     })
@@ -191,13 +204,13 @@ async fn drain_and_reboot(cluster: &mut Cluster, observer: &Observer) {
     let drain = ["--yes", "--reason", "a new kernel", "node", "drain", "n2"];
     run_expecting(cluster, DONE, &[&drain[..], &FAST_ROLL_FLAGS].concat()).await;
     // Simulate a reboot: kill the daemon and the database, then start the daemon.
-    let (before, _) = database_process(cluster, "n2").unwrap();
+    let (old_pid, _) = database_process(cluster, "n2").unwrap();
     cluster.host_mut("n2").unwrap().kill().await.unwrap();
-    kill(before);
+    kill(old_pid);
     cluster.start_daemon("n2").unwrap();
     wait_for(WAIT_TIMEOUT, "n2's database has restarted", async || {
-        let (now, _) = database_process(cluster, "n2")?;
-        (now != before).then_some(())
+        let (new_pid, _) = database_process(cluster, "n2")?;
+        (new_pid != old_pid).then_some(())
     })
     .await;
     stage::wait_all_healthy(cluster, observer).await;
@@ -235,8 +248,8 @@ async fn restart_with_new_settings(cluster: &Cluster) {
             &format!("{section_header}SETTING = \"new\"\n"),
         )
     };
-    let done = restart(cluster, add_setting).await;
-    assert!(done.status.success(), "{done:?}");
+    let result = restart(cluster, add_setting).await;
+    assert!(result.status.success(), "{result:?}");
     for name in NAMES {
         let (_, started_with) = database_process(cluster, name).unwrap();
         assert!(started_with.contains("SETTING=new"), "{started_with}");
@@ -245,16 +258,16 @@ async fn restart_with_new_settings(cluster: &Cluster) {
 
 /// Restarts the daemons as a package upgrade does. `two_builds` covers a change of build.
 async fn daemons_restart_host_by_host(cluster: &mut Cluster) {
-    let databases =
+    let database_pids =
         |cluster: &Cluster| NAMES.map(|name| database_process(cluster, name).unwrap().0);
-    let before = databases(cluster);
+    let before = database_pids(cluster);
     for name in NAMES {
         run_expecting(cluster, DONE, &["cluster", "can-stop", name, "--wait"]).await;
         cluster.host_mut(name).unwrap().stop().await.unwrap();
         cluster.start_daemon(name).unwrap();
         cluster.wait_for_api(name).await.unwrap();
     }
-    assert_eq!(databases(cluster), before);
+    assert_eq!(database_pids(cluster), before);
 }
 
 /// Sets an update window that opens at the next full minute. The signed release must roll

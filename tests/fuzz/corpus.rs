@@ -27,11 +27,11 @@ pub struct EntrySample {
 
 /// Replays the log of each simulation seed and collects a sample of its entries.
 pub fn entry_samples() -> Vec<EntrySample> {
-    let mut entry_samples = Vec::new();
+    let mut samples = Vec::new();
     for seed in SEEDS {
         let mut world = world(seed);
         world.run();
-        let mut seen = std::collections::BTreeMap::<_, usize>::new();
+        let mut counts_by_kind = std::collections::BTreeMap::<_, usize>::new();
         let mut state = State::default();
         for index in 0..world.log.len() {
             let (position, entry) = world.log.entry(index);
@@ -47,10 +47,10 @@ pub fn entry_samples() -> Vec<EntrySample> {
                 }
                 Payload::Submission(submission) => {
                     let kind = submission.command.name();
-                    let count = seen.entry(kind).or_default();
+                    let count = counts_by_kind.entry(kind).or_default();
                     if *count < PER_KIND {
                         *count += 1;
-                        entry_samples.push(EntrySample {
+                        samples.push(EntrySample {
                             state: state.clone(),
                             position,
                             submission: (**submission).clone(),
@@ -61,7 +61,7 @@ pub fn entry_samples() -> Vec<EntrySample> {
             }
         }
     }
-    entry_samples
+    samples
 }
 
 /// Collects the distinct ledgers that simulated hosts had on disk while they had an operation

@@ -41,12 +41,12 @@ pub fn bytes(
     random: &mut Random,
     original: &[u8],
     others: &[Vec<u8>],
-    kinds: &mut MutationCounts,
+    counts: &mut MutationCounts,
 ) -> Vec<u8> {
     let mut bytes = original.to_vec();
     for _ in 0..random.between(1, 4) {
         let kind = mutate_once(random, &mut bytes, others);
-        *kinds.entry(kind).or_default() += 1;
+        *counts.entry(kind).or_default() += 1;
     }
     bytes
 }
@@ -88,8 +88,8 @@ fn mutate_once(random: &mut Random, bytes: &mut Vec<u8>, others: &[Vec<u8>]) -> 
             "splice"
         }
         8 if random.percent(4) => {
-            let nest = random.pick(&NESTING_PREFIXES).copied().unwrap_or(b"[");
-            bytes.splice(start..start, nest.repeat(NESTING_DEPTH));
+            let prefix = random.pick(&NESTING_PREFIXES).copied().unwrap_or(b"[");
+            bytes.splice(start..start, prefix.repeat(NESTING_DEPTH));
             "nest"
         }
         // Overwrite the range with an edge case. Also the fallback if a guard above fails.

@@ -72,9 +72,9 @@ impl Target<'_> {
         let started = now();
         let mut stats = RunStats::default();
         // Every unmodified seed must decode.
-        for (base, seed) in self.seeds.iter().enumerate() {
-            let label = format!("seed value {base}");
-            let verdict = self.check_input(&mut stats, &label, base, seed);
+        for (seed_index, seed) in self.seeds.iter().enumerate() {
+            let label = format!("seed value {seed_index}");
+            let verdict = self.check_input(&mut stats, &label, seed_index, seed);
             if verdict == Some(Verdict::Undecodable) {
                 stats
                     .violations
@@ -82,21 +82,22 @@ impl Target<'_> {
             }
         }
         // Check mutated inputs until both the input count and the minimum duration are reached.
-        let pool = self.pool();
-        let (from, inputs) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
+        let pool = self.build_value_pool();
+        let (from, input_count) = (env_number("FROM", 0), env_number("SEEDS", self.inputs));
         let hours = env_number("HOURS", 0);
         let min_duration = Duration::from_secs(hours * 3_600);
-        let mut input = from;
-        while (input - from < inputs || started.elapsed() < min_duration)
+        let mut input_number = from;
+        while (input_number - from < input_count || started.elapsed() < min_duration)
             && stats.violations.len() < VIOLATIONS_MAX
         {
-            let (base, bytes) = self.input(input, &pool, &mut stats.mutations);
+            let (seed_index, bytes) =
+                self.generate_input(input_number, &pool, &mut stats.mutations);
             let label = format!(
-                "to reproduce: FROM={input} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
+                "to reproduce: FROM={input_number} SEEDS=1 cargo nextest run --features testing --test fuzz {}",
                 self.name
             );
-            self.check_input(&mut stats, &label, base, &bytes);
-            input += 1;
+            self.check_input(&mut stats, &label, seed_index, &bytes);
+            input_number += 1;
         }
         // Report the results.
         let memory = peak_memory_kb();
@@ -112,7 +113,7 @@ impl Target<'_> {
             .get(&Verdict::Undecodable)
             .copied()
             .unwrap_or(0);
-        if inputs >= self.inputs {
+        if input_count >= self.inputs {
             assert!(undecodable > 0, "no mutation failed to decode");
             assert!(
                 stats.runs - undecodable > self.seeds.len() as u64,
@@ -123,31 +124,39 @@ impl Target<'_> {
 
     /// Generates the input with this number deterministically. Returns the index of its seed and
     /// its bytes.
-    fn input(&self, number: u64, pool: &ValuePool, kinds: &mut MutationCounts) -> (usize, Vec<u8>) {
+    fn generate_input(
+        &self,
+        number: u64,
+        pool: &ValuePool,
+        mutation_counts: &mut MutationCounts,
+    ) -> (usize, Vec<u8>) {
         let mut random = Random::new(number);
-        let base = random.between(0, self.seeds.len() as u64 - 1) as usize;
-        let mut of = &self.seeds[base];
+        let seed_index = random.between(0, self.seeds.len() as u64 - 1) as usize;
+        let mut original = &self.seeds[seed_index];
         if random.percent(20) {
             // Mutate a random seed but still report `seed_index`, so that the check gets an input
             // that does not fit its context, such as a log entry for another state.
-            of = random.pick(&self.seeds).unwrap_or(of);
+            original = random.pick(&self.seeds).unwrap_or(original);
         }
         // Usually mutate one part of the decoded value, and otherwise the raw bytes.
         if let Some(codec) = &self.codec
             && random.percent(70)
-            && let Some(mut value) = (codec.decode)(of)
+            && let Some(mut value) = (codec.decode)(original)
         {
             pool.mutate(&mut random, &mut value);
             if let Some(bytes) = (codec.encode)(value) {
-                *kinds.entry("part").or_default() += 1;
-                return (base, bytes);
+                *mutation_counts.entry("part").or_default() += 1;
+                return (seed_index, bytes);
             }
         }
-        (base, mutate::bytes(&mut random, of, &self.seeds, kinds))
+        (
+            seed_index,
+            mutate::bytes(&mut random, original, &self.seeds, mutation_counts),
+        )
     }
 
     /// Collects the field values of all seeds, as replacements for structure-aware mutation.
-    fn pool(&self) -> ValuePool {
+    fn build_value_pool(&self) -> ValuePool {
         let Some(codec) = &self.codec else {
             return ValuePool::default();
         };
@@ -159,11 +168,11 @@ impl Target<'_> {
         &self,
         stats: &mut RunStats,
         label: &str,
-        base: usize,
+        seed_index: usize,
         bytes: &[u8],
     ) -> Option<Verdict> {
         let started = now();
-        let result = catch_unwind(AssertUnwindSafe(|| (self.check)(base, bytes)));
+        let result = catch_unwind(AssertUnwindSafe(|| (self.check)(seed_index, bytes)));
         let elapsed = started.elapsed();
         stats.runs += 1;
         stats.longest = stats.longest.max(elapsed);
@@ -177,11 +186,11 @@ impl Target<'_> {
                 *stats.verdicts.entry(verdict).or_default() += 1;
                 Some(verdict)
             }
-            Err(why) => {
+            Err(message) => {
                 let shown = &bytes[..bytes.len().min(2_000)];
                 let text = String::from_utf8_lossy(shown);
                 stats.violations.push(format!(
-                    "{}, from seed value {base}: {why}\n{label}\n{text:?}\n{}",
+                    "{}, from seed value {seed_index}: {message}\n{label}\n{text:?}\n{}",
                     self.name,
                     hex::encode(shown)
                 ));
@@ -197,7 +206,7 @@ impl Target<'_> {
             .iter()
             .map(|(kind, count)| format!("{kind}={count}"))
             .collect();
-        let of = |verdict| stats.verdicts.get(&verdict).copied().unwrap_or(0);
+        let count_verdicts = |verdict| stats.verdicts.get(&verdict).copied().unwrap_or(0);
         println!(
             "net fuzz: runs={} violations={} seconds={} faults: {} covered: {} unread={} refused={} accepted={} \
              longest={}ms memory={}MB",
@@ -206,9 +215,9 @@ impl Target<'_> {
             elapsed.as_secs(),
             faults.join(" "),
             self.name,
-            of(Verdict::Undecodable),
-            of(Verdict::Rejected),
-            of(Verdict::Accepted),
+            count_verdicts(Verdict::Undecodable),
+            count_verdicts(Verdict::Rejected),
+            count_verdicts(Verdict::Accepted),
             stats.longest.as_millis(),
             memory_kb >> 10,
         );

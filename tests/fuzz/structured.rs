@@ -87,7 +87,7 @@ impl ValuePool {
         }
         match value {
             Value::Null => *value = json!(0),
-            Value::Bool(truth) => *truth = !*truth,
+            Value::Bool(flag) => *flag = !*flag,
             Value::Number(number) => *value = boundary_number(random, number.as_u64().unwrap_or(0)),
             Value::String(text) => *value = json!(mutate_string(random, text)),
             Value::Array(elements) => mutate_array(random, elements),

@@ -58,7 +58,7 @@ async fn wait_for_peer_view(
             .peer_view(target_peer)
             .await
             .unwrap()
-            .filter(|seen| predicate(*seen))
+            .filter(|view| predicate(*view))
     })
     .await
 }
@@ -106,28 +106,28 @@ async fn drain_marks_node_offline_until_next_heartbeat() {
     );
     let adapter = adapter(&fixtures[0], None);
     let other = peer(&fixtures[1]);
-    wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
+    wait_for_peer_view(&adapter, &other, |view| view.online).await;
     // Repeat the drain, as the executor does, because a heartbeat can clear the mark immediately.
     let drained_view = wait_for(
         NODE_TIMEOUT,
         "the peer lists the node as offline",
         async || {
             adapter.drain(std::slice::from_ref(&other)).await.unwrap();
-            let seen = adapter.peer_view(&other).await.unwrap();
-            seen.filter(|seen| !seen.online)
+            let view = adapter.peer_view(&other).await.unwrap();
+            view.filter(|view| !view.online)
         },
     )
     .await;
-    let online_view = wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
+    let online_view = wait_for_peer_view(&adapter, &other, |view| view.online).await;
     assert!(online_view.last_seen_ms > drained_view.last_seen_ms);
 
     // The node rejects a drain mark for itself. The call is best effort, so that is no error.
     adapter.drain(&[peer(&fixtures[0])]).await.unwrap();
     // A peer that does not list the node routes no clients to it, so this is no error. It happens
     // when databases require a login and reject each other's join requests.
-    let stranger = NodeSetup::new(directory.path(), "n9");
-    let _stranger = stranger.start_healthy(&release.path).await;
-    adapter.drain(&[peer(&stranger)]).await.unwrap();
+    let unlisted_node = NodeSetup::new(directory.path(), "n9");
+    let _unlisted_process = unlisted_node.start_healthy(&release.path).await;
+    adapter.drain(&[peer(&unlisted_node)]).await.unwrap();
     let offline_peer = Peer {
         name: "gone".to_owned(),
         address: aegis_updates_testbed::support::ports::lease().address(),
@@ -145,12 +145,12 @@ async fn peer_sees_node_again_after_restart() {
     let _two = fixtures[1].start_healthy(&release.path).await;
     let adapter = adapter(&fixtures[0], None);
     let other = peer(&fixtures[1]);
-    wait_for_peer_view(&adapter, &other, |seen| seen.online).await;
+    wait_for_peer_view(&adapter, &other, |view| view.online).await;
     one.stop().await;
     let before = adapter.peer_view(&other).await.unwrap().unwrap();
     let _one = fixtures[0].start_healthy(&release.path).await;
-    wait_for_peer_view(&adapter, &other, |seen| {
-        seen.online && seen.last_seen_ms > before.last_seen_ms
+    wait_for_peer_view(&adapter, &other, |view| {
+        view.online && view.last_seen_ms > before.last_seen_ms
     })
     .await;
 }
@@ -181,16 +181,16 @@ async fn adapter_logs_in_again_after_restart() {
         let peers = std::slice::from_ref(&target_peer);
         adapter(&fixture, credentials).drain(peers).await.unwrap();
     }
-    let wrong = adapter(&fixture, Some((USER, "wrong")))
+    let login_error = adapter(&fixture, Some((USER, "wrong")))
         .peer_view(&target_peer)
         .await
         .unwrap_err();
     assert!(
-        matches!(wrong, Error::LoginRefused { status: 401, .. }),
-        "{wrong}"
+        matches!(login_error, Error::LoginRefused { status: 401, .. }),
+        "{login_error}"
     );
     // The error must not reveal the password.
-    assert!(!wrong.to_string().contains("wrong "));
+    assert!(!login_error.to_string().contains("wrong "));
 
     let adapter = adapter(&fixture, Some((USER, PASSWORD)));
     // The login succeeds, and `None` means that the peer list does not contain this node.
@@ -215,11 +215,13 @@ async fn wait_for_healthy_checks_expected_version() {
         ..HealthCheck::new(format!("http://{}/health", fixture.port.address()))
     };
     assert!(!check_node_health(&check).await.healthy);
-    let short = HealthCheck {
+    let short_check = HealthCheck {
         deadline: Duration::from_millis(100),
         ..check.clone()
     };
-    let error = wait_for_healthy(&short, Some("1.0.0")).await.unwrap_err();
+    let error = wait_for_healthy(&short_check, Some("1.0.0"))
+        .await
+        .unwrap_err();
     assert_eq!(error.class(), Class::HealthGateFailed);
     let _node = fixture.start(&release.path);
     wait_for_healthy(&check, Some("1.0.0")).await.unwrap();
@@ -277,22 +279,25 @@ async fn http_adapter_calls_configured_endpoints() {
 
     // A JSON pointer that matches nothing makes the node unhealthy, and a malformed one is a
     // configuration error.
-    let elsewhere = http::Settings {
+    let unmatched_pointer = http::Settings {
         version_pointer: "/nothing/here".to_owned(),
         ..settings.clone()
     };
     fixture.set_fault("none").await;
     assert!(
-        !Adapter::Http(Box::new(Http::new(elsewhere).unwrap()))
+        !Adapter::Http(Box::new(Http::new(unmatched_pointer).unwrap()))
             .health()
             .await
             .healthy
     );
-    let bad = http::Settings {
+    let malformed_pointer = http::Settings {
         version_pointer: "version".to_owned(),
         ..settings
     };
-    assert!(matches!(Http::new(bad), Err(Error::BadSetting { .. })));
+    assert!(matches!(
+        Http::new(malformed_pointer),
+        Err(Error::BadSetting { .. })
+    ));
 }
 
 #[tokio::test]
@@ -303,8 +308,8 @@ async fn peer_is_matched_by_address_when_its_id_is_unknown() {
     let _one = fixtures[0].start_healthy(&release.path).await;
     let _two = fixtures[1].start_healthy(&release.path).await;
     fixtures[0].id = "an-id-from-an-earlier-start".to_owned();
-    wait_for_peer_view(&adapter(&fixtures[0], None), &peer(&fixtures[1]), |seen| {
-        seen.online
+    wait_for_peer_view(&adapter(&fixtures[0], None), &peer(&fixtures[1]), |view| {
+        view.online
     })
     .await;
 }

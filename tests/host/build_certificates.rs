@@ -58,7 +58,7 @@ pub async fn certificate(
 }
 
 /// Publishes a release with these certificates and returns whether the host accepts it.
-pub async fn verdict(
+pub async fn publish_and_verify(
     fixture: &RepositoryFixture,
     version: &str,
     certificates: Vec<Certificate>,
@@ -74,16 +74,18 @@ pub async fn verdict(
 #[tokio::test]
 async fn release_needs_required_number_of_builders() {
     let fixture = fixture().await;
-    let refused = fixture.verify_binary(&binary("1.0.0")).await.unwrap_err();
-    assert!(refused.starts_with("builders_missing: "), "{refused}");
+    let rejection = fixture.verify_binary(&binary("1.0.0")).await.unwrap_err();
+    assert!(rejection.starts_with("builders_missing: "), "{rejection}");
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
     let both = vec![ci.clone(), lab];
-    assert_eq!(verdict(&fixture, "1.1.0", both).await, Ok(()));
-    let refused = verdict(&fixture, "1.1.0", vec![ci]).await.unwrap_err();
+    assert_eq!(publish_and_verify(&fixture, "1.1.0", both).await, Ok(()));
+    let rejection = publish_and_verify(&fixture, "1.1.0", vec![ci])
+        .await
+        .unwrap_err();
     assert!(
-        refused.ends_with("valid certificates only from https://ci.example"),
-        "{refused}"
+        rejection.ends_with("valid certificates only from https://ci.example"),
+        "{rejection}"
     );
 }
 
@@ -99,8 +101,9 @@ async fn duplicate_builder_counts_once() {
     keygen(&fixture.path("stranger")).unwrap();
     let stranger = certificate(&fixture, "stranger", "https://stranger.example", content).await;
     for second in [ci.clone(), other_name, other_key, stranger] {
-        let refused = verdict(&fixture, content, vec![ci.clone(), second.clone()]).await;
-        assert!(refused.is_err(), "{second:?}");
+        let rejection =
+            publish_and_verify(&fixture, content, vec![ci.clone(), second.clone()]).await;
+        assert!(rejection.is_err(), "{second:?}");
     }
 }
 
@@ -108,19 +111,19 @@ async fn duplicate_builder_counts_once() {
 #[tokio::test]
 async fn builders_of_different_sources_do_not_count_together() {
     let fixture = fixture().await;
-    let (file, builders) = (binary("1.1.0").digest, fixture.builders());
+    let (binary_digest, builders) = (binary("1.1.0").digest, fixture.builders());
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
-    let from = async |commit: &str| {
+    let certify_commit = async |commit: &str| {
         let source = (SOURCE.0, commit);
         let (built, key) = (fixture.path("built"), fixture.path("lab"));
         certify(&built, "https://lab.example", source, &key)
             .await
             .unwrap()
     };
-    let same = [ci.clone(), from(SOURCE.1).await];
-    assert_eq!(builders.verify(&same, &file).err(), None);
-    let refused = builders.verify(&[ci, from("4e5f6a7b").await], &file);
-    let message = refused.unwrap_err().to_string();
+    let same = [ci.clone(), certify_commit(SOURCE.1).await];
+    assert_eq!(builders.verify(&same, &binary_digest).err(), None);
+    let rejection = builders.verify(&[ci, certify_commit("4e5f6a7b").await], &binary_digest);
+    let message = rejection.unwrap_err().to_string();
     assert!(message.contains("for the same source"), "{message}");
 }
 
@@ -129,17 +132,19 @@ async fn builders_of_different_sources_do_not_count_together() {
 #[tokio::test]
 async fn conflicting_certificates_block_the_release() {
     let fixture = fixture().await;
-    let file = binary("1.1.0").digest;
+    let binary_digest = binary("1.1.0").digest;
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
     let friend = certificate(&fixture, "friend", "https://friend.example", "another").await;
     let builders = fixture.builders();
     assert_eq!(
-        builders.verify(&[ci.clone(), lab.clone()], &file).err(),
+        builders
+            .verify(&[ci.clone(), lab.clone()], &binary_digest)
+            .err(),
         None
     );
-    let refused = builders.verify(&[ci, lab, friend.clone()], &file);
-    let message = refused.unwrap_err().to_string();
+    let rejection = builders.verify(&[ci, lab, friend.clone()], &binary_digest);
+    let message = rejection.unwrap_err().to_string();
     assert!(
         message.starts_with("https://friend.example built a different binary"),
         "{message}"
@@ -149,10 +154,10 @@ async fn conflicting_certificates_block_the_release() {
         certificates: vec![friend],
         ..manifest("1.1.0")
     };
-    let refused = fixture.try_sign("repository", &manifest).await.unwrap_err();
+    let rejection = fixture.try_sign("repository", &manifest).await.unwrap_err();
     assert!(
-        refused.contains("a certificate does not match"),
-        "{refused}"
+        rejection.contains("a certificate does not match"),
+        "{rejection}"
     );
 }
 
@@ -160,23 +165,29 @@ async fn conflicting_certificates_block_the_release() {
 #[tokio::test]
 async fn swapped_payload_or_type_is_rejected() {
     let fixture = fixture().await;
-    let (file, builders) = (binary("1.1.0").digest, fixture.builders());
+    let (binary_digest, builders) = (binary("1.1.0").digest, fixture.builders());
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let old = certificate(&fixture, "lab", "https://lab.example", "1.0.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
     assert_eq!(
-        builders.verify(&[ci.clone(), lab.clone()], &file).err(),
+        builders
+            .verify(&[ci.clone(), lab.clone()], &binary_digest)
+            .err(),
         None
     );
     // Forge one certificate with another payload's signature, and one with a changed payload type.
-    let [fresh, stale] = [&lab, &old].map(|it| serde_json::to_value(it).unwrap());
-    let mut payload = fresh.clone();
-    payload["signatures"] = stale["signatures"].clone();
-    let mut kind = fresh;
-    kind["payloadType"] = "application/json".into();
-    for forged in [payload, kind] {
+    let [fresh, stale] = [&lab, &old].map(|envelope| serde_json::to_value(envelope).unwrap());
+    let mut wrong_signature = fresh.clone();
+    wrong_signature["signatures"] = stale["signatures"].clone();
+    let mut wrong_type = fresh;
+    wrong_type["payloadType"] = "application/json".into();
+    for forged in [wrong_signature, wrong_type] {
         let forged: Certificate = serde_json::from_value(forged).unwrap();
-        assert!(builders.verify(&[ci.clone(), forged], &file).is_err());
+        assert!(
+            builders
+                .verify(&[ci.clone(), forged], &binary_digest)
+                .is_err()
+        );
     }
 }
 
@@ -184,22 +195,22 @@ async fn swapped_payload_or_type_is_rejected() {
 #[tokio::test]
 async fn statement_with_duplicate_json_keys_is_rejected() {
     let fixture = fixture().await;
-    let (file, builders) = (binary("1.1.0").digest, fixture.builders());
+    let (binary_digest, builders) = (binary("1.1.0").digest, fixture.builders());
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
     // Insert a second `sha256` key into the statement. Both variants are then signed correctly.
     let payload = serde_json::to_value(&lab).unwrap()["payload"].clone();
     let payload = STANDARD.decode(payload.as_str().unwrap()).unwrap();
     let plain = String::from_utf8(payload).unwrap();
-    let named = format!("\"sha256\":\"{file}\"");
-    let twice = format!("\"sha256\":\"{}\",{named}", "0".repeat(64));
-    let doubled = plain.replace(&named, &twice);
+    let digest_field = format!("\"sha256\":\"{binary_digest}\"");
+    let duplicated_field = format!("\"sha256\":\"{}\",{digest_field}", "0".repeat(64));
+    let doubled = plain.replace(&digest_field, &duplicated_field);
     assert_ne!(plain, doubled);
-    for (payload, counts) in [(plain, true), (doubled, false)] {
+    for (payload, is_valid) in [(plain, true), (doubled, false)] {
         let signed = signature(&fixture.path("lab"), &pre_auth_encoding(payload.as_bytes())).await;
         let lab = Certificate::signed(payload.as_bytes(), &signed.unwrap());
-        let verdict = builders.verify(&[ci.clone(), lab], &file);
-        assert_eq!(verdict.is_ok(), counts, "{verdict:?}");
+        let result = builders.verify(&[ci.clone(), lab], &binary_digest);
+        assert_eq!(result.is_ok(), is_valid, "{result:?}");
     }
 }
 
@@ -210,7 +221,7 @@ async fn invalid_builder_configuration_fails_closed() {
     let public = keygen(&key).unwrap();
     // The cases: a missing key file, a private key instead of a public one, and too few distinct
     // keys.
-    for (builders, needed, why) in [
+    for (builders, needed, expected_text) in [
         (vec![absent], None, "absent"),
         (vec![key], None, "ci"),
         (
@@ -222,10 +233,10 @@ async fn invalid_builder_configuration_fails_closed() {
         let config = require_builders(builders, needed);
         let other = RepositoryFixture::new().await.with_config(&config);
         let read = other.read_at(&other.pinned("repository"), NOW).await;
-        let refused = read.map(|read| read.releases).unwrap_err().to_string();
+        let rejection = read.map(|read| read.releases).unwrap_err().to_string();
         assert!(
-            refused.contains("origins.builders") && refused.contains(why),
-            "{refused}"
+            rejection.contains("origins.builders") && rejection.contains(expected_text),
+            "{rejection}"
         );
     }
 }
@@ -241,20 +252,23 @@ async fn certificates_interoperate_with_securesystemslib() {
         return;
     }
     let host_path = |name: &str| fixture.path("host").join(name);
-    let theirs = ["ed25519.json", "ecdsa.json"].map(|name| {
+    let python_certificates = ["ed25519.json", "ecdsa.json"].map(|name| {
         let text = fs::read_to_string(host_path(name)).unwrap();
         serde_json::from_str(&text).unwrap()
     });
     let keys = ["ed25519.pub", "ecdsa.pub"].map(host_path);
     let fixture = fixture.with_config(&require_builders(keys.to_vec(), None));
-    assert_eq!(verdict(&fixture, "1.1.0", theirs.to_vec()).await, Ok(()));
+    assert_eq!(
+        publish_and_verify(&fixture, "1.1.0", python_certificates.to_vec()).await,
+        Ok(())
+    );
 
     let public = keygen(&fixture.path("ci")).unwrap();
-    let ours = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
+    let our_certificate = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let text = fixture.path("ours.json");
-    fs::write(&text, serde_json::to_string(&ours).unwrap()).unwrap();
-    let read = run_python_tuf(&[text, public], "certified").unwrap();
-    assert_eq!(read, binary("1.1.0").digest.to_string());
+    fs::write(&text, serde_json::to_string(&our_certificate).unwrap()).unwrap();
+    let certified_digest = run_python_tuf(&[text, public], "certified").unwrap();
+    assert_eq!(certified_digest, binary("1.1.0").digest.to_string());
 }
 
 /// If a host configures enclave verifiers, one of them must have attested this exact file.
@@ -270,7 +284,7 @@ async fn enclave_attestation_requires_configured_verifier() {
     let evidence = fixture.path("quote");
     fs::write(&evidence, "signed by the machine").unwrap();
     // Key 0 belongs to the configured verifier, and key 1 is untrusted.
-    let message = async |key: usize, content: &str| {
+    let attest_with = async |key: usize, content: &str| {
         let built = fixture.path("built");
         fs::write(&built, content).unwrap();
         let signer = "https://verifier.example";
@@ -278,34 +292,39 @@ async fn enclave_attestation_requires_configured_verifier() {
     };
     let build_certificate =
         certificate(&fixture, "verifier", "https://verifier.example", "1.1.0").await;
-    let other_attestation = message(0, "1.2.0").await;
+    let other_attestation = attest_with(0, "1.2.0").await;
     // Rejected: no attestation, an untrusted key, and a build certificate in place of an
     // attestation.
     for certificates in [
         vec![],
-        vec![message(1, "1.1.0").await],
+        vec![attest_with(1, "1.1.0").await],
         vec![build_certificate],
     ] {
-        let refused = verdict(&fixture, "1.1.0", certificates).await.unwrap_err();
+        let rejection = publish_and_verify(&fixture, "1.1.0", certificates)
+            .await
+            .unwrap_err();
         assert!(
-            refused.contains("trusted execution environment"),
-            "{refused}"
+            rejection.contains("trusted execution environment"),
+            "{rejection}"
         );
     }
     // An attestation is valid only for the file that it names.
-    let file = binary("1.1.0").digest;
+    let binary_digest = binary("1.1.0").digest;
     let verifier = SubjectPublicKeyInfoDer::from_pem_file(fixture.path("verifier.pub"));
     let verifiers = [verifier.unwrap().to_vec()].into();
-    assert!(enclave::verify(&verifiers, &[other_attestation], &file).is_err());
-    let certificate = message(0, "1.1.0").await;
-    assert_eq!(verdict(&fixture, "1.1.0", vec![certificate]).await, Ok(()));
+    assert!(enclave::verify(&verifiers, &[other_attestation], &binary_digest).is_err());
+    let certificate = attest_with(0, "1.1.0").await;
+    assert_eq!(
+        publish_and_verify(&fixture, "1.1.0", vec![certificate]).await,
+        Ok(())
+    );
 }
 
 /// The fixture reports that the database runs 0.9.0.
 #[tokio::test]
 async fn error_names_required_intermediate_release() {
     let fixture = RepositoryFixture::new().await;
-    let signed = async |version: &str, from: &str| {
+    let sign_and_verify = async |version: &str, from: &str| {
         let manifest = Manifest {
             upgrades_from: Some(from.parse().unwrap()),
             ..manifest(version)
@@ -313,10 +332,10 @@ async fn error_names_required_intermediate_release() {
         fixture.sign("repository", &manifest).await;
         fixture.verify_binary(&binary(version)).await
     };
-    assert_eq!(signed("1.1.0", "0.9.0").await, Ok(()));
-    let refused = signed("2.0.0", "1.1.0").await.unwrap_err();
+    assert_eq!(sign_and_verify("1.1.0", "0.9.0").await, Ok(()));
+    let rejection = sign_and_verify("2.0.0", "1.1.0").await.unwrap_err();
     assert!(
-        refused.ends_with("0.9.0 is running; roll 1.1.0 first"),
-        "{refused}"
+        rejection.ends_with("0.9.0 is running; roll 1.1.0 first"),
+        "{rejection}"
     );
 }

@@ -95,7 +95,7 @@ async fn database_gets_clean_environment_and_log_file() {
 async fn crash_triggers_restart_and_records_exit_status() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let first = host.start().await;
-    let killed = Instant::now();
+    let killed_at = Instant::now();
     kill(first.identity.pid);
     let status = host
         .wait_status("the database has restarted", |status| {
@@ -105,7 +105,7 @@ async fn crash_triggers_restart_and_records_exit_status() {
         })
         .await;
     assert!(
-        Instant::now() - killed >= Duration::from_millis(500),
+        Instant::now() - killed_at >= Duration::from_millis(500),
         "the restart must wait for the initial backoff"
     );
     let exit = status.last_exit.unwrap();
@@ -142,13 +142,13 @@ async fn supervisor_re_execs_upgraded_binary() {
     manager().ensure_supervisor().await.unwrap();
     host.node.wait_healthy().await;
     let (before, pid) = (host.running().await, host.status().await.supervisor_pid);
-    let newest = install();
+    let new_inode = install();
     manager().ensure_manager_running().await.unwrap();
     let running_inode = || fs::metadata(format!("/proc/{pid}/exe")).map(|file| file.ino());
     wait_until(
         NODE_TIMEOUT,
         "the supervisor runs the new binary",
-        async || running_inode().ok() == Some(newest),
+        async || running_inode().ok() == Some(new_inode),
     )
     .await;
     let status = host
@@ -158,12 +158,14 @@ async fn supervisor_re_execs_upgraded_binary() {
 
     // The supervisor is still the database's parent, so it learns the exit signal.
     kill(before.identity.pid);
-    let started = |status: &Status| {
+    let has_restarted = |status: &Status| {
         status
             .database
             .is_some_and(|process| process != before.identity)
     };
-    let status = host.wait_status("the database runs again", started).await;
+    let status = host
+        .wait_status("the database runs again", has_restarted)
+        .await;
     let exit = status.last_exit.unwrap();
     assert_eq!(
         (exit.identity, exit.signal),
@@ -311,12 +313,12 @@ async fn supervisor_continues_when_state_file_is_unwritable() {
     let blocker = host.settings.data_dir.join(".database.json.writing");
     fs::create_dir(&blocker).unwrap();
     kill(first.identity.pid);
-    let runs_again = |status: &Status| {
+    let has_restarted = |status: &Status| {
         status
             .database
             .is_some_and(|process| process != first.identity)
     };
-    host.wait_status("the database has restarted", runs_again)
+    host.wait_status("the database has restarted", has_restarted)
         .await;
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
     host.manager
@@ -416,8 +418,11 @@ async fn swap_takes_effect_only_after_restart() {
         .await
         .unwrap();
     assert_eq!(backup.digest, old.digest);
-    let ready = prepare(&release.path, install_path, &digest).await.unwrap();
-    assert_eq!(apply_binary(&ready).await.unwrap(), Applied::Renamed);
+    let prepared_binary = prepare(&release.path, install_path, &digest).await.unwrap();
+    assert_eq!(
+        apply_binary(&prepared_binary).await.unwrap(),
+        Applied::Renamed
+    );
     assert_eq!(
         host.running().await,
         old,
@@ -427,12 +432,15 @@ async fn swap_takes_effect_only_after_restart() {
 
     // After a stop, only the installed binary can be started.
     host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
-    let wrong = host
+    let start_error = host
         .manager
         .start(old.digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
         .unwrap_err();
-    assert!(matches!(wrong, Error::NotAllowed { .. }), "{wrong}");
+    assert!(
+        matches!(start_error, Error::NotAllowed { .. }),
+        "{start_error}"
+    );
     host.manager
         .start(digest, LaunchConfig::Configured { plan: PlanId(1) })
         .await
@@ -497,8 +505,8 @@ async fn crash_loop_is_reported_and_restarts_continue() {
 async fn foreign_process_on_port_is_reported_and_left_running() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let foreign = host.build_release(&Recipe::healthy("0.9.0"), "foreign");
-    let elsewhere = NodeSetup::new(host.root.path(), "foreign-node");
-    let mut arguments = elsewhere.arguments();
+    let foreign_setup = NodeSetup::new(host.root.path(), "foreign-node");
+    let mut arguments = foreign_setup.arguments();
     // Replace the port argument, so that the foreign process takes the database's port.
     arguments[1] = host.node.port.number.to_string();
     let mut foreign_process = tokio::process::Command::new(&foreign.path)
@@ -513,8 +521,8 @@ async fn foreign_process_on_port_is_reported_and_left_running() {
         Error::ForeignDatabase {
             pid, executable, ..
         } => {
-            let found = (pid, executable);
-            assert_eq!(found, (foreign_process.id(), Some(foreign.path.clone())));
+            let reported = (pid, executable);
+            assert_eq!(reported, (foreign_process.id(), Some(foreign.path.clone())));
         }
         other => panic!("{other}"),
     }
@@ -539,7 +547,7 @@ async fn connection_count_excludes_the_daemon() {
     // This process stands in for the daemon, so its own connection is not counted.
     assert_eq!(count_active_connections(port).await.unwrap(), 0);
     // Hand the connection to another process.
-    let mut other = std::process::Command::new("sleep")
+    let mut client_process = std::process::Command::new("sleep")
         .arg("60")
         .stdin(std::os::fd::OwnedFd::from(client))
         .spawn()
@@ -548,8 +556,8 @@ async fn connection_count_excludes_the_daemon() {
         count_active_connections(port).await.unwrap() == 1
     })
     .await;
-    other.kill().unwrap();
-    other.wait().unwrap();
+    client_process.kill().unwrap();
+    client_process.wait().unwrap();
     wait_until(NODE_TIMEOUT, "no connection remains", async || {
         count_active_connections(port).await.unwrap() == 0
     })

@@ -118,11 +118,11 @@ async fn bad_responses_leave_no_completed_file() {
             |error| matches!(error, Error::TooManyRedirects { .. }) && !error.is_worth_a_retry(),
         ),
     ];
-    for (name, mode, code, expected) in cases {
+    for (name, mode, code, is_expected_error) in cases {
         let directory = tempfile::tempdir().unwrap();
         let url = origin.serve(name, bytes(), mode);
         let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
-        assert!(expected(&error), "{name}: {error:?}");
+        assert!(is_expected_error(&error), "{name}: {error:?}");
         assert_eq!(error.code(), code, "{name}");
         assert_eq!(error.class(), Class::StagingFailed, "{name}");
         assert_eq!(count_downloads(directory.path()), 0, "{name}");
@@ -200,10 +200,10 @@ async fn slow_download_hits_overall_deadline() {
 async fn concurrent_download_of_same_artifact_is_rejected() {
     let origin = Origin::start().await;
     let directory = tempfile::tempdir().unwrap();
-    let slow = origin.serve("slow", bytes(), Mode::Unresponsive);
-    let honest = origin.serve("honest", bytes(), Mode::Normal);
+    let slow_url = origin.serve("slow", bytes(), Mode::Unresponsive);
+    let normal_url = origin.serve("honest", bytes(), Mode::Normal);
     let limits = limits();
-    let first = fetch(&slow, directory.path(), &limits);
+    let first = fetch(&slow_url, directory.path(), &limits);
     let second = async {
         aegis_updates_testbed::support::wait::wait_until(
             limits.deadline,
@@ -211,13 +211,13 @@ async fn concurrent_download_of_same_artifact_is_rejected() {
             async || origin.request_count("slow") == 1,
         )
         .await;
-        fetch(&honest, directory.path(), &limits).await
+        fetch(&normal_url, directory.path(), &limits).await
     };
     let (first, second) = tokio::join!(first, second);
     assert!(matches!(second, Err(Error::Busy { .. })), "{second:?}");
     assert!(matches!(first, Err(Error::TooSlow { .. })), "{first:?}");
     assert!(
-        fetch(&honest, directory.path(), &limits)
+        fetch(&normal_url, directory.path(), &limits)
             .await
             .unwrap()
             .fetched
@@ -233,15 +233,29 @@ async fn file_url_requires_its_own_allowlist_entry() {
     let url = format!("file://{}", file.display());
     let error = fetch(&url, directory.path(), &limits()).await.unwrap_err();
     assert!(matches!(error, Error::UrlNotAllowed(_)), "{error:?}");
-    let allowing = client(&[&format!("file://{}", source_dir.path().display())]);
+    let directory_client = client(&[&format!("file://{}", source_dir.path().display())]);
     let expected = Digest::of(&bytes());
-    let done = download_binary(&allowing, &url, directory.path(), &expected, &limits()).await;
-    assert_eq!(fs::read(done.unwrap().path).unwrap(), bytes());
+    let result = download_binary(
+        &directory_client,
+        &url,
+        directory.path(),
+        &expected,
+        &limits(),
+    )
+    .await;
+    assert_eq!(fs::read(result.unwrap().path).unwrap(), bytes());
     // A device is rejected even if the allowlist covers every path.
-    let everything = client(&["file://"]);
-    let nothing = Digest::of(b"");
+    let any_file_client = client(&["file://"]);
+    let empty_digest = Digest::of(b"");
     let device = "file:///dev/zero";
-    let error = download_binary(&everything, device, directory.path(), &nothing, &limits()).await;
+    let error = download_binary(
+        &any_file_client,
+        device,
+        directory.path(),
+        &empty_digest,
+        &limits(),
+    )
+    .await;
     let error = error.unwrap_err();
     assert_eq!(error.code(), "url_not_allowed", "{error:?}");
 }
@@ -255,17 +269,21 @@ async fn member_sending_wrong_bytes_is_skipped() {
     let client = client(&["http://"]);
     let mut wrong = bytes();
     wrong[SIZE - 1] ^= 1;
-    let share = |name: &str, bytes: Vec<u8>| (name.parse().unwrap(), bytes);
+    let make_sender = |name: &str, bytes: Vec<u8>| (name.parse().unwrap(), bytes);
     // n1 always sends wrong bytes. n2 sends the right bytes in the first case, and wrong ones in
     // the second.
-    for (honest, origin_reads) in [(bytes(), 0), (wrong.clone(), 1)] {
+    for (n2_content, origin_reads) in [(bytes(), 0), (wrong.clone(), 1)] {
         let mut cluster = FakeCluster::new();
-        cluster.senders = vec![share("n1", wrong.clone()), share("n2", honest)];
+        cluster.senders = vec![
+            make_sender("n1", wrong.clone()),
+            make_sender("n2", n2_content),
+        ];
         let directory = tempfile::tempdir().unwrap();
-        let wanted = FetchTarget::Binary(Digest::of(&bytes()));
+        let target = FetchTarget::Binary(Digest::of(&bytes()));
         let limits = limits();
-        let got = peer_fetch::fetch(&cluster, &client, &url, directory.path(), wanted, &limits);
-        assert_eq!(fs::read(got.await.unwrap().path).unwrap(), bytes());
+        let download =
+            peer_fetch::fetch(&cluster, &client, &url, directory.path(), target, &limits);
+        assert_eq!(fs::read(download.await.unwrap().path).unwrap(), bytes());
         assert_eq!(origin.request_count("server"), origin_reads);
     }
 }
@@ -276,15 +294,15 @@ async fn member_sending_wrong_bytes_is_skipped() {
 #[tokio::test]
 async fn pruned_upload_is_fetched_from_another_member() {
     let client = client(&["upload://"]);
-    let (wanted, limits) = (FetchTarget::Binary(Digest::of(&bytes())), limits());
+    let (target, limits) = (FetchTarget::Binary(Digest::of(&bytes())), limits());
     let mut cluster = FakeCluster::new();
     let directory = tempfile::tempdir().unwrap();
     let fetch = async |cluster: &FakeCluster| {
         let path = directory.path();
-        peer_fetch::fetch(cluster, &client, "upload://n1", path, wanted, &limits).await
+        peer_fetch::fetch(cluster, &client, "upload://n1", path, target, &limits).await
     };
-    let gone = fetch(&cluster).await.unwrap_err().to_string();
-    assert!(gone.contains("--file"), "{gone}");
+    let message = fetch(&cluster).await.unwrap_err().to_string();
+    assert!(message.contains("--file"), "{message}");
     cluster.stored_binaries = vec![("n3".parse().unwrap(), bytes())];
     assert_eq!(
         fs::read(fetch(&cluster).await.unwrap().path).unwrap(),

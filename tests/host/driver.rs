@@ -51,7 +51,7 @@ struct Inner {
     /// The digest of the running binary, or `None` if no process is found.
     running: Option<Digest>,
     /// The database passes its own health check.
-    responds: bool,
+    passes_health_check: bool,
     /// The database listens on a different port than the daemon is configured to probe.
     wrong_port: bool,
     probe_count: u32,
@@ -79,7 +79,7 @@ impl ModelHost {
                 persisted_ledger: Ledger::new("n1".parse().unwrap()),
                 disk_full_at: None,
                 running: Some(old),
-                responds: true,
+                passes_health_check: true,
                 wrong_port: false,
                 probe_count: 0,
                 installed: old,
@@ -100,8 +100,8 @@ impl ModelHost {
             host: Host::new(self.inner().persisted_ledger.clone()),
             effects: self.clone(),
             link: self.cluster.clone(),
-            switch: self.switch.clone(),
-            boot: BootClock::read().unwrap(),
+            readiness: self.switch.clone(),
+            clock: BootClock::read().unwrap(),
         };
         driver.run(stop).await
     }
@@ -211,7 +211,7 @@ impl HostEffects for ModelHost {
                 version: running_binary.map(|running_binary| running_binary.version),
                 drained,
             },
-            reports_healthy: inner.responds,
+            reports_healthy: inner.passes_health_check,
             process_error: inner
                 .wrong_port
                 .then(|| "its process listens on port 1".to_owned()),
@@ -255,26 +255,27 @@ impl HostEffects for ModelHost {
 async fn ledger_records_each_action_for_its_whole_duration() {
     let model = ModelHost::new();
     let (stop, stopped) = watch::channel(false);
-    let driving = tokio::spawn({
+    let driver_task = tokio::spawn({
         let model = model.clone();
         async move { model.drive(stopped).await }
     });
     model.request_update();
-    let answer = timeout(NODE_TIMEOUT, model.cluster.wait_for_result())
+    let result = timeout(NODE_TIMEOUT, model.cluster.wait_for_result())
         .await
         .unwrap();
-    assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
+    assert!(matches!(result, IntentResult::Updated { .. }), "{result:?}");
     wait_until(
         NODE_TIMEOUT,
         "the new binary is backed up as the last good one",
         async || {
-            let disk = model.inner().persisted_ledger.clone();
-            disk.in_flight.is_none() && disk.backed_up == disk.last_good.map(|good| good.digest)
+            let ledger = model.inner().persisted_ledger.clone();
+            ledger.in_flight.is_none()
+                && ledger.backed_up == ledger.last_good.map(|good| good.digest)
         },
     )
     .await;
     stop.send(true).unwrap();
-    driving.await.unwrap().unwrap();
+    driver_task.await.unwrap().unwrap();
     let inner = model.inner();
     assert_eq!(inner.violations, Vec::<String>::new());
     for name in ["drain", "back_up", "prepare", "swap", "stop", "start"] {
@@ -287,7 +288,7 @@ async fn ledger_records_each_action_for_its_whole_duration() {
 #[tokio::test]
 async fn wrong_probe_port_does_not_drain_database() {
     let model = ModelHost::new();
-    (model.inner().responds, model.inner().wrong_port) = (false, true);
+    (model.inner().passes_health_check, model.inner().wrong_port) = (false, true);
     let (_stop, stopped) = watch::channel(false);
     tokio::spawn({
         let model = model.clone();
@@ -330,7 +331,7 @@ async fn responding_database_stays_ready_without_visible_process() {
         wait_for_reason("the database is healthy").await,
         State::Ready
     );
-    model.inner().responds = false;
+    model.inner().passes_health_check = false;
     assert_eq!(
         wait_for_reason("the database is not healthy").await,
         State::Drained
@@ -348,10 +349,10 @@ async fn ledger_write_failure_skips_action_and_stops_driver() {
         assert!(outcome.unwrap_err().is_disk_full(), "{name}");
         // Give any action that the driver has already started time to appear.
         sleep(10 * WRITE_DELAY).await;
-        let done = model.inner().effects.clone();
+        let started_actions = model.inner().effects.clone();
         assert!(
-            !done.contains(&name),
-            "{name} ran although the ledger write failed: {done:?}"
+            !started_actions.contains(&name),
+            "{name} ran although the ledger write failed: {started_actions:?}"
         );
     }
 }

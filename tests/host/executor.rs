@@ -40,8 +40,8 @@ use crate::fake_cluster::FakeCluster;
 
 const OLD: &[u8] = b"the old release";
 const NEW: &[u8] = b"the new release";
-const LONG: Millis = Millis::seconds(20);
-const SHORT: Millis = Millis(100);
+const LONG_TIMEOUT: Millis = Millis::seconds(20);
+const SHORT_TIMEOUT: Millis = Millis(100);
 
 struct ExecutorFixture {
     _root: tempfile::TempDir,
@@ -187,7 +187,7 @@ async fn swap_does_not_read_the_binary() {
     host.swap(digest, boot_clock::now_ms() + 4_000)
         .await
         .unwrap();
-    let health = host.executor.probe(false, SHORT).await;
+    let health = host.executor.probe(false, SHORT_TIMEOUT).await;
     let bytes_read = bytes_read() - before;
     println!("the swap and the probe took {:?}", started.elapsed());
     assert!(
@@ -201,7 +201,7 @@ async fn swap_does_not_read_the_binary() {
 async fn swap_requires_unexpired_lease() {
     let host = ExecutorFixture::new();
     let digest = host.stage(NEW);
-    host.prepare(digest, LONG).await.unwrap();
+    host.prepare(digest, LONG_TIMEOUT).await.unwrap();
     let failure = host
         .swap(digest, boot_clock::now_ms() - 1)
         .await
@@ -218,19 +218,19 @@ async fn swap_requires_unexpired_lease() {
 async fn prepare_times_out_on_slow_disk_and_reads_once() {
     let host = ExecutorFixture::new();
     let digest = Digest::of(NEW);
-    let slow = host.staged_path(&digest);
-    create_fifo(&slow);
+    let fifo_path = host.staged_path(&digest);
+    create_fifo(&fifo_path);
     for _ in 0..3 {
-        let failure = host.prepare(digest, SHORT).await.unwrap_err();
+        let failure = host.prepare(digest, SHORT_TIMEOUT).await.unwrap_err();
         assert_eq!(failure.kind, FailureKind::TimedOut, "{}", failure.detail);
     }
     // Feed the pipe once. A second reader would take part of the data or block forever.
-    let fed = tokio::task::spawn_blocking(move || {
-        let mut disk = File::options().write(true).open(slow).unwrap();
+    let writer_task = tokio::task::spawn_blocking(move || {
+        let mut disk = File::options().write(true).open(fifo_path).unwrap();
         disk.write_all(NEW).unwrap();
     });
-    timeout(NODE_TIMEOUT, fed).await.unwrap().unwrap();
-    host.prepare(digest, LONG).await.unwrap();
+    timeout(NODE_TIMEOUT, writer_task).await.unwrap().unwrap();
+    host.prepare(digest, LONG_TIMEOUT).await.unwrap();
     host.swap(digest, boot_clock::now_ms() + 10_000)
         .await
         .unwrap();
@@ -243,13 +243,16 @@ async fn backup_times_out_on_slow_disk() {
     let install_path = host.paths.install.program().to_owned();
     fs::remove_file(&install_path).unwrap();
     create_fifo(&install_path);
-    let failure = host.back_up(Digest::of(OLD), SHORT).await.unwrap_err();
+    let failure = host
+        .back_up(Digest::of(OLD), SHORT_TIMEOUT)
+        .await
+        .unwrap_err();
     assert_eq!(failure.kind, FailureKind::TimedOut, "{}", failure.detail);
     // Unblock the pending read, which fails, and then restore the real file.
     drop(File::options().write(true).open(&install_path).unwrap());
     fs::remove_file(&install_path).unwrap();
     fs::write(&install_path, OLD).unwrap();
-    host.back_up(Digest::of(OLD), LONG).await.unwrap();
+    host.back_up(Digest::of(OLD), LONG_TIMEOUT).await.unwrap();
 }
 
 /// The rollback target, the binary that a rollback restores, is chosen before the update starts. A
@@ -258,8 +261,8 @@ async fn backup_times_out_on_slow_disk() {
 async fn backup_must_match_rollback_target() {
     let host = ExecutorFixture::new();
     let target = Digest::of(b"the release that ran at preflight");
-    let refused = host.back_up(target, LONG).await.unwrap_err();
-    assert_eq!(refused.kind, FailureKind::Permanent, "{}", refused.detail);
+    let failure = host.back_up(target, LONG_TIMEOUT).await.unwrap_err();
+    assert_eq!(failure.kind, FailureKind::Permanent, "{}", failure.detail);
     let check = Effect::CheckBackup {
         digest: target,
         restore: None,
@@ -268,7 +271,7 @@ async fn backup_must_match_rollback_target() {
     // An existing backup of the target is enough, whichever binary is running.
     let backup = host.paths.backups.join(target.to_string());
     fs::write(backup, b"the release that ran at preflight").unwrap();
-    host.back_up(target, LONG).await.unwrap();
+    host.back_up(target, LONG_TIMEOUT).await.unwrap();
     host.run(check).await.unwrap();
 }
 
@@ -291,10 +294,13 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
     let host = ExecutorFixture::with_database_at(&address);
     // The probe is unhealthy without a process, but the sample for the leader uses the database's
     // own report.
-    let probe = host.executor.probe(false, LONG).await;
+    let probe = host.executor.probe(false, LONG_TIMEOUT).await;
     assert!(probe.reports_healthy && !probe.database.healthy && probe.process.is_none());
-    let why = probe.process_error.clone().unwrap();
-    assert!(why.contains("no process running"), "{why}");
+    let process_problem = probe.process_error.clone().unwrap();
+    assert!(
+        process_problem.contains("no process running"),
+        "{process_problem}"
+    );
     let ledger = Ledger::new("n1".parse().unwrap());
     let switch = ReadinessSwitch::new(State::Ready, "as before");
     let sample = host.executor.sample(&ledger, &probe, &switch).await;
@@ -302,5 +308,5 @@ async fn database_without_visible_process_is_sampled_as_healthy() {
         sample.healthy,
         "a database that serves clients must count as healthy"
     );
-    assert_eq!(sample.remarks.problem, Some(why));
+    assert_eq!(sample.remarks.problem, Some(process_problem));
 }

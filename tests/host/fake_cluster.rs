@@ -90,8 +90,8 @@ impl FakeCluster {
     /// Waits for the host to report the result of its intent.
     pub async fn wait_for_result(&self) -> IntentResult {
         let mut applied = self.applied.subscribe();
-        let answered = applied.wait_for(|applied| applied.result.is_some()).await;
-        answered.unwrap().result.clone().unwrap().outcome
+        let finished_state = applied.wait_for(|applied| applied.result.is_some()).await;
+        finished_state.unwrap().result.clone().unwrap().outcome
     }
 
     /// Changes the state and notifies the host.
@@ -138,8 +138,8 @@ impl ClusterLink for FakeCluster {
         offset: u64,
     ) -> BoxFuture<'_, Result<Piece, String>> {
         let mut binaries = self.senders.iter().chain(&self.stored_binaries);
-        let found = binaries.find(|(name, _)| name == member);
-        let piece = found.map(|(_, bytes)| {
+        let source = binaries.find(|(name, _)| name == member);
+        let piece = source.map(|(_, bytes)| {
             let rest = bytes.get(offset as usize..).unwrap_or_default();
             let chunk = rest.chunks(100_000).next().unwrap_or_default();
             Piece {
@@ -158,14 +158,14 @@ impl ClusterLink for FakeCluster {
         self.apply(|applied| {
             applied.sequence = observation.sequence;
             if let Report::Finished {
-                outcome: answer,
-                used_restart_permit: acted,
+                outcome: intent_result,
+                used_restart_permit: used_permit,
             } = &observation.report
             {
                 applied.open_permits.clear();
                 applied.result = Some(ReportedResult {
-                    outcome: answer.clone(),
-                    used_restart_permit: *acted,
+                    outcome: intent_result.clone(),
+                    used_restart_permit: *used_permit,
                 });
             }
         });

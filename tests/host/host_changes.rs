@@ -81,22 +81,22 @@ async fn foreground_supervisor_stops_database_gracefully() {
 async fn launch_settings_apply_on_update_and_revert_on_rollback() {
     let mut host = TestHost::new(&Recipe::healthy("1.0.0"));
     let old = host.start().await;
-    let value = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
+    let added_variable = |pid| proc::environment(pid).unwrap().get("ADDED").cloned();
     host.settings
         .environment
         .insert("ADDED".to_owned(), "yes".to_owned());
     host.save_settings();
     kill(old.identity.pid);
-    let runs_again = |status: &Status| {
+    let has_restarted = |status: &Status| {
         status
             .database
             .is_some_and(|process| process != old.identity)
     };
     let status = host
-        .wait_status("the database has restarted", runs_again)
+        .wait_status("the database has restarted", has_restarted)
         .await;
     assert_eq!(
-        value(status.database.unwrap().pid),
+        added_variable(status.database.unwrap().pid),
         None,
         "an unplanned restart must not apply new settings"
     );
@@ -136,11 +136,15 @@ async fn launch_settings_apply_on_update_and_revert_on_rollback() {
             Some("yes"),
         ),
     ] {
-        let ready = prepare(path, install_path, &digest).await.unwrap();
-        apply_binary(&ready).await.unwrap();
+        let prepared_binary = prepare(path, install_path, &digest).await.unwrap();
+        apply_binary(&prepared_binary).await.unwrap();
         host.manager.stop(NODE_TIMEOUT, false).await.unwrap();
         let process = host.manager.start(digest, launch_config).await.unwrap();
-        assert_eq!(value(process.pid).as_deref(), expected, "{launch_config:?}");
+        assert_eq!(
+            added_variable(process.pid).as_deref(),
+            expected,
+            "{launch_config:?}"
+        );
     }
 }
 
@@ -243,20 +247,20 @@ async fn start_waits_for_ownerless_port() {
     let (sender, other_end) = UnixStream::pair().unwrap();
     let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
     let mut control = SendAncillaryBuffer::new(&mut space);
-    let sent = [listener.as_fd()];
-    assert!(control.push(SendAncillaryMessage::ScmRights(&sent)));
-    let value = [IoSlice::new(b"x")];
-    sendmsg(&sender, &value, &mut control, SendFlags::empty()).unwrap();
+    let descriptors = [listener.as_fd()];
+    assert!(control.push(SendAncillaryMessage::ScmRights(&descriptors)));
+    let payload = [IoSlice::new(b"x")];
+    sendmsg(&sender, &payload, &mut control, SendFlags::empty()).unwrap();
     drop(listener);
 
-    let mut supervised = pin!(host.manager.ensure_supervisor());
-    let early = timeout(Duration::from_millis(200), &mut supervised).await;
+    let mut start_future = pin!(host.manager.ensure_supervisor());
+    let early_result = timeout(Duration::from_millis(200), &mut start_future).await;
     assert!(
-        early.is_err(),
-        "the start must wait while the port is bound: {early:?}"
+        early_result.is_err(),
+        "the start must wait while the port is bound: {early_result:?}"
     );
     // Closing the Unix sockets releases the listener.
     drop((sender, other_end));
-    supervised.await.unwrap();
+    start_future.await.unwrap();
     host.node.wait_healthy().await;
 }

@@ -16,16 +16,15 @@ use super::threats::{NOW, RepositoryFixture, binary};
 /// Runs a subcommand of `other_tuf.py` and returns its output. Returns `None` if python-tuf is not
 /// installed.
 pub fn run_python_tuf(arguments: &[PathBuf], subcommand: &str) -> Option<String> {
-    let run_python_tuf = std::env::var_os("TESTED_PYTHON").map(PathBuf::from);
-    let Some(run_python_tuf) = run_python_tuf.filter(|run_python_tuf| run_python_tuf.exists())
-    else {
+    let python = std::env::var_os("TESTED_PYTHON").map(PathBuf::from);
+    let Some(python) = python.filter(|python| python.exists()) else {
         println!(
             "skipped: needs python-tuf, which `cargo xtask setup` installs where there is Python"
         );
         return None;
     };
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/host/other_tuf.py");
-    let output = Command::new(run_python_tuf)
+    let output = Command::new(python)
         .arg("-B")
         .arg(script)
         .arg(subcommand)
@@ -48,12 +47,12 @@ async fn reads_repository_created_by_python_tuf() {
     if run_python_tuf(&[fixture.path("repository"), file], "make").is_none() {
         return;
     }
-    let read = fixture
+    let verified = fixture
         .read_at(&fixture.pinned("repository"), NOW)
         .await
         .unwrap();
-    let [listed] = &read.releases[..] else {
-        panic!("{:?}", read.releases);
+    let [listed] = &verified.releases[..] else {
+        panic!("{:?}", verified.releases);
     };
     // The listed URL points to the release's file.
     let release_path = listed.url.strip_prefix("file://").unwrap();

@@ -47,19 +47,19 @@ async fn assert_swap_and_crash_recovery(host: &TestHost, manager: &ExternalManag
     .await;
     host.node.wait_healthy().await;
     // The manager reports no configuration drift, no problem and no manual stop.
-    let managed = manager.manager_status().await;
-    let trouble = (
-        &managed.drift,
-        &managed.problem,
-        managed.stopped_by_operator,
+    let status_report = manager.manager_status().await;
+    let problems = (
+        &status_report.drift,
+        &status_report.problem,
+        status_report.stopped_by_operator,
     );
-    assert_eq!(trouble, (&None, &None, false));
+    assert_eq!(problems, (&None, &None, false));
 
     // Install a new binary and restart the database.
     let release = host.build_release(&Recipe::healthy("1.1.0"), "release");
     let digest: Digest = release.sha256.parse().unwrap();
-    let ready = prepare(&release.path, &host.settings.install_path, &digest);
-    apply_binary(&ready.await.unwrap()).await.unwrap();
+    let prepared_binary = prepare(&release.path, &host.settings.install_path, &digest);
+    apply_binary(&prepared_binary.await.unwrap()).await.unwrap();
     // `stays_down` is false, so the manager may start the new binary immediately.
     manager.stop(NODE_TIMEOUT, false).await.unwrap();
     // A restarted daemon repeats the stop. It must not send a second signal, which would hit the
@@ -119,11 +119,11 @@ async fn pm2_database_is_swapped_and_restarted() {
     run_checked(&mut start);
     let (path, port) = (&host.settings.install_path, host.node.port.number);
     let pid = proc::find_database(&path.into(), port).unwrap();
-    let found = DetectedManager::Pm2 {
+    let expected_manager = DetectedManager::Pm2 {
         name: "db".to_owned(),
         home: home.clone(),
     };
-    assert_eq!(detect_manager(pid), found);
+    assert_eq!(detect_manager(pid), expected_manager);
     let pm2_manager = Pm2::new("db".to_owned(), home.clone());
     let manager = ExternalManager::new(pm2_manager, path.clone(), host.root.path());
     assert_swap_and_crash_recovery(&host, &manager).await;
@@ -140,8 +140,8 @@ async fn pm2_database_is_swapped_and_restarted() {
     .await;
     assert!(process.is_running());
     kill(process.pid);
-    let is_not_started = "the lookup fails instead of restarting the dead PM2 daemon";
-    wait_until(NODE_TIMEOUT, is_not_started, async || {
+    let description = "the lookup fails instead of restarting the dead PM2 daemon";
+    wait_until(NODE_TIMEOUT, description, async || {
         manager.find_process().await.is_err()
     })
     .await;
@@ -149,7 +149,7 @@ async fn pm2_database_is_swapped_and_restarted() {
 
 /// A shell script that boots systemd in the namespace. The root file system is read-only, except
 /// for the test's directory.
-const INIT: &str = r#"
+const INIT_SCRIPT: &str = r#"
 set -e
 mount --make-rprivate /
 mount --bind "$DIRECTORY" "$DIRECTORY"
@@ -162,8 +162,8 @@ exec /lib/systemd/systemd --system --unit=tested.target --log-target=null
 "#;
 
 fn child_of(pid: u32) -> Option<u32> {
-    let mut all = proc::processes().ok()?.into_iter();
-    all.find(|child| proc::parent(*child) == Some(pid))
+    let mut pids = proc::processes().ok()?.into_iter();
+    pids.find(|child| proc::parent(*child) == Some(pid))
 }
 
 #[tokio::test]
@@ -180,17 +180,17 @@ async fn systemd_database_is_swapped_and_restarted() {
     let mut unshare = Command::new("unshare");
     unshare
         .args(["--mount", "--pid", "--fork", "--uts", "--ipc", "--cgroup"])
-        .args(["--kill-child", "sh", "-c", INIT])
+        .args(["--kill-child", "sh", "-c", INIT_SCRIPT])
         .env("DIRECTORY", directory.path())
         .stdout(std::process::Stdio::null())
         .stderr(std::process::Stdio::null());
-    let Ok(mut unshared) = unshare.spawn() else {
+    let Ok(mut unshare_process) = unshare.spawn() else {
         println!("skipped: needs unshare");
         return;
     };
-    let outer = unshared.id();
+    let unshare_pid = unshare_process.id();
     let run_in_namespace = |args: &[&str]| {
-        let init = child_of(outer)?;
+        let init = child_of(unshare_pid)?;
         let mut command = Command::new("nsenter");
         command.args(["--target", &init.to_string()]);
         command.args(["--mount", "--pid", "--uts", "--ipc", "--cgroup", "--"]);
@@ -204,12 +204,12 @@ async fn systemd_database_is_swapped_and_restarted() {
         let output = run_in_namespace(&["systemctl", "is-active", "tested.target"]);
         output.is_some_and(|output| output.status.success())
     };
-    let end = tokio::time::Instant::now() + NODE_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + NODE_TIMEOUT;
     while !is_up() {
-        let ended = unshared.try_wait().unwrap().is_some();
-        if ended || tokio::time::Instant::now() > end {
+        let has_exited = unshare_process.try_wait().unwrap().is_some();
+        if has_exited || tokio::time::Instant::now() > deadline {
             println!("skipped: needs root, systemd, and permission to mount");
-            let _ = unshared.kill();
+            let _ = unshare_process.kill();
             return;
         }
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -224,13 +224,13 @@ async fn systemd_database_is_swapped_and_restarted() {
         "--ignored",
         "--nocapture",
     ];
-    let run_checked = run_in_namespace(&arguments).unwrap();
-    unshared.kill().unwrap();
-    unshared.wait().unwrap();
-    let output_text = String::from_utf8_lossy(&run_checked.stdout);
+    let test_output = run_in_namespace(&arguments).unwrap();
+    unshare_process.kill().unwrap();
+    unshare_process.wait().unwrap();
+    let output_text = String::from_utf8_lossy(&test_output.stdout);
     assert!(
-        run_checked.status.success() && output_text.contains("1 passed"),
-        "{run_checked:?}"
+        test_output.status.success() && output_text.contains("1 passed"),
+        "{test_output:?}"
     );
 }
 
@@ -278,9 +278,9 @@ async fn below_systemd() {
             assert_swap_and_crash_recovery(&host, &manager).await;
         }
         run_checked(Command::new("systemctl").args(["stop", &unit]));
-        let managed = manager.manager_status().await;
+        let status_report = manager.manager_status().await;
         assert_eq!(manager.find_process().await.unwrap(), None);
-        assert!(managed.name.contains(&unit));
+        assert!(status_report.name.contains(&unit));
     }
 }
 
@@ -362,11 +362,11 @@ fn shipped_container_commands_parse() {
     for (name, service) in services {
         let args = service["command"].as_array().unwrap();
         let args = args.iter().map(|arg| arg.as_str().unwrap());
-        let done = Command::new(env!("CARGO_BIN_EXE_aegis-updates"))
+        let result = Command::new(env!("CARGO_BIN_EXE_aegis-updates"))
             .args(args)
             .args(["--config", "/nowhere/config.toml"])
             .output()
             .unwrap();
-        assert_eq!(done.status.code(), Some(78), "{name}: {done:?}");
+        assert_eq!(result.status.code(), Some(78), "{name}: {result:?}");
     }
 }

@@ -30,8 +30,8 @@ async fn fetch(allowed: &[&str], config: &FetchConfig, url: &str) -> Result<Vec<
     let directory = tempfile::tempdir().unwrap();
     let client = Client::new(Origins::parse(allowed).unwrap(), config, CONNECT_TIMEOUT)?;
     let (expected, limits) = (Digest::of(FILE), Limits::default());
-    let done = download_binary(&client, url, directory.path(), &expected, &limits).await?;
-    Ok(fs::read(done.path).unwrap())
+    let downloaded = download_binary(&client, url, directory.path(), &expected, &limits).await?;
+    Ok(fs::read(downloaded.path).unwrap())
 }
 
 /// Expects the download to fail. Returns the error as `code: message`, and whether the host would
@@ -73,9 +73,9 @@ fn trusting(path: &Path) -> FetchConfig {
 async fn redirect_requires_allowlist_and_drops_credentials() {
     // The release page needs a token, and redirects to a signed URL on an object store.
     let (page, store) = (Origin::start().await, Origin::start().await);
-    let signed = store.serve("asset?sig=horse", FILE.to_vec(), Mode::Normal);
-    let url = page.serve("v1/server", Vec::new(), Mode::Redirect(signed));
-    let both = [page.url(""), store.url("")];
+    let signed_url = store.serve("asset?sig=horse", FILE.to_vec(), Mode::Normal);
+    let url = page.serve("v1/server", Vec::new(), Mode::Redirect(signed_url));
+    let allowed_urls = [page.url(""), store.url("")];
     let directory = tempfile::tempdir().unwrap();
     let headers = directory.path().join("headers");
     fs::write(
@@ -87,13 +87,16 @@ async fn redirect_requires_allowlist_and_drops_credentials() {
         headers_file: Some(headers),
         ..FetchConfig::default()
     };
-    let fetched = fetch(&[&both[0], &both[1]], &config, &url).await;
+    let fetched = fetch(&[&allowed_urls[0], &allowed_urls[1]], &config, &url).await;
     assert_eq!(fetched.unwrap(), FILE);
     assert!(page.request_heads().contains("battery") && !store.request_heads().contains("battery"));
 
     // If the store is not in the allowlist, the error suggests adding it and hides the signature.
-    let (text, retryable) = fetch_error(&[&both[0]], &config, &url).await;
-    let command = format!("`aegis-updates cluster set --url-allow {}`", both.join(","));
+    let (text, retryable) = fetch_error(&[&allowed_urls[0]], &config, &url).await;
+    let command = format!(
+        "`aegis-updates cluster set --url-allow {}`",
+        allowed_urls.join(",")
+    );
     assert!(text.ends_with(&command), "{text}");
     assert!(text.starts_with("redirect_refused: "), "{text}");
     assert!(
@@ -159,16 +162,19 @@ async fn interrupted_download_resumes() {
     let serve_with = |mode| origin.serve("server", FILE.to_vec(), mode);
     let allowed = ["http://"];
     let url = serve_with(Mode::DisconnectsAfter(3));
-    let whole = fetch(&allowed, &FetchConfig::default(), &url).await;
-    assert_eq!(whole.unwrap(), FILE);
+    let result = fetch(&allowed, &FetchConfig::default(), &url).await;
+    assert_eq!(result.unwrap(), FILE);
     assert_eq!(origin.request_count("server"), FILE.len().div_ceil(3));
     assert!(origin.request_heads().contains("range: bytes=6-"));
     // The download fails if an attempt makes no progress or the server starts from the beginning
     // again.
     for mode in [Mode::DisconnectsAfter(0), Mode::Truncated] {
         let url = serve_with(mode);
-        let (why, retryable) = fetch_error(&allowed, &FetchConfig::default(), &url).await;
-        assert!(why.contains("read the response from") && retryable, "{why}");
+        let (message, retryable) = fetch_error(&allowed, &FetchConfig::default(), &url).await;
+        assert!(
+            message.contains("read the response from") && retryable,
+            "{message}"
+        );
     }
 }
 
@@ -181,14 +187,14 @@ async fn digest_is_read_from_sha256sums() {
         Client::new(allowed, &FetchConfig::default(), CONNECT_TIMEOUT).unwrap()
     };
     // Without a `SHA256SUMS` file beside the release, the lookup fails.
-    let absent = published_digest(&client("http://"), &url)
+    let missing_file_error = published_digest(&client("http://"), &url)
         .await
         .unwrap_err();
     assert!(
-        absent
+        missing_file_error
             .to_string()
             .contains("SHA256SUMS returned HTTP status 404"),
-        "{absent}"
+        "{missing_file_error}"
     );
 
     let list = format!(
@@ -200,26 +206,32 @@ async fn digest_is_read_from_sha256sums() {
     let published = published_digest(&client("http://"), &url).await.unwrap();
     assert_eq!(published, Digest::of(FILE));
     // The lookup also fails for a file that is not listed, and for a URL outside the allowlist.
-    let unnamed = published_digest(&client("http://"), &url.replace("server", "client")).await;
+    let unlisted_result =
+        published_digest(&client("http://"), &url.replace("server", "client")).await;
     assert!(
-        unnamed
+        unlisted_result
             .unwrap_err()
             .to_string()
             .contains("has no digest for")
     );
-    let elsewhere = published_digest(&client("https://"), &url)
-        .await
-        .unwrap_err();
-    assert!(elsewhere.to_string().contains("--url-allow"), "{elsewhere}");
-
-    // The checksum file has a size limit, because a client is waiting for the response.
-    origin.serve("v1/SHA256SUMS", vec![b'a'; 2 << 20], Mode::Normal);
-    let endless = published_digest(&client("http://"), &url)
+    let not_allowed_error = published_digest(&client("https://"), &url)
         .await
         .unwrap_err();
     assert!(
-        endless.to_string().contains("larger than the limit"),
-        "{endless}"
+        not_allowed_error.to_string().contains("--url-allow"),
+        "{not_allowed_error}"
+    );
+
+    // The checksum file has a size limit, because a client is waiting for the response.
+    origin.serve("v1/SHA256SUMS", vec![b'a'; 2 << 20], Mode::Normal);
+    let too_large_error = published_digest(&client("http://"), &url)
+        .await
+        .unwrap_err();
+    assert!(
+        too_large_error
+            .to_string()
+            .contains("larger than the limit"),
+        "{too_large_error}"
     );
 }
 
@@ -228,12 +240,12 @@ async fn download_uses_proxy_and_private_ca() {
     let proxy = Origin::start().await;
     proxy.serve("server", FILE.to_vec(), Mode::Normal);
     let allowed = ["http://", "https://"];
-    let by_proxy = FetchConfig {
+    let proxy_config = FetchConfig {
         proxy: Some(format!("http://admin:horse@{}", proxy.address())),
         ..FetchConfig::default()
     };
     let url = "http://releases.invalid/server";
-    assert_eq!(fetch(&allowed, &by_proxy, url).await.unwrap(), FILE);
+    assert_eq!(fetch(&allowed, &proxy_config, url).await.unwrap(), FILE);
     assert!(
         proxy
             .request_heads()
@@ -247,14 +259,14 @@ async fn download_uses_proxy_and_private_ca() {
     );
     // The stub proxy responds to CONNECT with 404.
     let (text, retryable) =
-        fetch_error(&allowed, &by_proxy, "https://releases.invalid/server").await;
+        fetch_error(&allowed, &proxy_config, "https://releases.invalid/server").await;
     let expected = format!(
         "the proxy {} did not open a tunnel to releases.invalid",
         proxy.address()
     );
     assert!(text.contains(&expected) && !retryable, "{text}");
     proxy.serve("server", Vec::new(), Mode::Status(407));
-    let (text, _) = fetch_error(&allowed, &by_proxy, url).await;
+    let (text, _) = fetch_error(&allowed, &proxy_config, url).await;
     assert!(
         text.contains("returned HTTP status 407") && text.contains("origins.proxy"),
         "{text}"
@@ -266,14 +278,14 @@ async fn download_uses_proxy_and_private_ca() {
     let length = FILE.len();
     let response = format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\na release");
     let (ca, ca_key) = tls::create_certificate(directory.path(), "ca", &[]);
-    let signed = [
+    let ca_arguments = [
         ["-CA", ca.to_str().unwrap()],
         ["-CAkey", ca_key.to_str().unwrap()],
         ["-subj", "/CN=releases"],
         ["-addext", "subjectAltName=IP:127.0.0.1"],
         ["-addext", "basicConstraints=critical,CA:FALSE"],
     ];
-    let private = tls::create_certificate(directory.path(), "private", signed.as_flattened());
+    let private = tls::create_certificate(directory.path(), "private", ca_arguments.as_flattened());
     let self_signed = tls::create_certificate(directory.path(), "own", &[]);
     for (trusted_file, served) in [(ca, private), (self_signed.0.clone(), self_signed)] {
         let url = serve_tls(served, response.clone()).await;

@@ -16,7 +16,7 @@ use aegis_updates_host::trust::keys::signature;
 use serde_json::json;
 
 use super::threats::{RepositoryFixture, binary, manifest};
-use crate::build_certificates::{SOURCE, certificate, fixture, verdict};
+use crate::build_certificates::{SOURCE, certificate, fixture, publish_and_verify};
 
 #[tokio::test]
 async fn release_id_and_certificates_must_match_signed_source() {
@@ -33,13 +33,13 @@ async fn release_id_and_certificates_must_match_signed_source() {
         )
     };
     // Changing the inputs afterwards invalidates the release ID.
-    let mut other_lock = provenance_for(SOURCE.1, "1.1.0");
-    other_lock.inputs.clear();
+    let mut changed_inputs = provenance_for(SOURCE.1, "1.1.0");
+    changed_inputs.inputs.clear();
     // Each case has the expected error code, or `None` if the host accepts the release.
     for (provenance, code) in [
         (provenance_for(SOURCE.1, "1.1.0"), None),
         (provenance_for(SOURCE.1, "1.0.0"), Some("other_release_id")),
-        (other_lock, Some("other_release_id")),
+        (changed_inputs, Some("other_release_id")),
         (provenance_for("4e5f6a7b", "1.1.0"), Some("other_source")),
     ] {
         let manifest = Manifest {
@@ -51,8 +51,13 @@ async fn release_id_and_certificates_must_match_signed_source() {
             ..manifest("1.1.0")
         };
         fixture.sign("repository", &manifest).await;
-        let refused = fixture.verify_binary(&binary("1.1.0")).await.err();
-        assert_eq!(refused.as_ref().and_then(|why| why.split(':').next()), code);
+        let rejection = fixture.verify_binary(&binary("1.1.0")).await.err();
+        assert_eq!(
+            rejection
+                .as_ref()
+                .and_then(|message| message.split(':').next()),
+            code
+        );
     }
 }
 
@@ -67,8 +72,8 @@ async fn rebuilt_list_restricts_accepted_binaries() {
     let (signed, other) = (binary("1.0.0"), binary("0.9.0").digest);
     // The signed binary's digest appears only in a comment, which does not count.
     fs::write(&list, format!("{other}  1.0.0\n# {}\n", signed.digest)).unwrap();
-    let refused = fixture.verify_binary(&signed).await.unwrap_err();
-    assert!(refused.starts_with("not_rebuilt: "), "{refused}");
+    let rejection = fixture.verify_binary(&signed).await.unwrap_err();
+    assert!(rejection.starts_with("not_rebuilt: "), "{rejection}");
     fs::write(&list, format!("{}  1.0.0\r\n", signed.digest)).unwrap();
     assert_eq!(fixture.verify_binary(&signed).await, Ok(()));
 }
@@ -97,7 +102,10 @@ async fn github_actions_statement_is_accepted() {
     });
     let payload = statement.to_string().into_bytes();
     let signed = signature(&fixture.path("ci"), &pre_auth_encoding(&payload)).await;
-    let service = Certificate::signed(&payload, &signed.unwrap());
+    let github_certificate = Certificate::signed(&payload, &signed.unwrap());
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
-    assert_eq!(verdict(&fixture, "1.1.0", vec![service, lab]).await, Ok(()));
+    assert_eq!(
+        publish_and_verify(&fixture, "1.1.0", vec![github_certificate, lab]).await,
+        Ok(())
+    );
 }

@@ -19,23 +19,23 @@ async fn superseded_release_is_not_offered() {
     for version in ["1.1.0", "1.2.0"] {
         fixture.sign("repository", &manifest(version)).await;
     }
-    let offered = async || {
+    let newest_offer = async || {
         fixture.stored_repository().await.metadata.offers[0]
             .version
             .to_string()
     };
-    assert_eq!(offered().await, "1.2.0");
+    assert_eq!(newest_offer().await, "1.2.0");
     let editor = LocalRepository::new(fixture.path("repository"));
-    let keys = [fixture.key("repository")];
-    let supersede = async |version: &str, by: &str| {
-        let (version, by) = (version.parse().unwrap(), by.parse().unwrap());
-        editor.supersede(&version, &by, &keys, YEAR).await
+    let keys = [fixture.key_path("repository")];
+    let supersede = async |version: &str, replacement: &str| {
+        let (version, replacement) = (version.parse().unwrap(), replacement.parse().unwrap());
+        editor.supersede(&version, &replacement, &keys, YEAR).await
     };
     // The replacement must be another release in the repository.
     assert!(supersede("1.2.0", "1.2.0").await.is_err());
     assert!(supersede("1.2.0", "9.9.9").await.is_err());
     supersede("1.2.0", "1.1.0").await.unwrap();
-    assert_eq!(offered().await, "1.1.0");
+    assert_eq!(newest_offer().await, "1.1.0");
     assert_eq!(fixture.verify_binary(&binary("1.2.0")).await, Ok(()));
 }
 
@@ -63,24 +63,26 @@ async fn required_intermediate_release_is_offered() {
 
     // This holds even if the intermediate release is superseded.
     let editor = LocalRepository::new(fixture.path("repository"));
-    let (old, by) = (Version::new(1, 1, 0), Version::new(1, 3, 0));
-    let keys = [fixture.key("repository")];
-    let superseded = editor.supersede(&old, &by, &keys, YEAR);
+    let (old, replacement) = (Version::new(1, 1, 0), Version::new(1, 3, 0));
+    let keys = [fixture.key_path("repository")];
+    let superseded = editor.supersede(&old, &replacement, &keys, YEAR);
     superseded.await.unwrap();
-    let read = fixture
+    let verified = fixture
         .read_at(&fixture.pinned("repository"), NOW)
         .await
         .unwrap();
-    assert_eq!(read.metadata.offers.len(), 2);
+    assert_eq!(verified.metadata.offers.len(), 2);
     // A cluster on 1.0.0 may start the superseded release, because it needs it. One on 1.1.0 may
     // not.
-    let intermediate = read.find(&old).unwrap();
+    let intermediate = verified.find(&old).unwrap();
     assert!(
-        read.check_can_start(intermediate, ["1.0.0"].into_iter())
+        verified
+            .check_can_start(intermediate, ["1.0.0"].into_iter())
             .is_ok()
     );
     assert!(
-        read.check_can_start(intermediate, ["1.1.0"].into_iter())
+        verified
+            .check_can_start(intermediate, ["1.1.0"].into_iter())
             .is_err()
     );
 }
@@ -98,7 +100,7 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
     fixture.sign("repository", &early).await;
     // Returns the newest version offered to a cluster in these cohorts, and its earliest start
     // time.
-    let offered = |cohorts: &[&str], repository: &Repository| {
+    let newest_offer = |cohorts: &[&str], repository: &Repository| {
         let cohorts = cohorts.iter().map(|name| (*name).to_owned()).collect();
         let with_cohorts = Repository {
             cohorts,
@@ -107,18 +109,21 @@ async fn cohort_release_is_offered_only_to_its_cohort() {
         let mut offers = with_cohorts.offers();
         let newest = offers.next().unwrap();
         let advice = with_cohorts.advice(newest);
-        let from = advice.and_then(|advice| advice.not_before_wall_ms);
-        (newest.version.to_string(), from)
+        let not_before_ms = advice.and_then(|advice| advice.not_before_wall_ms);
+        (newest.version.to_string(), not_before_ms)
     };
-    let known = fixture.stored_repository().await;
-    assert_eq!(offered(&[], &known), ("1.1.0".to_owned(), None));
+    let stored = fixture.stored_repository().await;
+    assert_eq!(newest_offer(&[], &stored), ("1.1.0".to_owned(), None));
     // The release's `not_before`, in milliseconds since the Unix epoch.
-    let from = Some(1_798_077_600_000);
-    assert_eq!(offered(&["early"], &known), ("1.2.0".to_owned(), from));
+    let not_before_ms = Some(1_798_077_600_000);
+    assert_eq!(
+        newest_offer(&["early"], &stored),
+        ("1.2.0".to_owned(), not_before_ms)
+    );
     // Re-signing the release without a cohort offers it to every cluster.
     fixture.sign("repository", &manifest("1.2.0")).await;
     assert_eq!(
-        offered(&[], &fixture.stored_repository().await),
+        newest_offer(&[], &fixture.stored_repository().await),
         ("1.2.0".to_owned(), None)
     );
 }
@@ -141,8 +146,8 @@ async fn copied_metadata_is_verified_offline() {
         "timestamp.json",
     ];
     assert_eq!(names, expected);
-    let read = fixture.read_copied(files.clone()).await.unwrap();
-    assert_eq!(read.releases.len(), 3);
+    let verified = fixture.read_copied(files.clone()).await.unwrap();
+    assert_eq!(verified.releases.len(), 3);
     let forged = files.into_iter().map(|(name, text)| {
         let text = text.replace("1.2.0", "1.2.1");
         (name, text)
@@ -154,7 +159,7 @@ async fn copied_metadata_is_verified_offline() {
 #[tokio::test]
 async fn re_signing_preserves_safety_flags() {
     let fixture = RepositoryFixture::new().await;
-    let dangerous = Manifest {
+    let flagged = Manifest {
         back_up_data: true,
         hard_fork: true,
         upgrades_from: Some(Version::new(1, 0, 0)),
@@ -165,17 +170,17 @@ async fn re_signing_preserves_safety_flags() {
             .into(),
         ..manifest("1.1.0")
     };
-    fixture.sign("repository", &dangerous).await;
+    fixture.sign("repository", &flagged).await;
     fixture.sign("repository", &manifest("1.1.0")).await;
-    let read = fixture.read_at(&fixture.pinned("repository"), NOW).await;
-    let releases = read.unwrap().releases;
+    let verified = fixture.read_at(&fixture.pinned("repository"), NOW).await;
+    let releases = verified.unwrap().releases;
     let signed = releases[0].manifest.clone();
-    let mut critical = dangerous.critical.clone();
+    let mut critical = flagged.critical.clone();
     critical.sort();
     let expected = Manifest {
         cohort: None,
         critical,
-        ..dangerous
+        ..flagged
     };
     assert_eq!(signed, expected);
 }
@@ -186,18 +191,21 @@ async fn same_binary_cannot_have_two_versions() {
     let fixture = RepositoryFixture::new().await;
     // For a release that is an archive, `program` is the digest of the binary inside it.
     let program = Some(binary("1.0.0").digest);
-    let packed = Manifest {
+    let archive_manifest = Manifest {
         program,
         ..manifest("1.2.0")
     };
-    let refused = fixture.try_sign("repository", &packed).await.unwrap_err();
-    assert!(refused.contains("already signed as 1.0.0"), "{refused}");
+    let error = fixture
+        .try_sign("repository", &archive_manifest)
+        .await
+        .unwrap_err();
+    assert!(error.contains("already signed as 1.0.0"), "{error}");
     // Re-signing the same version to add the omitted binary digest is allowed.
-    let packed = Manifest {
+    let archive_manifest = Manifest {
         program,
         ..manifest("1.0.0")
     };
-    fixture.sign("repository", &packed).await;
+    fixture.sign("repository", &archive_manifest).await;
 }
 
 /// An irreversible release is one that cannot be rolled back.

@@ -23,12 +23,14 @@ async fn duplicate_key_counts_once() {
     keygen(&one).unwrap();
     keygen(&other).unwrap();
     assert!(keygen(&one).is_err(), "a key is never replaced");
-    let key = [fixture.key("repository")];
-    let twice = LocalRepository::new(fixture.path("twice"));
+    let key = [fixture.key_path("repository")];
+    let editor = LocalRepository::new(fixture.path("twice"));
     // A threshold of 2 cannot be met by listing one key twice.
-    let refused = twice.init(&[one.clone(), one.clone()], 2, &key, YEAR).await;
-    assert!(refused.unwrap_err().contains("2 distinct keys"));
-    assert!(twice.init(&[one, other], 2, &key, YEAR).await.is_ok());
+    let rejection = editor
+        .init(&[one.clone(), one.clone()], 2, &key, YEAR)
+        .await;
+    assert!(rejection.unwrap_err().contains("2 distinct keys"));
+    assert!(editor.init(&[one, other], 2, &key, YEAR).await.is_ok());
 }
 
 /// The root needs both of its keys. One signature is not enough, even if it is repeated.
@@ -40,7 +42,7 @@ async fn root_rotation_requires_signature_threshold() {
     let (root_keys, key, next) = (&keys[..2], &keys[2..3], &keys[3..]);
     let editor = LocalRepository::new(fixture.path("two"));
     editor.init(root_keys, 2, key, YEAR).await.unwrap();
-    let first = fs::read_to_string(fixture.path("two/metadata/1.root.json")).unwrap();
+    let first_root = fs::read_to_string(fixture.path("two/metadata/1.root.json")).unwrap();
     editor.rotate(root_keys, next, YEAR).await.unwrap();
     // Rewrite the second root with each set of signatures, and read it starting from the first
     // root.
@@ -57,15 +59,15 @@ async fn root_rotation_requires_signature_threshold() {
         fs::write(&path, root.to_string()).unwrap();
         let repository = Repository {
             url: format!("file://{}", fixture.path("two").display()),
-            root: first.clone(),
+            root: first_root.clone(),
             ..fixture.pinned("two")
         };
-        let read = fixture.read_at(&repository, NOW).await;
+        let result = fixture.read_at(&repository, NOW).await;
         assert_eq!(
-            read.is_ok(),
+            result.is_ok(),
             should_pass,
             "{:?}",
-            read.map(|read| read.root)
+            result.map(|result| result.root)
         );
     }
 }
@@ -76,42 +78,45 @@ async fn root_rotation_requires_signature_threshold() {
 async fn rotated_key_is_rejected_after_new_root() {
     let fixture = RepositoryFixture::new().await;
     fixture.copy("repository", "stolen");
-    fs::copy(fixture.key("repository"), fixture.key("stolen")).unwrap();
+    fs::copy(fixture.key_path("repository"), fixture.key_path("stolen")).unwrap();
     // The release key cannot rotate the root. The owner does so with the root key.
-    let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
-    keygen(&fresh).unwrap();
+    let (root, new_key) = (fixture.path("repository.root"), fixture.path("fresh.key"));
+    keygen(&new_key).unwrap();
     let editor = LocalRepository::new(fixture.path("repository"));
-    let stolen = [fixture.key("stolen")];
-    let rotation_with_stolen_key = editor.rotate(&stolen, from_ref(&fresh), YEAR).await;
+    let stolen = [fixture.key_path("stolen")];
+    let rotation_with_stolen_key = editor.rotate(&stolen, from_ref(&new_key), YEAR).await;
     assert!(
         rotation_with_stolen_key
             .unwrap_err()
             .contains("required, 0 given")
     );
     editor
-        .rotate(&[root], from_ref(&fresh), YEAR)
+        .rotate(&[root], from_ref(&new_key), YEAR)
         .await
         .unwrap();
-    fs::rename(&fresh, fixture.key("repository")).unwrap();
+    fs::rename(&new_key, fixture.key_path("repository")).unwrap();
     fixture.sign("repository", &manifest("1.1.0")).await;
 
     // The attacker signs 6.6.6, and raises the metadata versions above the owner's.
     for _ in 0..20 {
         fixture.sign("stolen", &manifest("6.6.6")).await;
         let renewed = LocalRepository::new(fixture.path("stolen"));
-        renewed.renew(&[fixture.key("stolen")], YEAR).await.unwrap();
+        renewed
+            .renew(&[fixture.key_path("stolen")], YEAR)
+            .await
+            .unwrap();
     }
     let pinned = Repository {
         root: fs::read_to_string(fixture.path("stolen/metadata/1.root.json")).unwrap(),
         ..fixture.pinned("repository")
     };
     // A host that has not seen the new root cannot detect this.
-    let late = Keyring::new(fixture.path("late"), &FetchConfig::default());
+    let outdated_keyring = Keyring::new(fixture.path("late"), &FetchConfig::default());
     fs::create_dir(fixture.path("late")).unwrap();
     for (name, version, keyring, should_pass) in [
         ("repository", "1.1.0", &fixture.keyring, true),
         ("stolen", "6.6.6", &fixture.keyring, false),
-        ("stolen", "6.6.6", &late, true),
+        ("stolen", "6.6.6", &outdated_keyring, true),
     ] {
         let metadata = fixture.metadata(name).await;
         let stored = Repository {
@@ -131,10 +136,10 @@ async fn rotated_key_is_rejected_after_new_root() {
 async fn root_rotation_recovers_from_fast_forward_attack() {
     let fixture = RepositoryFixture::new().await;
     fixture.copy("repository", "stolen");
-    let thief = LocalRepository::new(fixture.path("stolen"));
-    let stolen = [fixture.key("repository")];
+    let attacker_editor = LocalRepository::new(fixture.path("stolen"));
+    let stolen = [fixture.key_path("repository")];
     for _ in 0..20 {
-        thief.renew(&stolen, YEAR).await.unwrap();
+        attacker_editor.renew(&stolen, YEAR).await.unwrap();
     }
     fixture.copy("repository", "owned");
     fixture.copy("stolen", "repository");
@@ -149,16 +154,16 @@ async fn root_rotation_recovers_from_fast_forward_attack() {
     // Both the hosts and the cluster now reject metadata that the owner signs with the same key.
     fixture.copy("owned", "repository");
     fixture.sign("repository", &manifest("1.1.0")).await;
-    let refused = fixture.read_error().await;
-    assert!(refused.starts_with("metadata_older: "), "{refused}");
+    let rejection = fixture.read_error().await;
+    assert!(rejection.starts_with("metadata_older: "), "{rejection}");
     let versions = fixture.metadata("repository").await.versions;
     assert!(!versions.may_replace(&inflated.metadata.versions));
 
     // After the root is rotated, the lower versions are accepted again.
-    let (root, fresh) = (fixture.path("repository.root"), fixture.path("fresh.key"));
-    keygen(&fresh).unwrap();
+    let (root, new_key) = (fixture.path("repository.root"), fixture.path("fresh.key"));
+    keygen(&new_key).unwrap();
     let rotated = LocalRepository::new(fixture.path("repository"));
-    let rotated = rotated.rotate(&[root], from_ref(&fresh), YEAR).await;
+    let rotated = rotated.rotate(&[root], from_ref(&new_key), YEAR).await;
     rotated.unwrap();
     let versions = fixture.metadata("repository").await.versions;
     assert!(versions.timestamp < inflated.metadata.versions.timestamp);
@@ -184,9 +189,9 @@ async fn unverified_root_is_not_stored() {
     let stored_root = fs::read(fixture.path("host/root.json")).unwrap();
     fixture.create_repository("other").await;
     let mut stored = fixture.stored_repository().await;
-    let hostile = fixture.pinned("other").root;
+    let foreign_root = fixture.pinned("other").root;
     let files = &mut stored.metadata.files;
-    files.insert("1.root.json".to_owned(), hostile);
+    files.insert("1.root.json".to_owned(), foreign_root);
     let old = binary("1.0.0");
     let verified = fixture
         .keyring

@@ -57,8 +57,8 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
         host: Machine::new(Ledger::new("n1".parse().unwrap())),
         effects: Arc::new(effects),
         link: cluster.clone(),
-        switch: ReadinessSwitch::new(State::Ready, "as before"),
-        boot: BootClock::read().unwrap(),
+        readiness: ReadinessSwitch::new(State::Ready, "as before"),
+        clock: BootClock::read().unwrap(),
     }
 }
 
@@ -66,19 +66,22 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
 async fn supervisor_dies() {
     let host = TestHost::new(&Recipe::healthy("1.0.0"));
     let running = host.start().await;
-    let before = host.status().await.supervisor_pid;
+    let old_supervisor_pid = host.status().await.supervisor_pid;
     let cluster = Arc::new(FakeCluster::new());
     let (_stop, stopped) = watch::channel(false);
-    let driving = tokio::spawn(driver(&host, &cluster).run(stopped));
+    let driver_task = tokio::spawn(driver(&host, &cluster).run(stopped));
 
     // Kill the supervisor. The agent must start a new one and report that to the cluster.
-    kill(before);
-    let killed = Instant::now();
+    kill(old_supervisor_pid);
+    let killed_at = Instant::now();
     host.wait_status("a new supervisor runs", |status| {
-        status.supervisor_pid != before
+        status.supervisor_pid != old_supervisor_pid
     })
     .await;
-    println!("the supervisor was replaced after {:?}", killed.elapsed());
+    println!(
+        "the supervisor was replaced after {:?}",
+        killed_at.elapsed()
+    );
     assert_eq!(
         host.running().await,
         running,
@@ -105,5 +108,5 @@ async fn supervisor_dies() {
             .is_some_and(|process| process != running.identity)
     })
     .await;
-    driving.abort();
+    driver_task.abort();
 }

@@ -56,8 +56,8 @@ async fn swap_preserves_owner_mode_and_xattrs() {
         XattrFlags::empty(),
     )
     .is_ok();
-    let root = rustix::process::geteuid().is_root();
-    if root {
+    let is_root = rustix::process::geteuid().is_root();
+    if is_root {
         std::os::unix::fs::chown(&fixture.install_path, Some(1234), Some(4321)).unwrap();
     } else {
         println!("skipped in part: needs root to give a file to another user");
@@ -66,7 +66,7 @@ async fn swap_preserves_owner_mode_and_xattrs() {
     // owner.
     fs::set_permissions(&fixture.install_path, Permissions::from_mode(0o4750)).unwrap();
     let before = fs::metadata(&fixture.install_path).unwrap();
-    let ready = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
+    let prepared_binary = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
         .await
         .unwrap();
     assert_eq!(
@@ -74,7 +74,10 @@ async fn swap_preserves_owner_mode_and_xattrs() {
         OLD,
         "nothing is swapped yet"
     );
-    assert_eq!(apply_binary(&ready).await.unwrap(), Applied::Renamed);
+    assert_eq!(
+        apply_binary(&prepared_binary).await.unwrap(),
+        Applied::Renamed
+    );
     let after = fs::metadata(&fixture.install_path).unwrap();
     assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
     assert_eq!(after.mode(), before.mode());
@@ -96,7 +99,7 @@ async fn swap_is_atomic() {
     // One thread keeps reading the binary while another swaps it 100 times. Every read must return
     // one complete version.
     let read_counts = std::thread::scope(|scope| {
-        let prober = scope.spawn(|| {
+        let reader = scope.spawn(|| {
             let (mut old, mut new) = (0, 0);
             while !done.load(Ordering::Relaxed) {
                 match fs::read(&fixture.install_path).unwrap().as_slice() {
@@ -117,15 +120,15 @@ async fn swap_is_atomic() {
                 fs::write(&fixture.source, bytes).unwrap();
                 handle.block_on(async {
                     let digest = Digest::of(bytes);
-                    let ready = prepare(&fixture.source, &fixture.install_path, &digest)
+                    let prepared_binary = prepare(&fixture.source, &fixture.install_path, &digest)
                         .await
                         .unwrap();
-                    apply_binary(&ready).await.unwrap();
+                    apply_binary(&prepared_binary).await.unwrap();
                 });
             }
         });
         done.store(true, Ordering::Relaxed);
-        prober.join().unwrap()
+        reader.join().unwrap()
     });
     assert!(
         read_counts.0 > 0 && read_counts.1 > 0,
@@ -138,19 +141,19 @@ async fn swap_resumes_from_prepared_file() {
     let fixture = SwapFixture::new();
     let digest = Digest::of(NEW);
     // `prepared` finds an existing prepared file, but only if it has the requested digest.
-    let found = prepared(&fixture.install_path, &digest).await.unwrap();
-    assert!(found.is_none());
-    let ready = prepare(&fixture.source, &fixture.install_path, &digest)
+    let existing = prepared(&fixture.install_path, &digest).await.unwrap();
+    assert!(existing.is_none());
+    let prepared_binary = prepare(&fixture.source, &fixture.install_path, &digest)
         .await
         .unwrap();
-    let found = prepared(&fixture.install_path, &digest).await.unwrap();
-    assert_eq!(found.map(|found| found.digest()), Some(digest));
+    let existing = prepared(&fixture.install_path, &digest).await.unwrap();
+    assert_eq!(existing.map(|existing| existing.digest()), Some(digest));
     let other = prepared(&fixture.install_path, &Digest::of(OLD)).await;
     assert!(other.unwrap().is_none());
     // Repeating the swap is harmless.
-    apply_binary(&ready).await.unwrap();
+    apply_binary(&prepared_binary).await.unwrap();
     assert_eq!(
-        apply_binary(&ready).await.unwrap(),
+        apply_binary(&prepared_binary).await.unwrap(),
         Applied::AlreadyInstalled
     );
     assert_eq!(fs::read(&fixture.install_path).unwrap(), NEW);
@@ -219,11 +222,11 @@ async fn swap_rejects_tampered_prepared_file() {
     ];
     for (name, tamper) in attacks {
         let fixture = SwapFixture::new();
-        let ready = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
+        let prepared_binary = prepare(&fixture.source, &fixture.install_path, &Digest::of(NEW))
             .await
             .unwrap();
         tamper(&fixture.prepared_path());
-        let error = apply_binary(&ready).await.expect_err(name);
+        let error = apply_binary(&prepared_binary).await.expect_err(name);
         assert_eq!(error.code(), "changed_underneath", "{name}: {error}");
         assert_eq!(fs::read(&fixture.install_path).unwrap(), OLD, "{name}");
     }

@@ -95,8 +95,12 @@ impl TestHost {
     }
 
     /// Waits until the supervisor's status satisfies `predicate`, and returns its latest status.
-    pub async fn wait_status(&self, what: &str, predicate: impl Fn(&Status) -> bool) -> Status {
-        wait_until(NODE_TIMEOUT, what, async || {
+    pub async fn wait_status(
+        &self,
+        description: &str,
+        predicate: impl Fn(&Status) -> bool,
+    ) -> Status {
+        wait_until(NODE_TIMEOUT, description, async || {
             self.manager
                 .status()
                 .await
@@ -224,18 +228,20 @@ fn read_settings(path: &str) -> Settings {
 async fn supervisor_body() {
     if let Ok(path) = std::env::var(SUPERVISOR_ENV) {
         let settings = read_settings(&path);
-        let read = move || Ok(read_settings(&path));
-        supervisor::run(settings, Arc::new(read)).await.unwrap();
+        let reload_settings = move || Ok(read_settings(&path));
+        supervisor::run(settings, Arc::new(reload_settings))
+            .await
+            .unwrap();
     }
 }
 
 #[tokio::test]
 #[ignore = "a copy of this test runs it as a daemon that will be killed"]
 async fn daemon_body() {
-    let Ok(role) = std::env::var(DAEMON_ENV) else {
+    let Ok(port_and_path) = std::env::var(DAEMON_ENV) else {
         return;
     };
-    let (port, path) = role.split_once(':').unwrap();
+    let (port, path) = port_and_path.split_once(':').unwrap();
     let manager = manager(&read_settings(path), port.parse().unwrap());
     manager.ensure_supervisor().await.unwrap();
     std::future::pending::<()>().await;

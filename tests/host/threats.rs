@@ -87,7 +87,7 @@ impl RepositoryFixture {
 
     /// Creates a repository with its own keys, and signs release 1.0.0 in it.
     pub async fn create_repository(&self, name: &str) {
-        let (root, key) = (self.path(&format!("{name}.root")), self.key(name));
+        let (root, key) = (self.path(&format!("{name}.root")), self.key_path(name));
         keygen(&root).unwrap();
         keygen(&key).unwrap();
         // The root has one key and a signature threshold of 1.
@@ -99,7 +99,7 @@ impl RepositoryFixture {
     }
 
     /// Returns the path of the named repository's release signing key.
-    pub fn key(&self, name: &str) -> PathBuf {
+    pub fn key_path(&self, name: &str) -> PathBuf {
         self.path(&format!("{name}.key"))
     }
 
@@ -120,7 +120,9 @@ impl RepositoryFixture {
         let file = self.path("program");
         fs::write(&file, manifest.version.to_string()).unwrap();
         let editor = LocalRepository::new(self.path(name));
-        editor.add(&file, manifest, &[self.key(name)], YEAR).await
+        editor
+            .add(&file, manifest, &[self.key_path(name)], YEAR)
+            .await
     }
 
     /// Returns the builders whose certificates the host requires.
@@ -178,9 +180,9 @@ impl RepositoryFixture {
     /// Reads the default repository and returns it as the cluster state would store it.
     pub async fn stored_repository(&self) -> Repository {
         let repository = self.pinned("repository");
-        let read = self.read_at(&repository, NOW).await.unwrap();
+        let result = self.read_at(&repository, NOW).await.unwrap();
         Repository {
-            metadata: read.metadata,
+            metadata: result.metadata,
             ..repository
         }
     }
@@ -189,24 +191,24 @@ impl RepositoryFixture {
     pub async fn metadata(&self, name: &str) -> Metadata {
         let fresh_dir = tempfile::tempdir().unwrap();
         let keyring = Keyring::new(fresh_dir.path().to_owned(), &FetchConfig::default());
-        let first = self.path(&format!("{name}/metadata/1.root.json"));
+        let first_root_path = self.path(&format!("{name}/metadata/1.root.json"));
         let repository = Repository {
             url: format!("file://{}", self.path(name).display()),
-            root: fs::read_to_string(first).unwrap(),
+            root: fs::read_to_string(first_root_path).unwrap(),
             ..self.pinned(name)
         };
         let origins = Origins::parse(["file://"]).unwrap();
         let client = Client::new(origins, &FetchConfig::default(), Duration::from_secs(1)).unwrap();
-        let read = keyring
+        let result = keyring
             .read_repository(&repository, MetadataSource::from_client(client), NOW)
             .await;
-        read.unwrap().metadata
+        result.unwrap().metadata
     }
 
     /// Expects reading the default repository to fail, and returns `code: message`.
     pub async fn read_error(&self) -> String {
-        let read = self.read_at(&self.pinned("repository"), NOW).await;
-        format_error(&read.map(|read| read.releases).unwrap_err())
+        let result = self.read_at(&self.pinned("repository"), NOW).await;
+        format_error(&result.map(|result| result.releases).unwrap_err())
     }
 
     /// Returns whether the host, running 0.9.0, accepts this binary.
@@ -228,15 +230,15 @@ fn format_error(error: &Error) -> String {
 async fn unsigned_or_relabelled_binary_is_rejected() {
     let fixture = RepositoryFixture::new().await;
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
-    let refused = fixture.verify_binary(&binary("6.6.6")).await.unwrap_err();
-    assert!(refused.starts_with("release_unsigned: "), "{refused}");
+    let rejection = fixture.verify_binary(&binary("6.6.6")).await.unwrap_err();
+    assert!(rejection.starts_with("release_unsigned: "), "{rejection}");
     // A signed binary under a newer version would look like an update although nothing changed.
     let renamed = Binary {
         version: "1.1.0".to_owned(),
         ..binary("1.0.0")
     };
-    let refused = fixture.verify_binary(&renamed).await.unwrap_err();
-    assert!(refused.starts_with("other_version: "), "{refused}");
+    let rejection = fixture.verify_binary(&renamed).await.unwrap_err();
+    assert!(rejection.starts_with("other_version: "), "{rejection}");
 }
 
 #[tokio::test]
@@ -247,14 +249,14 @@ async fn repository_with_foreign_root_is_rejected() {
     fixture.create_repository("other").await;
     fixture.sign("other", &manifest("6.6.6")).await;
     fixture.copy("other", "repository");
-    let hostile = fixture.pinned("other");
-    let refused = fixture
-        .read_at(&hostile, NOW)
+    let attacker_repository = fixture.pinned("other");
+    let rejection = fixture
+        .read_at(&attacker_repository, NOW)
         .await
-        .map(|read| read.releases);
+        .map(|result| result.releases);
     assert!(
-        matches!(refused, Err(Error::Untrusted { .. })),
-        "{refused:?}"
+        matches!(rejection, Err(Error::Untrusted { .. })),
+        "{rejection:?}"
     );
     // A host without a root trusts the first one that it receives.
     let fresh = Keyring::new(fixture.path("fresh"), &FetchConfig::default());
@@ -263,7 +265,7 @@ async fn repository_with_foreign_root_is_rejected() {
         keyring: fresh,
         ..fixture
     };
-    assert!(fixture.read_at(&hostile, NOW).await.is_ok());
+    assert!(fixture.read_at(&attacker_repository, NOW).await.is_ok());
     let without_repository = fixture
         .keyring
         .verify_release(&binary("6.6.6"), None, None, NOW)
@@ -281,32 +283,35 @@ async fn metadata_rollback_attack_is_rejected() {
     fixture.sign("repository", &manifest("1.1.0")).await;
     assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
     fixture.copy("older", "repository");
-    let refused = fixture.read_error().await;
-    assert!(refused.starts_with("metadata_older: "), "{refused}");
+    let rejection = fixture.read_error().await;
+    assert!(rejection.starts_with("metadata_older: "), "{rejection}");
 }
 
 #[tokio::test]
 async fn freeze_attack_with_expired_metadata_is_rejected() {
     let fixture = RepositoryFixture::new().await;
     let pinned = fixture.pinned("repository");
-    let read = fixture.read_at(&pinned, NOW).await.unwrap();
+    let result = fixture.read_at(&pinned, NOW).await.unwrap();
     assert!(
         fixture
-            .read_at(&pinned, read.expires_wall_ms - 1)
+            .read_at(&pinned, result.expires_wall_ms - 1)
             .await
             .is_ok()
     );
-    let late = fixture.read_at(&pinned, read.expires_wall_ms).await;
-    let refused = late.map(|read| read.releases).unwrap_err();
-    assert!(matches!(refused, Error::Expired { .. }), "{refused}");
-    assert_eq!(refused.code(), "metadata_expired");
-    assert!(refused.to_string().contains("release renew"), "{refused}");
+    let expired_result = fixture.read_at(&pinned, result.expires_wall_ms).await;
+    let rejection = expired_result.map(|result| result.releases).unwrap_err();
+    assert!(matches!(rejection, Error::Expired { .. }), "{rejection}");
+    assert_eq!(rejection.code(), "metadata_expired");
+    assert!(
+        rejection.to_string().contains("release renew"),
+        "{rejection}"
+    );
     // A host also checks expiry just before it downloads a release, using the cluster's wall time.
     let stored = fixture.stored_repository().await;
     let old = binary("1.0.0");
     let staged = fixture
         .keyring
-        .verify_release(&old, None, Some(&stored), read.expires_wall_ms);
+        .verify_release(&old, None, Some(&stored), result.expires_wall_ms);
     assert!(matches!(staged.await, Err(Error::Expired { .. })));
 }
 
@@ -328,52 +333,52 @@ async fn mix_and_match_attack_is_rejected() {
         metadata.join(&targets[targets.len() - 1]),
     )
     .unwrap();
-    let refused = fixture.read_error().await;
-    assert!(refused.starts_with("metadata_mixed: "), "{refused}");
+    let rejection = fixture.read_error().await;
+    assert!(rejection.starts_with("metadata_mixed: "), "{rejection}");
 }
 
 #[tokio::test]
 async fn oversized_or_modified_metadata_is_rejected() {
     let fixture = RepositoryFixture::new().await;
     let timestamp = fixture.path("repository/metadata/timestamp.json");
-    let whole = fs::read_to_string(&timestamp).unwrap();
-    for (bad, code) in [
-        (" ".repeat(4 << 20) + &whole, "metadata_endless: "),
+    let original = fs::read_to_string(&timestamp).unwrap();
+    for (tampered, code) in [
+        (" ".repeat(4 << 20) + &original, "metadata_endless: "),
         (
-            whole.replace("\"version\": 2", "\"version\": 9"),
+            original.replace("\"version\": 2", "\"version\": 9"),
             "metadata_unsigned: ",
         ),
     ] {
-        assert_ne!(bad, whole);
-        fs::write(&timestamp, bad).unwrap();
-        let refused = fixture.read_error().await;
-        assert!(refused.starts_with(code), "{refused}");
+        assert_ne!(tampered, original);
+        fs::write(&timestamp, tampered).unwrap();
+        let rejection = fixture.read_error().await;
+        assert!(rejection.starts_with(code), "{rejection}");
     }
-    fs::write(&timestamp, whole).unwrap();
+    fs::write(&timestamp, original).unwrap();
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
 }
 
 #[tokio::test]
 async fn wrong_product_platform_or_critical_field_is_rejected() {
     let fixture = RepositoryFixture::new().await;
-    let other = |version: &str, change: fn(&mut Manifest)| {
+    let manifest_with = |version: &str, change: fn(&mut Manifest)| {
         let mut manifest = manifest(version);
         change(&mut manifest);
         manifest
     };
-    let product = other("2.0.0", |manifest| manifest.product = "other".to_owned());
-    let platform = other("2.1.0", |manifest| {
+    let product = manifest_with("2.0.0", |manifest| manifest.product = "other".to_owned());
+    let platform = manifest_with("2.1.0", |manifest| {
         manifest.platform = "sparc-linux".to_owned()
     });
     // `critical` lists the fields that a host must understand, and `needs` is unknown.
-    let critical = other("2.2.0", |manifest| {
+    let critical = manifest_with("2.2.0", |manifest| {
         manifest.critical = vec!["needs".to_owned()]
     });
     for manifest in [&product, &platform, &critical] {
         fixture.sign("repository", manifest).await;
         let version = manifest.version.to_string();
-        let refused = fixture.verify_binary(&binary(&version)).await;
-        assert!(refused.is_err(), "{version}");
+        let rejection = fixture.verify_binary(&binary(&version)).await;
+        assert!(rejection.is_err(), "{version}");
     }
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
 }
@@ -384,14 +389,14 @@ async fn revoked_release_is_rejected() {
     fixture.sign("repository", &manifest("1.1.0")).await;
     assert_eq!(fixture.verify_binary(&binary("1.1.0")).await, Ok(()));
     let editor = LocalRepository::new(fixture.path("repository"));
-    let keys = [fixture.key("repository")];
+    let keys = [fixture.key_path("repository")];
     let revoked = editor
         .revoke(&Version::new(1, 1, 0), "it loses writes", &keys, YEAR)
         .await;
     revoked.unwrap();
-    let refused = fixture.verify_binary(&binary("1.1.0")).await.unwrap_err();
-    assert!(refused.starts_with("revoked: "), "{refused}");
-    assert!(refused.ends_with("it loses writes"), "{refused}");
+    let rejection = fixture.verify_binary(&binary("1.1.0")).await.unwrap_err();
+    assert!(rejection.starts_with("revoked: "), "{rejection}");
+    assert!(rejection.ends_with("it loses writes"), "{rejection}");
     assert_eq!(fixture.verify_binary(&binary("1.0.0")).await, Ok(()));
     assert!(
         editor
@@ -407,12 +412,12 @@ async fn failed_add_leaves_repository_unchanged() {
     let editor = LocalRepository::new(fixture.path("repository"));
     let file = fixture.path("program");
     fs::write(&file, "other bytes").unwrap();
-    let files = || {
+    let count_files = || {
         fs::read_dir(fixture.path("repository/targets"))
             .unwrap()
             .count()
     };
-    let before = files();
+    let before = count_files();
     let add = async |version: &str, key: &str| {
         let (manifest, keys) = (manifest(version), [fixture.path(key)]);
         let added = editor.add(&file, &manifest, &keys, YEAR);
@@ -424,5 +429,5 @@ async fn failed_add_leaves_repository_unchanged() {
     assert!(replaced.contains("already signed"), "{replaced}");
     let unsigned = add("1.1.0", "repository.root").await;
     assert!(unsigned.contains("not authorized to sign"), "{unsigned}");
-    assert_eq!(files(), before);
+    assert_eq!(count_files(), before);
 }

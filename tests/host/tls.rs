@@ -48,11 +48,11 @@ async fn only_the_configured_self_signed_certificate_is_trusted() {
         }
     });
     let get_trusting = async |path: &Path| {
-        let named = TrustedCertificates::from_pem(&std::fs::read(path).unwrap(), None).unwrap();
-        let client = builder(TlsTrust::Custom(named)).build().unwrap();
+        let trusted = TrustedCertificates::from_pem(&std::fs::read(path).unwrap(), None).unwrap();
+        let client = builder(TlsTrust::Custom(trusted)).build().unwrap();
         client.get(&url).send().await
     };
     assert_eq!(get_trusting(&pem).await.unwrap().status(), 204);
-    let refused = get_trusting(&other).await.unwrap_err();
-    assert!(root_cause(&refused).contains("certificate"), "{refused:?}");
+    let error = get_trusting(&other).await.unwrap_err();
+    assert!(root_cause(&error).contains("certificate"), "{error:?}");
 }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::host::Host;
 use crate::openapi::elements;
 
-fn started() -> Host {
+fn start_host() -> Host {
     let mut host = Host::new("db1");
     host.start();
     host
@@ -23,25 +23,25 @@ fn post(host: &Host, path: &str, body: &Value) -> (u16, Value) {
 
 #[test]
 fn journal_list_after_pages_oldest_first() {
-    let host = started();
+    let host = start_host();
     for _ in 0..3 {
         host.json("token create --role viewer");
     }
     let newest_first = stdout(&host, "journal list -o name");
-    let places: Vec<_> = newest_first.lines().rev().collect();
-    let list = format!("journal list --after {} --limit 2", places[0]);
+    let cursors: Vec<_> = newest_first.lines().rev().collect();
+    let list = format!("journal list --after {} --limit 2", cursors[0]);
     let page = stdout(&host, &format!("{list} -o name"));
-    assert_eq!(page.lines().collect::<Vec<_>>(), places[1..3]);
-    assert_eq!(host.json(&list)["next_cursor"], places[2]);
+    assert_eq!(page.lines().collect::<Vec<_>>(), cursors[1..3]);
+    assert_eq!(host.json(&list)["next_cursor"], cursors[2]);
     let hint = String::from_utf8(host.run(&list).stderr).unwrap();
-    assert!(hint.contains(&format!("--after {}", places[2])), "{hint}");
+    assert!(hint.contains(&format!("--after {}", cursors[2])), "{hint}");
 }
 
 /// `drain_then` is the deprecated form of `in_flight`, which selects what a drain does about open
 /// requests.
 #[test]
 fn drain_then_sets_in_flight() {
-    let host = started();
+    let host = start_host();
     let create = |deadlines: Value| {
         let strategy = json!({ "allow_downtime": true, "deadlines": deadlines });
         post(
@@ -65,7 +65,7 @@ fn drain_then_sets_in_flight() {
 
 #[test]
 fn deprecated_output_matches_its_replacement() {
-    let host = started();
+    let host = start_host();
     // The long observation period (`--soak`) keeps the plan active for the whole test.
     let release = host.release("1.1.0") + " --soak 1h";
     let id = host.json(&format!("plan create {release}"))["plan"]["id"].clone();
@@ -91,7 +91,7 @@ fn deprecated_output_matches_its_replacement() {
 /// `red` is the deprecated name of `blocked`, the list of safety checks (gates) that block a plan.
 #[test]
 fn red_lists_the_blocking_checks() {
-    let host = started();
+    let host = start_host();
     // This member's daemon never starts, so its database is unknown to the cluster.
     assert_eq!(Host::new("db2").join(&host)["node"], "db2");
     let strategy = json!({ "allow_downtime": true });

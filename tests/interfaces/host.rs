@@ -165,23 +165,23 @@ impl Host {
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let stream = UnixStream::connect(self.path("control.sock")).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        exchange(stream, method, path, body)
+        send_http_request(stream, method, path, body)
     }
 
     /// Sends a GET request to the probe listener. Returns the status and the body.
     pub fn probe(&self, path: &str) -> (u16, String) {
         let stream = TcpStream::connect(self.probes.socket()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        exchange(stream, "GET", path, "")
+        send_http_request(stream, "GET", path, "")
     }
 
-    pub fn wait_until(&self, what: &str, mut condition: impl FnMut() -> bool) {
+    pub fn wait_until(&self, description: &str, mut condition: impl FnMut() -> bool) {
         let deadline = Instant::now() + TIMEOUT;
         while !condition() {
             let is_late = Instant::now() > deadline;
             assert!(
                 !is_late,
-                "timed out waiting until {what}:\n{}",
+                "timed out waiting until {description}:\n{}",
                 self.read("daemon.log")
             );
             std::thread::sleep(Duration::from_millis(100));
@@ -191,17 +191,17 @@ impl Host {
     /// Kills the processes that have this host's directory in their command line. Returns whether there were any.
     fn kill_processes(&self) -> bool {
         let directory = format!("{}/", self.directory.path().display());
-        let mut found = false;
+        let mut killed_any = false;
         for entry in std::fs::read_dir("/proc").unwrap().flatten() {
             let pid = entry.file_name().to_string_lossy().parse().ok();
             let arguments = std::fs::read_to_string(entry.path().join("cmdline"));
             if let Some(pid) = pid.and_then(Pid::from_raw)
                 && arguments.is_ok_and(|arguments| arguments.contains(&directory))
             {
-                found |= kill_process(pid, Signal::KILL).is_ok();
+                killed_any |= kill_process(pid, Signal::KILL).is_ok();
             }
         }
-        found
+        killed_any
     }
 }
 
@@ -226,7 +226,12 @@ pub fn documents(bytes: &[u8]) -> Vec<Value> {
 
 /// Sends one HTTP request, and returns the status and the body. Uses HTTP/1.0, so that the response
 /// is not chunked.
-fn exchange(mut stream: impl Read + Write, method: &str, path: &str, body: &str) -> (u16, String) {
+fn send_http_request(
+    mut stream: impl Read + Write,
+    method: &str,
+    path: &str,
+    body: &str,
+) -> (u16, String) {
     let length = body.len();
     let request = format!(
         "{method} {path} HTTP/1.0\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"

@@ -45,16 +45,19 @@ impl Manifest {
     }
 
     /// Lists everything in this manifest that `current` lacks, and the inputs that `current` newly requires.
-    fn breaks(&self, current: &Self) -> Vec<String> {
+    fn breaking_changes(&self, current: &Self) -> Vec<String> {
         let mut breaks = Vec::new();
         // Removed items and properties. An input may stop being required.
         for (key, properties) in &self.0 {
-            let Some(found) = current.0.get(key) else {
+            let Some(current_properties) = current.0.get(key) else {
                 breaks.push(key.clone());
                 continue;
             };
             let lost = properties.iter().filter(|property| {
-                *property != REQUIRED && !found.iter().any(|other| satisfies(other, property))
+                *property != REQUIRED
+                    && !current_properties
+                        .iter()
+                        .any(|other| satisfies(other, property))
             });
             breaks.extend(lost.map(|property| format!("{key}{SEPARATOR}{property}")));
         }
@@ -64,8 +67,8 @@ impl Manifest {
             let parent = key
                 .rsplit_once([' ', '.'])
                 .map(|(parent, _)| parent.trim_end());
-            let is_reachable = parent.is_some_and(|parent| self.0.contains_key(parent));
-            if is_reachable && properties.contains(REQUIRED) && !self.0.contains_key(key) {
+            let parent_existed = parent.is_some_and(|parent| self.0.contains_key(parent));
+            if parent_existed && properties.contains(REQUIRED) && !self.0.contains_key(key) {
                 breaks.push(format!("{key} (new required input)"));
             }
         }
@@ -89,9 +92,9 @@ impl fmt::Display for Manifest {
 
 /// Returns whether a current property matches a recorded one. An observed JSON field is written as
 /// `name:type`, or as `name:` if it was null. Null is compatible with any type.
-fn satisfies(found: &str, recorded: &str) -> bool {
+fn satisfies(current: &str, recorded: &str) -> bool {
     let is_null_of = |null: &str, typed: &str| null.ends_with(':') && typed.starts_with(null);
-    found == recorded || is_null_of(found, recorded) || is_null_of(recorded, found)
+    current == recorded || is_null_of(current, recorded) || is_null_of(recorded, current)
 }
 
 pub fn released_directory() -> PathBuf {
@@ -126,7 +129,7 @@ pub fn assert_compatible(current: &[(&str, Manifest)]) {
         for release in releases() {
             let exceptions = read(&release, "exceptions");
             let commit = release.file_name().unwrap().display();
-            for item in Manifest::parse(&read(&release, name)).breaks(manifest) {
+            for item in Manifest::parse(&read(&release, name)).breaking_changes(manifest) {
                 let item = format!("{name}: {item}");
                 if !exceptions.lines().any(|pattern| matches(pattern, &item)) {
                     failures.push(format!("{commit} {item}"));
@@ -147,7 +150,7 @@ fn matches(pattern: &str, text: &str) -> bool {
         return pattern == text;
     };
     text.strip_prefix(prefix).is_some_and(|text| {
-        (0..=text.len()).any(|at| text.get(at..).is_some_and(|tail| matches(rest, tail)))
+        (0..=text.len()).any(|offset| text.get(offset..).is_some_and(|tail| matches(rest, tail)))
     })
 }
 
@@ -155,7 +158,7 @@ fn matches(pattern: &str, text: &str) -> bool {
 fn comparison_reports_removals_and_new_requirements_but_not_additions() {
     let released =
         Manifest::parse("run\nrun --a | optional =x\nrun --b | required\nout | id:string at:");
-    let breaks = |current| released.breaks(&Manifest::parse(current));
+    let breaks = |current| released.breaking_changes(&Manifest::parse(current));
     let extended = "run\nrun --a | optional =x =y\nrun --b | optional\nrun --c | optional\n\
                     new\nnew --d | required\nout | id: at:number more:bool";
     assert_eq!(breaks(extended), [""; 0]);

@@ -53,16 +53,16 @@ pub fn observe() -> Vec<(&'static str, Manifest)> {
         exit_codes: Manifest::default(),
         metrics: Manifest::default(),
     };
-    scenario.without_daemon();
-    let formed = scenario.host.start();
-    add_fields(&mut scenario.output, "cluster init", &formed, 0);
-    scenario.authenticate(formed["token"].as_str().unwrap());
+    scenario.run_without_daemon();
+    let init_output = scenario.host.start();
+    add_fields(&mut scenario.output, "cluster init", &init_output, 0);
+    scenario.authenticate(init_output["token"].as_str().unwrap());
     let status_words = status_words::observe(&scenario.host);
-    let updated = scenario.update();
+    let completed_plan = scenario.update();
     let release = scenario.host.release("1.2.0");
-    scenario.cancel(&release, &updated);
+    scenario.cancel(&release, &completed_plan);
     scenario.roll_back(&release);
-    scenario.read_everything(&updated);
+    scenario.read_everything(&completed_plan);
     scenario.join();
     vec![
         ("output", scenario.output),
@@ -74,20 +74,20 @@ pub fn observe() -> Vec<(&'static str, Manifest)> {
 
 impl Scenario {
     /// Records the exit codes of commands that run before any daemon has started.
-    fn without_daemon(&mut self) {
-        self.exit("--version", "--version");
-        self.exit("--help-all", "--help-all");
-        self.exit("daemon is not running", "node list --timeout 100ms");
-        self.exit("valid configuration", "config check --config config.toml");
-        self.exit(
+    fn run_without_daemon(&mut self) {
+        self.record_exit("--version", "--version");
+        self.record_exit("--help-all", "--help-all");
+        self.record_exit("daemon is not running", "node list --timeout 100ms");
+        self.record_exit("valid configuration", "config check --config config.toml");
+        self.record_exit(
             "missing configuration",
             "config check --config missing.toml",
         );
-        self.exit("serve without a cluster", "serve --config config.toml");
-        self.exit("malformed value", "status --timeout soon");
+        self.record_exit("serve without a cluster", "serve --config config.toml");
+        self.record_exit("malformed value", "status --timeout soon");
         let mut check = self.host.command("config check --config config.toml");
         check.env("AEGIS_UPDATES_CLUSTER__MAX_VOTERS", "2");
-        self.exit_of("invalid configuration from the environment", check);
+        self.record_exit_of("invalid configuration from the environment", check);
     }
 
     /// Records how the CLI handles a saved context, a wrong token and token creation.
@@ -99,28 +99,28 @@ impl Scenario {
         );
         self.host.write("aegis-updates/cli.toml", &context);
         self.host.write("token", token);
-        self.exit("context in cli.toml", "token whoami");
+        self.record_exit("context in cli.toml", "token whoami");
         let mut whoami = self.host.command("token whoami");
         whoami.env("AEGIS_UPDATES_TOKEN", "wrong");
-        self.exit_of("wrong token in the environment", whoami);
+        self.record_exit_of("wrong token in the environment", whoami);
         std::fs::remove_file(self.host.path("aegis-updates/cli.toml")).unwrap();
-        self.exit(
+        self.record_exit(
             "approver token without a key",
             "token create --role approver",
         );
-        self.json("token create", "token create --role viewer", 0);
+        self.record_json("token create", "token create --role viewer", 0);
     }
 
     /// Updates the node to 1.1.0 and returns the ID of the completed plan.
     fn update(&mut self) -> String {
         let release = self.host.release("1.1.0") + " --soak 10ms";
-        self.json("plan preview", &format!("plan preview {release}"), 0);
-        self.exit("not confirmed", &format!("roll {release}"));
-        let id = plan_id(&self.json("plan create", &format!("plan create {release}"), 1));
-        self.json("status", "status", 1);
-        self.json("explain", "explain", 1);
-        self.json("plan explain", &format!("plan explain {id}"), 0);
-        self.exit(
+        self.record_json("plan preview", &format!("plan preview {release}"), 0);
+        self.record_exit("not confirmed", &format!("roll {release}"));
+        let id = plan_id(&self.record_json("plan create", &format!("plan create {release}"), 1));
+        self.record_json("status", "status", 1);
+        self.record_json("explain", "explain", 1);
+        self.record_json("plan explain", &format!("plan explain {id}"), 0);
+        self.record_exit(
             "plan completed",
             &format!("plan execute {id} --watch --timeout 60s"),
         );
@@ -138,54 +138,54 @@ impl Scenario {
         let id = match documents(&created.output().unwrap().stdout).pop() {
             Some(created) => {
                 let id = plan_id(&created);
-                self.json("plan execute", &format!("plan execute {id}"), 0);
+                self.record_json("plan execute", &format!("plan execute {id}"), 0);
                 self.host.wait_until("the window blocks the plan", || {
                     let explanation = self.host.json(&format!("plan explain {id}"));
                     elements(&explanation["waits"]).any(|wait| wait["code"] == "gate_window")
                 });
-                self.scrape();
+                self.record_metrics();
                 id
             }
             // This release has no maintenance windows.
             None => plan_id(&self.host.json(&format!("plan create {release}"))),
         };
-        self.json("plan diff", &format!("plan diff {id} {other_plan}"), 1);
-        self.json(
+        self.record_json("plan diff", &format!("plan diff {id} {other_plan}"), 1);
+        self.record_json(
             "plan cancel",
             &format!("plan cancel {id} --yes --timeout 60s"),
             0,
         );
-        self.exit("plan cancelled", &format!("watch {id} --timeout 60s"));
+        self.record_exit("plan cancelled", &format!("watch {id} --timeout 60s"));
     }
 
     /// Starts an update and rolls it back during its soak, the observation period after the
     /// restart.
     fn roll_back(&mut self, release: &str) {
         let roll = format!("roll {release} --soak 1h --detach --yes");
-        let id = plan_id(&self.json("roll --detach", &roll, 0));
+        let id = plan_id(&self.record_json("roll --detach", &roll, 0));
         self.host.wait_until("the node is soaking", || {
             self.host.json(&format!("plan show {id}"))["plan"]["nodes"][0]["step"] == "Soaking"
         });
-        self.scrape();
-        self.exit("plan still running", &format!("watch {id} --timeout 100ms"));
-        self.json("rollback", &format!("rollback {id} --yes --timeout 60s"), 0);
-        self.exit("plan rolled back", &format!("watch {id} --timeout 60s"));
-        self.scrape();
+        self.record_metrics();
+        self.record_exit("plan still running", &format!("watch {id} --timeout 100ms"));
+        self.record_json("rollback", &format!("rollback {id} --yes --timeout 60s"), 0);
+        self.record_exit("plan rolled back", &format!("watch {id} --timeout 60s"));
+        self.record_metrics();
     }
 
     /// Records the output of the read-only commands and endpoints. `id` is a completed plan.
     fn read_everything(&mut self, id: &str) {
         for command in READ_COMMANDS {
-            self.json(command, command, 0);
+            self.record_json(command, command, 0);
         }
-        self.json("status", "status", 1);
-        self.json("status --verbose", "status --verbose", 1);
-        self.json("journal export", "journal export", 0);
+        self.record_json("status", "status", 1);
+        self.record_json("status --verbose", "status --verbose", 1);
+        self.record_json("journal export", "journal export", 0);
         for command in ["plan show", "plan watch", "watch"] {
-            self.json(command, &format!("{command} {id}"), 0);
+            self.record_json(command, &format!("{command} {id}"), 0);
         }
-        self.exit("unknown plan", "plan show p-99");
-        self.exit("noun without list", "journal");
+        self.record_exit("unknown plan", "plan show p-99");
+        self.record_exit("noun without list", "journal");
         // Each record of the journal (the audit log) holds one event, called a fact.
         for record in elements(&self.host.json("journal list --limit 1000")["records"]) {
             let key = format!("journal fact {}", record["fact"]["fact"].as_str().unwrap());
@@ -198,12 +198,12 @@ impl Scenario {
                 add_fields(&mut self.output, "server-sent event", &event, 0);
             }
         }
-        self.listeners();
-        self.notifications();
+        self.record_listeners();
+        self.record_notifications();
     }
 
     /// Records the paths of the probe listener and the reply to HAProxy's agent check.
-    fn listeners(&mut self) {
+    fn record_listeners(&mut self) {
         self.host
             .wait_until("the node is ready", || self.host.probe("/ready").0 == 200);
         for path in ["/healthz", "/metrics", "/ready", "/readyz"] {
@@ -218,7 +218,7 @@ impl Scenario {
     }
 
     /// Records the fields of the notifications, if this release supports them.
-    fn notifications(&mut self) {
+    fn record_notifications(&mut self) {
         if !self.host.read("config.toml").contains("notify") {
             return;
         }
@@ -232,25 +232,25 @@ impl Scenario {
     }
 
     fn join(&mut self) {
-        self.json("cluster join-token", "cluster join-token", 0);
+        self.record_json("cluster join-token", "cluster join-token", 0);
         let joined = Host::new("db2").join(&self.host);
         add_fields(&mut self.output, "cluster join", &joined, 0);
     }
 
     /// Runs a command, records its JSON fields under `key` down to `depth` nested levels, and
     /// returns its output.
-    fn json(&mut self, key: &str, arguments: &str, depth: usize) -> Value {
+    fn record_json(&mut self, key: &str, arguments: &str, depth: usize) -> Value {
         let document = self.host.json(arguments);
         add_fields(&mut self.output, key, &document, depth);
         document
     }
 
     /// Runs a command and records its exit code under `key`.
-    fn exit(&mut self, key: &str, arguments: &str) {
-        self.exit_of(key, self.host.command(arguments));
+    fn record_exit(&mut self, key: &str, arguments: &str) {
+        self.record_exit_of(key, self.host.command(arguments));
     }
 
-    fn exit_of(&mut self, key: &str, mut command: Command) {
+    fn record_exit_of(&mut self, key: &str, mut command: Command) {
         let output = command.output().unwrap();
         // Clap prints the usage for a command line that this release does not have. A later release may accept it.
         if !String::from_utf8_lossy(&output.stderr).contains("Usage:") {
@@ -259,7 +259,7 @@ impl Scenario {
     }
 
     /// Adds every sample of `/metrics` with the names of its labels.
-    fn scrape(&mut self) {
+    fn record_metrics(&mut self) {
         let (_, text) = self.host.probe("/metrics");
         for sample in text.lines().filter(|line| !line.starts_with('#')) {
             let (name, rest) = sample.split_once(['{', ' ']).unwrap();

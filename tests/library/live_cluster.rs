@@ -101,10 +101,13 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
     guide::monitor_upgrades(&service).await?;
     let status = service.snapshot_status().await?;
     assert_eq!(status.last_snapshot_epoch, Epoch::new(100));
-    let now = service.get_current_state().await?.compute_digest();
-    guide::propose_snapshot(&service, authority(), Epoch::new(101), now).await?;
+    let state_digest = service.get_current_state().await?.compute_digest();
+    guide::propose_snapshot(&service, authority(), Epoch::new(101), state_digest).await?;
     let captured = service.capture_snapshot().await?;
-    assert_eq!((captured.epoch.get(), captured.state_digest), (101, now));
+    assert_eq!(
+        (captured.epoch.get(), captured.state_digest),
+        (101, state_digest)
+    );
     assert!(captured.members.len() >= 2, "{captured:?}");
     assert_eq!(service.pending_snapshots().await?, []);
     assert_eq!(service.commit_snapshot().await, Ok(()));
@@ -112,8 +115,9 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
     let unknown = service.approve_snapshot("s-999").await.unwrap_err();
     assert_eq!(unknown.code, "unknown_snapshot");
     // A snapshot with the wrong digest is aborted.
-    let other = Hash32::of(b"other");
-    let rejected = guide::propose_snapshot(&service, authority(), Epoch::new(102), other).await;
+    let wrong_digest = Hash32::of(b"other");
+    let rejected =
+        guide::propose_snapshot(&service, authority(), Epoch::new(102), wrong_digest).await;
     assert!(
         rejected
             .unwrap_err()
@@ -123,22 +127,22 @@ async fn maintain() -> Result<(), Box<dyn Error>> {
 
     // The local daemon serves a cached value until it is invalidated.
     let key = "a row/of a table";
-    let (first, second) = (Epoch::new(7), Epoch::new(8));
-    let value = guide::query_cache(&service, key, first).await?;
+    let (old_epoch, new_epoch) = (Epoch::new(7), Epoch::new(8));
+    let value = guide::query_cache(&service, key, old_epoch).await?;
     assert_eq!(value.as_deref(), None, "the key is valid but has no value");
-    service.cache_set(key, b"old".to_vec(), first).await?;
-    let value = guide::query_cache(&service, key, first).await?;
+    service.cache_set(key, b"old".to_vec(), old_epoch).await?;
+    let value = guide::query_cache(&service, key, old_epoch).await?;
     assert_eq!(value.as_deref(), Some(&b"old"[..]));
-    guide::invalidate_cache(&service, vec![key.to_owned()], second).await?;
-    let value = guide::query_cache(&service, key, first).await?;
+    guide::invalidate_cache(&service, vec![key.to_owned()], new_epoch).await?;
+    let value = guide::query_cache(&service, key, old_epoch).await?;
     assert_eq!(
         value.as_deref(),
         Some(key.as_bytes()),
         "fetched from the source"
     );
     assert_eq!(service.get_cached(key).await?, None);
-    assert!(!service.is_cache_valid(key, first).await?);
-    assert!(service.is_cache_valid(key, second).await?);
+    assert!(!service.is_cache_valid(key, old_epoch).await?);
+    assert!(service.is_cache_valid(key, new_epoch).await?);
     assert_eq!(service.fetch_fresh(key).await?, key.as_bytes());
 
     activate(&service).await
@@ -363,9 +367,9 @@ async fn library_updates_rolls_back_and_maintains_a_cluster() {
     for name in [first, &second] {
         assert_eq!(observed.starts(name, from_ms), 1, "{name}");
     }
-    let started = |name: &str| observed.running(name).unwrap().started_at_ms;
+    let started_at_ms = |name: &str| observed.running(name).unwrap().started_at_ms;
     assert!(
-        started(first) < started(&second),
+        started_at_ms(first) < started_at_ms(&second),
         "the leader was updated first"
     );
 

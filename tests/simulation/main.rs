@@ -25,7 +25,7 @@ use aegis_updates_testbed::simulation::config::WorldConfig;
 use aegis_updates_testbed::simulation::coverage::Coverage;
 use aegis_updates_testbed::simulation::random::Random;
 use aegis_updates_testbed::simulation::world::World;
-use aegis_updates_testbed::simulation::{invariants, number};
+use aegis_updates_testbed::simulation::{env_number, invariants};
 
 /// Default number of seeds. No violation in 1,000 runs bounds the failure rate at about 3 / 1,000 =
 /// 0.3% per seed. CI runs fewer (`SEEDS_USUAL` in `.ci/run`).
@@ -92,18 +92,18 @@ fn run(seed: u64, keep_trace: bool) -> SeedResult {
 )]
 fn seeds() {
     let started = std::time::Instant::now();
-    let default_count = number("SEEDS_USUAL", SEEDS_DEFAULT);
-    let (from, count) = (number("FROM", 1), number("SEEDS", default_count));
+    let default_count = env_number("SEEDS_USUAL", SEEDS_DEFAULT);
+    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", default_count));
     let (coverage, failed) = run_all(from, count);
     println!("{coverage}");
     println!(
         "{}",
         coverage.summary_line(failed.len(), started.elapsed().as_secs())
     );
-    let shown = number("FAILURES", 3) as usize;
+    let max_reports = env_number("FAILURES", 3) as usize;
     let reports: Vec<String> = failed
         .iter()
-        .take(shown)
+        .take(max_reports)
         .map(|seed| failure_report(*seed))
         .collect();
     assert!(

@@ -14,8 +14,8 @@ use aegis_updates_core::state_machine::commands::{
     Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, RestoreBackups,
     ResumePlan, RollBackPlan, SkipNode,
 };
+use aegis_updates_testbed::simulation::env_number;
 use aegis_updates_testbed::simulation::invariants::convergence;
-use aegis_updates_testbed::simulation::number;
 use aegis_updates_testbed::simulation::world::World;
 use clap::Parser as _;
 
@@ -68,10 +68,10 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
             Some(format!("{command} [{}]", wait.detail))
         });
         let commands: Vec<String> = commands.collect();
-        let new = commands
+        let untried = commands
             .iter()
             .find(|command| !transcript.contains(*command));
-        let Some(suggestion) = new.or(commands.first()).cloned() else {
+        let Some(suggestion) = untried.or(commands.first()).cloned() else {
             return Err(format!(
                 "no suggestion applies: {needs_operator:?}; commands so far: {transcript:?}"
             ));
@@ -118,10 +118,13 @@ fn choose_command(world: &World, wait: &Wait) -> Option<String> {
         // A host that is off until `u64::MAX` never returns.
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
-    let lost = ["is permanently lost"];
+    let lost_host_suffixes = ["is permanently lost"];
     // `help.when` is the condition under which a suggestion applies, such as "on HOST".
     let applies = |help: &&Help| {
-        if lost.iter().any(|text| help.when.ends_with(text)) {
+        if lost_host_suffixes
+            .iter()
+            .any(|text| help.when.ends_with(text))
+        {
             help.command.split(' ').next_back().is_some_and(is_lost)
         } else {
             !help.when.starts_with("on ")
@@ -159,7 +162,7 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
         text.parse()
             .map_err(|_| format!("{text} is not a node name"))
     };
-    let live = world.oracle.state.active_plan().map(|plan| plan.id);
+    let active_plan = world.oracle.state.active_plan().map(|plan| plan.id);
     let command = match words[1..] {
         ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
         ["rollback", id] => Command::RollBackPlan(RollBackPlan {
@@ -172,7 +175,7 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
             direction: (direction_flags == ["--forward"]).then_some(Direction::Forward),
         }),
         ["node", "skip", name] => Command::SkipNode(SkipNode {
-            plan: live.ok_or("no plan is active")?,
+            plan: active_plan.ok_or("no plan is active")?,
             node: node(name)?,
         }),
         ["node", "accept", name] => Command::ClearDrift(ClearDrift { node: node(name)? }),
@@ -184,13 +187,13 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
         }),
         ["release", "unquarantine", version, "--reason", _] => {
             let mut quarantined = world.oracle.state.quarantine.values();
-            let found = quarantined.find(|quarantined| quarantined.version == version);
-            let found = found.ok_or_else(|| format!("{version} is not in quarantine"))?;
-            let sha256 = found.sha256;
+            let entry = quarantined.find(|quarantined| quarantined.version == version);
+            let entry = entry.ok_or_else(|| format!("{version} is not in quarantine"))?;
+            let sha256 = entry.sha256;
             Command::LiftQuarantine(LiftQuarantine { sha256 })
         }
-        ["roll", version, ref more @ ..] => {
-            return roll(world, version, more);
+        ["roll", version, ref flags @ ..] => {
+            return roll(world, version, flags);
         }
         _ => return Err(format!("this test does not support `{command}`")),
     };
@@ -200,12 +203,12 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
 
 /// Creates and executes a plan for `version`, with the release details of an earlier plan.
 fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> {
-    let mut plans = world.oracle.state.plans.values().rev();
-    let found = plans.find_map(|plan| {
+    let mut plan_count = world.oracle.state.plans.values().rev();
+    let known_release = plan_count.find_map(|plan| {
         let release = plan.release.as_ref()?;
         (release.version.to_string() == version).then(|| release.clone())
     });
-    let release = found.ok_or_else(|| format!("{version} is not known"))?;
+    let release = known_release.ok_or_else(|| format!("{version} is not known"))?;
     let strategy = Strategy {
         max_unavailable: 1,
         allow_downgrade: flags.contains(&"--allow-downgrade"),
@@ -219,9 +222,9 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         strategy,
         data: Default::default(),
     };
-    let plans = world.oracle.state.plans.len();
+    let plan_count = world.oracle.state.plans.len();
     world.submit("operator recovery", Command::CreatePlan(spec));
-    let is_created = |world: &World| world.oracle.state.plans.len() > plans;
+    let is_created = |world: &World| world.oracle.state.plans.len() > plan_count;
     if !world.run_until(5_000, is_created) {
         return Err(format!("no plan was created for {version}"));
     }
@@ -242,9 +245,9 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
 
 #[test]
 fn suggested_commands_recover_from_every_final_state() {
-    let (from, count) = (number("FROM", 1), number("SEEDS", 60));
+    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", 60));
     let mut failed = Vec::new();
-    let mut steps = std::collections::BTreeMap::<usize, u64>::new();
+    let mut seeds_by_command_count = std::collections::BTreeMap::<usize, u64>::new();
     for seed in (from..from + count).chain(REGRESSION_SEEDS) {
         let mut world = simulate(seed, false);
         // Past an irreversible plan's point of no return, no rollback is possible. Recovery then
@@ -261,7 +264,7 @@ fn suggested_commands_recover_from_every_final_state() {
             continue;
         }
         match follow_suggestions(&mut world) {
-            Ok(transcript) => *steps.entry(transcript).or_default() += 1,
+            Ok(command_count) => *seeds_by_command_count.entry(command_count).or_default() += 1,
             // Resuming an irreversible plan can cross that point too. The suggestion then has the
             // placeholder `VERSION` for the fixed release.
             Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
@@ -269,12 +272,12 @@ fn suggested_commands_recover_from_every_final_state() {
         }
     }
     println!(
-        "operator recovery: seeds by number of commands {steps:?}, failed {}",
+        "operator recovery: seeds by number of commands {seeds_by_command_count:?}, failed {}",
         failed.len()
     );
-    let shown: Vec<String> = failed
+    let reports: Vec<String> = failed
         .iter()
-        .take(number("FAILURES", 3) as usize)
+        .take(env_number("FAILURES", 3) as usize)
         .map(|(seed, why)| {
             let mut world = simulate(*seed, true);
             // Repeat the recovery with tracing on, for the failure report.
@@ -286,6 +289,6 @@ fn suggested_commands_recover_from_every_final_state() {
     assert!(
         failed.is_empty(),
         "{}\nfailed: {seeds:?}",
-        shown.join("\n\n")
+        reports.join("\n\n")
     );
 }

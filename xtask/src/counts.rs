@@ -156,13 +156,13 @@ fn count_ignored(listed: &Value, counts: &mut Counts) {
             .and_then(Value::as_object)
             .into_iter()
             .flatten();
-        let left_out = cases.filter(|(_, case)| {
+        let filtered_out = cases.filter(|(_, case)| {
             case.pointer("/filter-match/status").and_then(Value::as_str) == Some("mismatch")
         });
         counts
             .entry(suite_name(binary).to_owned())
             .or_default()
-            .ignored += left_out.count();
+            .ignored += filtered_out.count();
     }
 }
 
@@ -184,10 +184,10 @@ fn table(counts: &Counts) -> String {
         "{:<12}{:>8}{:>8}{:>9}{:>9}\n",
         "suite", "passed", "failed", "skipped", "ignored"
     );
-    let first = SUITES
+    let known_suites = SUITES
         .into_iter()
         .filter_map(|suite_name| counts.get_key_value(suite_name));
-    let rest = counts
+    let other_suites = counts
         .iter()
         .filter(|(suite_name, _)| !SUITES.contains(&suite_name.as_str()));
     for (
@@ -198,7 +198,7 @@ fn table(counts: &Counts) -> String {
             skipped,
             ignored,
         },
-    ) in first.chain(rest)
+    ) in known_suites.chain(other_suites)
     {
         text.push_str(&format!(
             "{suite_name:<12}{passed:>8}{failed:>8}{skipped:>9}{ignored:>9}\n"

@@ -25,12 +25,12 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .args(["--bin", "aegis-updates", "--bin", "aegis-updates-demo"])
         .args(["--example", "reference-node"])
         .args(FEATURES))?;
-    let built = build_env.target_directory().join(directory);
-    let mut demo = Command::new(built.join("aegis-updates-demo"));
+    let build_dir = build_env.target_directory().join(directory);
+    let mut demo = Command::new(build_dir.join("aegis-updates-demo"));
     demo.arg("--updater")
-        .arg(built.join("aegis-updates"))
+        .arg(build_dir.join("aegis-updates"))
         .arg("--reference-node")
-        .arg(built.join("examples").join("reference-node"))
+        .arg(build_dir.join("examples").join("reference-node"))
         .args(arguments);
     log(format_command(&demo));
     // With `exec`, the demo gets the terminal and its signals, and sets the exit status.

@@ -84,8 +84,8 @@ impl Package<'_> {
         let unit = self.workspace.join(UNIT);
         self.install_file(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
         for example in EXAMPLES {
-            let to = root.join("usr/share/doc/aegis-updates/examples");
-            self.install_file(&self.workspace.join(example), &to, 0o644)?;
+            let destination = root.join("usr/share/doc/aegis-updates/examples");
+            self.install_file(&self.workspace.join(example), &destination, 0o644)?;
         }
         let control = root.join("DEBIAN");
         for script in SCRIPTS {
@@ -112,11 +112,11 @@ impl Package<'_> {
 
     fn install_file(&self, file: &Path, directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
         fs::create_dir_all(directory).map_err(error_at(directory.display()))?;
-        let to = directory.join(file.file_name().unwrap_or_default());
-        fs::copy(file, &to).map_err(error_at(file.display()))?;
+        let destination = directory.join(file.file_name().unwrap_or_default());
+        fs::copy(file, &destination).map_err(error_at(file.display()))?;
         let mode = fs::Permissions::from_mode(mode);
-        fs::set_permissions(&to, mode).map_err(error_at(to.display()))?;
-        Ok(to)
+        fs::set_permissions(&destination, mode).map_err(error_at(destination.display()))?;
+        Ok(destination)
     }
 }
 

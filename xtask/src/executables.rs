@@ -20,7 +20,7 @@ pub enum Build {
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
 /// plain release profile, so existing artifacts are reused.
-const CHECKED: [&str; 8] = [
+const CHECKED_PACKAGES: [&str; 8] = [
     "aegis-updates",
     "aegis-updates-api",
     "aegis-updates-core",
@@ -30,7 +30,7 @@ const CHECKED: [&str; 8] = [
     "aegis-updates-testbed",
     "openraft",
 ];
-const CHECKS: [&str; 3] = [
+const PROFILE_OVERRIDES: [&str; 3] = [
     "debug-assertions=true",
     "overflow-checks=true",
     "opt-level=2",
@@ -41,12 +41,13 @@ impl Build {
     fn settings(self) -> Vec<String> {
         let packages = match self {
             Self::Dev | Self::Release => &[][..],
-            Self::Optimized => &CHECKED,
+            Self::Optimized => &CHECKED_PACKAGES,
         };
-        let each = packages.iter().flat_map(|package| {
-            CHECKS.map(|check| format!("--config=profile.release.package.{package}.{check}"))
+        let arguments = packages.iter().flat_map(|package| {
+            PROFILE_OVERRIDES
+                .map(|check| format!("--config=profile.release.package.{package}.{check}"))
         });
-        each.collect()
+        arguments.collect()
     }
 }
 
@@ -112,10 +113,10 @@ pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, F
         .args(["--features", "testing,replay", "--no-run"])
         .args(["--message-format", "json-render-diagnostics"])
         .arg("--target-dir")
-        .arg(build_env.target_directory().join(REPLAY))
+        .arg(build_env.target_directory().join(REPLAY_DIR))
         .env("RUSTFLAGS", "--cfg tokio_unstable");
     if seeds == SeedCount::Many {
-        for package in CHECKED {
+        for package in CHECKED_PACKAGES {
             let level = format!("profile.dev.package.{package}.opt-level=1");
             build.args(["--config", &level]);
         }
@@ -124,7 +125,7 @@ pub fn build_replay(build_env: &BuildEnv, seeds: SeedCount) -> Result<PathBuf, F
 }
 
 /// The replay build's directory below `target`.
-const REPLAY: &str = "replay";
+const REPLAY_DIR: &str = "replay";
 
 /// Runs a `cargo test --no-run` command and finds the binary `name` in its JSON output.
 fn build_and_locate(build: &mut Command, name: &str) -> Result<PathBuf, Failure> {
@@ -134,8 +135,8 @@ fn build_and_locate(build: &mut Command, name: &str) -> Result<PathBuf, Failure>
         return Err(Failure(stderr));
     }
     let text = String::from_utf8_lossy(&output.stdout);
-    let found = text.lines().find_map(|line| parse_executable(line, name));
-    found.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
+    let executable = text.lines().find_map(|line| parse_executable(line, name));
+    executable.ok_or_else(|| Failure(format!("cargo built no test binary named {name}")))
 }
 
 fn parse_executable(line: &str, name: &str) -> Option<PathBuf> {

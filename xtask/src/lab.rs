@@ -16,10 +16,10 @@ use crate::{dist, real_aegis};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let words: Vec<&str> = arguments.iter().map(String::as_str).collect();
-    let (manager, real) = match words.as_slice() {
+    let (manager, use_real_database) = match words.as_slice() {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
-        [manager @ ("systemd" | "pm2"), "--data"] => return data_checks(manager),
+        [manager @ ("systemd" | "pm2"), "--data"] => return run_data_checks(manager),
         _ => {
             return Err(Failure(
                 "usage: cargo xtask lab systemd|pm2 [--aegis | --data]".to_owned(),
@@ -28,7 +28,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     };
     let build_env = setup::build_env()?;
     let package = dist::package(&build_env, "release")?;
-    let releases = if real {
+    let releases = if use_real_database {
         vec![
             (OLD, ensure_server(&build_env, OLD)?),
             (NEW, ensure_server(&build_env, NEW)?),
@@ -49,7 +49,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 }
 
 /// Updates the real `aegis-server` and rolls it back, with writes to every data model.
-fn data_checks(manager: &str) -> Result<(), Failure> {
+fn run_data_checks(manager: &str) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
     run(build_env
         .cargo()
@@ -77,11 +77,11 @@ fn mint_releases(build_env: &BuildEnv) -> Result<Vec<(&'static str, PathBuf)>, F
         ("1.1.0", "none"),
         ("1.2.0", "never-healthy"),
     ];
-    let each = releases.map(|(version, fault)| {
+    let results = releases.map(|(version, fault)| {
         let path = out.join(version);
         mint(&node, version, fault, &path).map(|()| (version, path))
     });
-    each.into_iter().collect()
+    results.into_iter().collect()
 }
 
 /// Runs `reference-node mint`, which writes a copy of that binary with the given version and fault

@@ -45,19 +45,20 @@ fn is_installed(program: &str) -> bool {
 /// Checks what this machine lacks and installs it, if permitted.
 pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failure> {
     let machine = Machine {
-        cxx: std::env::var_os("CXX").is_some() || succeeds(Command::new("c++").arg("--version")),
+        has_cxx: std::env::var_os("CXX").is_some()
+            || succeeds(Command::new("c++").arg("--version")),
         libclang: has_libclang(),
-        strace: succeeds(Command::new("strace").arg("--version")),
-        faketime: Path::new(FAKETIME).exists(),
+        has_strace: succeeds(Command::new("strace").arg("--version")),
+        has_faketime: Path::new(FAKETIME).exists(),
         missing_tools: TEST_TOOLS
             .iter()
             .chain(more_tools)
             .filter(|(program, _)| !is_installed(program))
             .map(|(_, package)| *package)
             .collect(),
-        root: current_uid() == Some(0),
+        is_root: current_uid() == Some(0),
         apt_get: succeeds(Command::new("apt-get").arg("--version")),
-        sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
+        can_sudo: succeeds(Command::new("sudo").args(["-n", "true"])),
     };
     match decide(&machine) {
         Decision::Nothing => Ok(()),
@@ -79,14 +80,14 @@ pub fn install_missing(more_tools: &[(&str, &'static str)]) -> Result<(), Failur
 
 /// What is installed on this machine, and whether this user can install more.
 struct Machine {
-    cxx: bool,
+    has_cxx: bool,
     libclang: bool,
-    strace: bool,
-    faketime: bool,
+    has_strace: bool,
+    has_faketime: bool,
     missing_tools: Vec<&'static str>,
-    root: bool,
+    is_root: bool,
     apt_get: bool,
-    sudo: bool,
+    can_sudo: bool,
 }
 
 #[derive(Debug, PartialEq)]
@@ -103,19 +104,19 @@ enum Decision {
 
 fn decide(machine: &Machine) -> Decision {
     let mut packages = Vec::new();
-    if !machine.cxx {
+    if !machine.has_cxx {
         packages.push("g++");
     }
     if !machine.libclang {
         packages.extend(["clang", "libclang-dev"]);
     }
-    let may_install = machine.apt_get && (machine.root || machine.sudo);
+    let may_install = machine.apt_get && (machine.is_root || machine.can_sudo);
     // Only the tests that inject a fault at each system call need strace.
-    if !machine.strace && may_install {
+    if !machine.has_strace && may_install {
         packages.push("strace");
     }
     // Only the daemon tests that shift a clock need libfaketime.
-    if !machine.faketime && may_install {
+    if !machine.has_faketime && may_install {
         packages.push("libfaketime");
     }
     if may_install {
@@ -127,12 +128,12 @@ fn decide(machine: &Machine) -> Decision {
     if may_install {
         return Decision::Install {
             packages,
-            through_sudo: !machine.root,
+            through_sudo: !machine.is_root,
         };
     }
     let install = format!("apt-get install --yes {}", packages.join(" "));
     Decision::ShowCommand {
-        line: if machine.root {
+        line: if machine.is_root {
             install
         } else {
             format!("sudo {install}")
@@ -169,19 +170,19 @@ fn has_libclang() -> bool {
         let path = PathBuf::from(path);
         return path.is_file() || contains_libclang(&path);
     }
-    let versions = fs::read_dir("/usr/lib")
+    let subdirectories = fs::read_dir("/usr/lib")
         .into_iter()
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    let homes = versions.flat_map(|path| [path.join("lib"), path]);
-    homes
+    let candidates = subdirectories.flat_map(|path| [path.join("lib"), path]);
+    candidates
         .chain([
             "/usr/lib64".into(),
             "/usr/lib".into(),
             "/usr/local/lib".into(),
         ])
-        .any(|home| contains_libclang(&home))
+        .any(|directory| contains_libclang(&directory))
 }
 
 fn contains_libclang(directory: &Path) -> bool {
@@ -206,21 +207,21 @@ mod tests {
     use super::*;
 
     const BARE: Machine = Machine {
-        cxx: false,
+        has_cxx: false,
         libclang: false,
-        strace: true,
-        faketime: true,
+        has_strace: true,
+        has_faketime: true,
         missing_tools: Vec::new(),
-        root: true,
+        is_root: true,
         apt_get: true,
-        sudo: false,
+        can_sudo: false,
     };
 
     #[test]
     fn nothing_missing_changes_nothing() {
         assert_eq!(
             decide(&Machine {
-                cxx: true,
+                has_cxx: true,
                 libclang: true,
                 ..BARE
             }),
@@ -239,27 +240,33 @@ mod tests {
             packages: vec!["clang", "libclang-dev"],
             through_sudo: false,
         };
-        assert_eq!(decide(&Machine { cxx: true, ..BARE }), clang);
+        assert_eq!(
+            decide(&Machine {
+                has_cxx: true,
+                ..BARE
+            }),
+            clang
+        );
     }
 
     #[test]
     fn test_tools_are_optional() {
-        let built = Machine {
-            cxx: true,
+        let without_test_tools = Machine {
+            has_cxx: true,
             libclang: true,
-            strace: false,
-            faketime: false,
+            has_strace: false,
+            has_faketime: false,
             ..BARE
         };
-        let strace = Decision::Install {
+        let expected = Decision::Install {
             packages: vec!["strace", "libfaketime"],
             through_sudo: false,
         };
-        assert_eq!(decide(&built), strace);
+        assert_eq!(decide(&without_test_tools), expected);
         assert_eq!(
             decide(&Machine {
-                root: false,
-                ..built
+                is_root: false,
+                ..without_test_tools
             }),
             Decision::Nothing
         );
@@ -274,8 +281,8 @@ mod tests {
         assert_eq!(
             decide(&Machine {
                 libclang: true,
-                root: false,
-                sudo: true,
+                is_root: false,
+                can_sudo: true,
                 ..BARE
             }),
             expected
@@ -285,19 +292,19 @@ mod tests {
     #[test]
     fn unprivileged_user_is_shown_the_command() {
         let user = Machine {
-            cxx: true,
-            root: false,
+            has_cxx: true,
+            is_root: false,
             ..BARE
         };
         let line = "sudo apt-get install --yes clang libclang-dev".to_owned();
         assert_eq!(decide(&user), Decision::ShowCommand { line });
-        let elsewhere = Machine {
-            cxx: true,
+        let without_apt = Machine {
+            has_cxx: true,
             apt_get: false,
             ..BARE
         };
         let line = "apt-get install --yes clang libclang-dev".to_owned();
-        assert_eq!(decide(&elsewhere), Decision::ShowCommand { line });
+        assert_eq!(decide(&without_apt), Decision::ShowCommand { line });
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::process::Command;
 
 use crate::shell::{Failure, error_at, log, run, succeeds};
 
-const PINNED: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
+const REQUIREMENTS_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/python.txt");
 /// Marker file, written last. A directory without it is an incomplete installation.
 const READY_MARKER: &str = "ready";
 
@@ -22,7 +22,7 @@ pub const ENV_VAR: &str = "TESTED_PYTHON";
 /// Returns the interpreter of the virtual environment, creating it if necessary. If that fails,
 /// prints the reason and returns `None`.
 pub fn program() -> Option<PathBuf> {
-    let pinned = fs::read_to_string(PINNED).ok()?;
+    let pinned = fs::read_to_string(REQUIREMENTS_PATH).ok()?;
     let mut hasher = DefaultHasher::new();
     pinned.hash(&mut hasher);
     let directory = crate::rocksdb::cache_home().ok()?;
@@ -53,14 +53,14 @@ fn install(directory: &Path) -> Result<(), Failure> {
     if directory.exists() {
         fs::remove_dir_all(directory).map_err(error_at(directory.display()))?;
     }
-    let quiet = |command: &mut Command| run(command.stdout(std::io::stderr()));
-    quiet(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
-    quiet(
+    let run_to_stderr = |command: &mut Command| run(command.stdout(std::io::stderr()));
+    run_to_stderr(Command::new("python3").args(["-m", "venv"]).arg(directory))?;
+    run_to_stderr(
         Command::new(directory.join("bin/pip"))
             .args(["install", "--quiet", "--disable-pip-version-check"])
             // Fail quickly if there is no network.
             .args(["--retries", "1", "--timeout", "20"])
-            .args(["--requirement", PINNED]),
+            .args(["--requirement", REQUIREMENTS_PATH]),
     )?;
     let ready = directory.join(READY_MARKER);
     fs::write(&ready, "").map_err(error_at(ready.display()))
@@ -68,11 +68,11 @@ fn install(directory: &Path) -> Result<(), Failure> {
 
 #[cfg(test)]
 mod tests {
-    use super::PINNED;
+    use super::REQUIREMENTS_PATH;
 
     #[test]
     fn every_version_is_pinned() {
-        let pinned = std::fs::read_to_string(PINNED).unwrap();
+        let pinned = std::fs::read_to_string(REQUIREMENTS_PATH).unwrap();
         assert!(pinned.lines().all(|line| line.contains("==")));
     }
 }

@@ -47,11 +47,11 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    let built = build_env.target_directory().join("debug");
-    let mut example = Command::new(built.join("examples").join("real-aegis"));
+    let build_dir = build_env.target_directory().join("debug");
+    let mut example = Command::new(build_dir.join("examples").join("real-aegis"));
     example
         .arg("--updater")
-        .arg(built.join("aegis-updates"))
+        .arg(build_dir.join("aegis-updates"))
         .arg("--old")
         .arg(format!("{OLD}={}", old.display()))
         .arg("--new")

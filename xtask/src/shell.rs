@@ -107,14 +107,17 @@ fn set_by_cargo_run(name: &OsStr) -> bool {
 
 /// Formats a command for pasting into a shell, including the variables set on it.
 pub fn format_command(command: &Command) -> String {
-    let set = command.get_envs().filter_map(|(name, value)| {
+    let assignments = command.get_envs().filter_map(|(name, value)| {
         Some(format!(
             "{}={}",
             name.to_string_lossy(),
             shell_quote(&value?.to_string_lossy())
         ))
     });
-    set.chain(words(command)).collect::<Vec<_>>().join(" ")
+    assignments
+        .chain(words(command))
+        .collect::<Vec<_>>()
+        .join(" ")
 }
 
 fn words(command: &Command) -> impl Iterator<Item = String> {

@@ -35,7 +35,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
-    let replay_suite = if is_ci {
+    let replay_result = if is_ci {
         Ok(())
     } else {
         replay_suite(&build_env)
@@ -48,9 +48,9 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.
-    let counted = report.print(&mut list_command(&build_env));
-    let skips = if is_ci { report.check_skips() } else { Ok(()) };
-    outcome.and(counted).and(skips).and(replay_suite)
+    let print_result = report.print(&mut list_command(&build_env));
+    let skip_check = if is_ci { report.check_skips() } else { Ok(()) };
+    outcome.and(print_result).and(skip_check).and(replay_result)
 }
 
 /// Runs the replay suite with a few seeds, including its determinism check. Nextest does not build

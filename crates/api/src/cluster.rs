@@ -179,11 +179,11 @@ pub struct Finalized {
 
 impl Cluster {
     /// Builds the response. `replacing_ca` and `state` are left for the caller to fill in.
-    pub fn new(state_read: &StateRead, consensus: RaftStatus, identity: Identity) -> Self {
+    pub fn new(state_read: &StateRead, raft_status: RaftStatus, identity: Identity) -> Self {
         let state = &state_read.state;
         let live_plans = state.active_plan_ids();
         let cluster_info = state.head.cluster.as_ref();
-        let leader = consensus
+        let leader = raft_status
             .leader
             .and_then(|member| state.node_of_member(member));
         Self {
@@ -192,18 +192,18 @@ impl Cluster {
             incarnation: cluster_info.map(|cluster| cluster.incarnation),
             settings: cluster_info.map(|cluster| cluster.settings.clone()),
             leader: leader.map(|node| node.name.clone()),
-            leader_member: consensus.leader,
-            term: consensus.term,
-            voters: consensus.voters,
-            learners: consensus.learners,
-            changing: consensus.changing || state.head.membership.is_changing(),
+            leader_member: raft_status.leader,
+            term: raft_status.term,
+            voters: raft_status.voters,
+            learners: raft_status.learners,
+            changing: raft_status.changing || state.head.membership.is_changing(),
             replacing_ca: None,
             asked: RespondingMember {
                 node: identity.node,
                 member: identity.member,
-                role: consensus.role,
-                applied: consensus.applied,
-                quorum_ack_age_ms: consensus.quorum_ack_age_ms,
+                role: raft_status.role,
+                applied: raft_status.applied,
+                quorum_ack_age_ms: raft_status.quorum_ack_age_ms,
                 insecure_plaintext: identity.insecure_plaintext,
                 supports: Supported::THIS_BUILD,
             },

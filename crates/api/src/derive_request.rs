@@ -147,7 +147,7 @@ impl CreatePlan {
     /// Builds a request that repeats the update in `plan`. The new plan leaves alone any node that
     /// already runs the release.
     pub fn continuing(plan: Plan) -> Self {
-        let data = plan.data_policy.clone().unwrap_or_default();
+        let policy = plan.data_policy.clone().unwrap_or_default();
         Self {
             nodes: requested_nodes(&plan),
             version: plan.version,
@@ -156,9 +156,9 @@ impl CreatePlan {
             binary_url: plan.binary_url.filter(|url| !url.contains('?')),
             sha256: plan.sha256.map(|sha256| sha256.to_string()),
             back_up_data: plan.back_up_data,
-            accept_loss: data.accept_loss.into_iter().collect(),
-            skip_rehearsal: data.skip_rehearsal,
-            rehearse_only: data.rehearse_only,
+            accept_loss: policy.accept_loss.into_iter().collect(),
+            skip_rehearsal: policy.skip_rehearsal,
+            rehearse_only: policy.rehearse_only,
             irreversible: plan.point_of_no_return.is_some(),
             strategy: Some(strategy_json(&plan.strategy)),
             ..Self::new(Kind::Update)
@@ -174,13 +174,13 @@ impl CreatePlan {
         if self.nodes.is_none() && self.scope.is_none() && self.labels.is_empty() {
             self.nodes = requested_nodes(plan);
         }
-        let mut before = plan.strategy.clone();
+        let mut old_strategy = plan.strategy.clone();
         // `strategy.snapshot` requests database backups, and `plan.snapshot` is set once the old
         // plan has started them. Do not repeat them: a node that the old plan broke could not take
         // one.
-        before.snapshot &= plan.snapshot.is_none();
+        old_strategy.snapshot &= plan.snapshot.is_none();
         let overrides = self.strategy.unwrap_or_else(|| serde_json::json!({}));
-        self.strategy = Some(inherit_strategy(&before, overrides));
+        self.strategy = Some(inherit_strategy(&old_strategy, overrides));
         self
     }
 }
@@ -202,17 +202,17 @@ pub fn strategy_json(flags: &impl Serialize) -> Value {
 /// inherited, because they were granted for one release. From a hard fork, which stops all nodes at
 /// once, only the deadlines are inherited, because its other settings do not suit an ordinary
 /// update.
-pub fn inherit_strategy(before: &Strategy, overrides: Value) -> Value {
-    let base = if before.hard_fork {
+pub fn inherit_strategy(old_strategy: &Strategy, overrides: Value) -> Value {
+    let base = if old_strategy.hard_fork {
         Strategy {
-            deadlines: before.deadlines.clone(),
+            deadlines: old_strategy.deadlines.clone(),
             ..Strategy::default()
         }
     } else {
         Strategy {
             allow_downgrade: false,
             allow_drift: false,
-            ..before.clone()
+            ..old_strategy.clone()
         }
     };
     let mut merged = strategy_json(&base);
@@ -256,17 +256,17 @@ mod tests {
 
     #[test]
     fn only_conflict_with_superseded_plan_is_ignored() {
-        let [live, other]: [PlanId; 2] = ["p-1", "p-2"].map(|id| id.parse().unwrap());
-        let refusal = Refusal::PlanLive { plan: live };
+        let [active, other]: [PlanId; 2] = ["p-1", "p-2"].map(|id| id.parse().unwrap());
+        let refusal = Refusal::PlanLive { plan: active };
         let problem = Problem {
             success: false,
             error: refusal.to_string(),
             code: refusal.code().to_owned(),
-            details: json!({ "plan": live }),
+            details: json!({ "plan": active }),
             remedy: String::new(),
         };
         // Each case is the superseded plan and the expected number of obstacles.
-        for (superseded, expected) in [(Some(live), 0), (Some(other), 1), (None, 1)] {
+        for (superseded, expected) in [(Some(active), 0), (Some(other), 1), (None, 1)] {
             let in_daemon = find_obstacles(Some(&refusal), &[], &[], superseded);
             let in_client = find_obstacles(Some(&problem), &[], &[], superseded);
             assert_eq!((in_daemon.len(), in_client.len()), (expected, expected));

@@ -164,13 +164,13 @@ impl Record {
     /// for facts that this build does not know.
     pub fn chain_hash_after(&self, previous: &Digest) -> Digest {
         // Rebuild the record in the form that the server hashed.
-        let at = self.at.as_deref().and_then(wall_ms);
+        let recorded_ms = self.at.as_deref().and_then(wall_ms);
         let recorded = record::Record {
             index: self.index,
             ordinal: self.ordinal,
             term: self.term,
             run_ms: self.run_ms,
-            wall_ms: at.unwrap_or_default(),
+            wall_ms: recorded_ms.unwrap_or_default(),
             actor: self.actor.clone(),
             reason: self.reason.clone(),
             fact: &self.fact,

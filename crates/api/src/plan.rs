@@ -196,19 +196,19 @@ impl Plan {
             .collect();
         let (paused_from, quorum_lost) = match plan.status {
             plan::Status::Paused {
-                direction: of,
+                direction: paused_direction,
                 quorum_lost,
-            } => (Some(of.into()), quorum_lost),
+            } => (Some(paused_direction.into()), quorum_lost),
             _ => (None, false),
         };
         let versions = versions(&nodes);
-        let left = |until: u64| until.saturating_sub(state.run_ms());
+        let remaining_ms = |until: u64| until.saturating_sub(state.run_ms());
         // Before execution, list only the approvals that are still valid. Afterwards, list all.
-        let is_waiting = plan.executed_wall_ms.is_none();
+        let is_unexecuted = plan.executed_wall_ms.is_none();
         let valid_approvals: Vec<_> = approvals::valid_approvals(state, plan).collect();
         let approvals = plan.approvals.iter();
         let approvals =
-            approvals.filter(|approval| !is_waiting || valid_approvals.contains(approval));
+            approvals.filter(|approval| !is_unexecuted || valid_approvals.contains(approval));
         let (approvals_needed, approvals_missing) = required_approvals(plan, state);
         Self {
             id: plan.id,
@@ -239,7 +239,7 @@ impl Plan {
             point_of_no_return: NoReturn::from_plan(plan),
             epoch_fence: plan.epoch_fence,
             snapshot: plan.snapshot,
-            rollback_in_ms: plan.rollback_notice_until_run_ms.map(left),
+            rollback_in_ms: plan.rollback_notice_until_run_ms.map(remaining_ms),
             returns_in_ms: plan
                 .drain_expiry
                 .map(|until| until.run_ms.saturating_sub(state.run_ms())),
@@ -272,7 +272,9 @@ impl Plan {
     /// stays active during the maintenance, so callers wait for this instead of for its end.
     pub fn is_drained(&self) -> bool {
         let mut nodes = self.nodes.iter();
-        let has_time_left = self.returns_in_ms.is_some_and(|left| left > 0);
+        let has_time_left = self
+            .returns_in_ms
+            .is_some_and(|remaining_ms| remaining_ms > 0);
         has_time_left && nodes.all(|node| node.status == NodeStatus::Drained)
     }
 }
@@ -326,8 +328,8 @@ fn node_statuses(
             .map(|node| (node.node.clone(), node.status))
             .collect();
     }
-    let all = || state.nodes.keys().cloned().collect();
-    let names = plan.requested_nodes.clone().unwrap_or_else(all);
+    let all_nodes = || state.nodes.keys().cloned().collect();
+    let names = plan.requested_nodes.clone().unwrap_or_else(all_nodes);
     names
         .into_iter()
         .map(|name| (name, NodeStatus::Pending))
@@ -353,10 +355,10 @@ fn versions(nodes: &[PlanNode]) -> BTreeMap<String, Vec<NodeName>> {
     for node in nodes {
         let version = node.version.clone();
         let version = version.unwrap_or_else(|| "unknown".to_owned());
-        let known = versions
+        let existing = versions
             .keys()
-            .find(|known| version::is_same(known, &version));
-        let version = known.cloned().unwrap_or(version);
+            .find(|existing| version::is_same(existing, &version));
+        let version = existing.cloned().unwrap_or(version);
         versions.entry(version).or_default().push(node.node.clone());
     }
     versions
@@ -399,8 +401,8 @@ fn next(plan: &plan::Plan, state: &State) -> Vec<String> {
     };
     commands
         .iter()
-        .filter(|verb| !(plan.past_point_of_no_return && verb.contains("rollback")))
-        .map(|verb| verb.replace("ID", &id.to_string()))
+        .filter(|command| !(plan.past_point_of_no_return && command.contains("rollback")))
+        .map(|command| command.replace("ID", &id.to_string()))
         .collect()
 }
 

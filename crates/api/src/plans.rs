@@ -367,14 +367,14 @@ pub struct DryRunOutcome {
 }
 
 impl From<dry_run::Outcome> for DryRunOutcome {
-    fn from(played: dry_run::Outcome) -> Self {
+    fn from(outcome: dry_run::Outcome) -> Self {
         Self {
-            when: played.fault.description().to_owned(),
-            status: PlanStatus::from(&played.status),
-            runs: played.nodes_by_version,
-            away_most: played.max_out_of_rotation,
-            took_ms: played.duration_ms,
-            detail: played.detail,
+            when: outcome.fault.description().to_owned(),
+            status: PlanStatus::from(&outcome.status),
+            runs: outcome.nodes_by_version,
+            away_most: outcome.max_out_of_rotation,
+            took_ms: outcome.duration_ms,
+            detail: outcome.detail,
         }
     }
 }

@@ -56,9 +56,9 @@ impl Releases {
     /// prefers the one for this machine.
     pub fn find(self, requested: &str) -> Option<Release> {
         let has_version = |release: &Release| version::is_same(&release.version, requested);
-        let same = self.releases.into_iter().filter(has_version);
+        let builds = self.releases.into_iter().filter(has_version);
         // `true` sorts after `false`, so the build for this platform wins.
-        same.max_by_key(|release| release.platform == platform())
+        builds.max_by_key(|release| release.platform == platform())
     }
 }
 

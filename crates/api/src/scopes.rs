@@ -156,10 +156,10 @@ impl Scope {
             [only] => Ok(only),
             [] => Err(format!("scope {name} has no pending update")),
             _ => {
-                let several: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
+                let plan_ids: Vec<String> = self.waiting.iter().map(PlanId::to_string).collect();
                 Err(format!(
                     "scope {name} has several pending updates ({}); choose one with `aegis-updates plan approve PLAN --key FILE`",
-                    format_names(&several)
+                    format_names(&plan_ids)
                 ))
             }
         }
@@ -201,8 +201,8 @@ fn failure(state: &State, plan: &Plan) -> Option<Class> {
         })
     };
     let revoked = || {
-        let known = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
-        known.is_revoked().then_some(Class::ReleaseRevoked)
+        let entry = state.quarantine.get(&plan.release.as_ref()?.sha256)?;
+        entry.is_revoked().then_some(Class::ReleaseRevoked)
     };
     let rollback_cause = plan.rollback.as_ref().map(|cause| cause.class);
     rollback_cause.or_else(node_failure).or_else(revoked)

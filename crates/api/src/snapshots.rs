@@ -33,13 +33,15 @@ pub struct ProposeSnapshot {
 
 /// Deserializes an epoch, rejecting values above `i64::MAX`. The OpenAPI document declares epochs
 /// as `int64`, which is the largest integer that clients in many languages can read back.
-pub(crate) fn epoch<'de, D: Deserializer<'de>>(from: D) -> Result<u64, D::Error> {
-    u64::try_from(i64::deserialize(from)?).map_err(D::Error::custom)
+pub(crate) fn epoch<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    u64::try_from(i64::deserialize(deserializer)?).map_err(D::Error::custom)
 }
 
 /// Like `epoch`, for an optional field.
-pub(crate) fn maybe_epoch<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
-    let epoch = Option::<i64>::deserialize(from)?;
+pub(crate) fn maybe_epoch<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
+    let epoch = Option::<i64>::deserialize(deserializer)?;
     epoch
         .map(u64::try_from)
         .transpose()
@@ -117,8 +119,14 @@ impl Snapshot {
                 chain,
                 ..
             } => {
-                let proof = (Some(*index), Some(*digest), Some(*chain));
-                (SnapshotStatus::Committed, proof.0, proof.1, proof.2, None)
+                let committed = (Some(*index), Some(*digest), Some(*chain));
+                (
+                    SnapshotStatus::Committed,
+                    committed.0,
+                    committed.1,
+                    committed.2,
+                    None,
+                )
             }
             Status::Aborted { why } => {
                 (SnapshotStatus::Aborted, None, None, None, Some(why.clone()))

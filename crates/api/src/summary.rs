@@ -200,10 +200,11 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     // An unreachable host does not need attention while a running plan waits for it: the plan
     // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
     // host.
-    let waits = |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
-    let waiting = state.active_plan().filter(waits);
+    let waits_for_hosts =
+        |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
+    let running_plan = state.active_plan().filter(waits_for_hosts);
     let is_awaited = |wait: &Wait| {
-        let mut hosts = waiting.iter().flat_map(|plan| plan.nodes.keys());
+        let mut hosts = running_plan.iter().flat_map(|plan| plan.nodes.keys());
         wait.code == "daemon_silent"
             && hosts.any(|host| wait.subject.as_deref() == Some(host.as_str()))
     };
@@ -243,7 +244,10 @@ fn headline(
         Verdict::Starting => {
             format!("{reachable} of {count} daemons have reported; check again in a few seconds")
         }
-        Verdict::Attention => inputs.waits.first().map_or_else(String::new, with_age),
+        Verdict::Attention => inputs
+            .waits
+            .first()
+            .map_or_else(String::new, format_wait_with_age),
         Verdict::Maintenance => {
             let plan = state.active_plan();
             plan.map_or_else(String::new, |plan| {
@@ -259,16 +263,16 @@ fn headline(
                     describe_direction(plan, nodes)
                 }
             };
-            let live: Vec<&Plan> = state.active_plans().collect();
-            match live[..] {
+            let active: Vec<&Plan> = state.active_plans().collect();
+            match active[..] {
                 [plan] => describe(plan),
                 _ => {
-                    let per_item = live.iter().map(|plan| {
+                    let descriptions = active.iter().map(|plan| {
                         let ProgressSummary { done, total, .. } =
                             ProgressSummary::from_plan(plan, state);
                         format!("{}: {}, {done} of {total}", plan.id, describe(plan))
                     });
-                    per_item.collect::<Vec<_>>().join("; ")
+                    descriptions.collect::<Vec<_>>().join("; ")
                 }
             }
         }
@@ -284,7 +288,7 @@ fn headline(
 }
 
 /// Formats a wait, followed by its duration if that is at least a second.
-fn with_age(wait: &Wait) -> String {
+fn format_wait_with_age(wait: &Wait) -> String {
     let age = wait.for_ms.filter(|for_ms| *for_ms >= 1_000);
     let age = age.map(|for_ms| format!(" (for {})", format_duration(for_ms)));
     format!("{}{}", wait.detail, age.unwrap_or_default())
@@ -298,19 +302,23 @@ fn describe_direction(plan: &Plan, nodes: &[NodeState]) -> String {
         let names: Vec<&str> = plan.nodes.keys().map(NodeName::as_str).collect();
         return match names.len() {
             ..=5 => format!("{}, on {to}", names.join(", ")),
-            many => format!("{many} nodes, on {to}"),
+            count => format!("{count} nodes, on {to}"),
         };
     }
     // The versions that nodes run now, other than the target.
-    let others = nodes.iter().filter_map(|node| node.version.as_deref());
-    let others: BTreeSet<&str> = others.filter(|version| **version != to).collect();
+    let running_versions = nodes.iter().filter_map(|node| node.version.as_deref());
+    let running_versions: BTreeSet<&str> =
+        running_versions.filter(|version| **version != to).collect();
     let mut rollback_targets = plan
         .nodes
         .values()
         .filter_map(|node| node.rollback_target.as_ref());
     let from = match rollback_targets.next() {
         Some(_) => wait_reasons::previous_versions(plan),
-        None => others.into_iter().collect::<Vec<_>>().join(" and "),
+        None => running_versions
+            .into_iter()
+            .collect::<Vec<_>>()
+            .join(" and "),
     };
     if plan.status == Status::RollingBack {
         format!("{to} → {from}")
@@ -339,28 +347,34 @@ impl ProgressSummary {
         let total = affected.count();
         // A finished node's `since_run_ms` is the time at which it finished.
         let done: Vec<_> = plan.nodes.values().filter(is_done).collect();
-        let newest = done.iter().map(|node| node.since_run_ms).max();
-        let began = plan.cost.first_drain_run_ms;
+        let last_finished_ms = done.iter().map(|node| node.since_run_ms).max();
+        let first_drain_ms = plan.cost.first_drain_run_ms;
         // Until a node has finished, estimate the remaining time from the strategy.
         let initial_estimate = || {
-            let takes = plan
+            let total_ms = plan
                 .strategy
                 .estimate_duration(total, &plan.strategy.deadlines)
                 .0;
-            let since = began.map_or(0, |began| state.run_ms().saturating_sub(began));
-            (!is_ending).then(|| takes.saturating_sub(since))
+            let elapsed_ms = first_drain_ms.map_or(0, |first_drain_ms| {
+                state.run_ms().saturating_sub(first_drain_ms)
+            });
+            (!is_ending).then(|| total_ms.saturating_sub(elapsed_ms))
         };
         // There is no estimate while a hold or the update window blocks the plan.
-        let is_held = !back && hold_gates::check_hold_and_window(state, plan).is_err();
+        let is_blocked = !back && hold_gates::check_hold_and_window(state, plan).is_err();
         // Otherwise, extrapolate from the average time per finished node.
-        let left_ms = newest.zip(began).and_then(|(newest, began)| {
-            let per_item = newest.checked_sub(began)? / done.len() as u64;
-            let since = state.run_ms().saturating_sub(newest);
-            let left = per_item * total.saturating_sub(done.len()) as u64;
-            // If the current node is taking longer than the average so far, there is no useful
-            // estimate.
-            (since < per_item).then(|| left.saturating_sub(since))
-        });
+        let left_ms =
+            last_finished_ms
+                .zip(first_drain_ms)
+                .and_then(|(last_finished_ms, first_drain_ms)| {
+                    let per_node_ms =
+                        last_finished_ms.checked_sub(first_drain_ms)? / done.len() as u64;
+                    let elapsed_ms = state.run_ms().saturating_sub(last_finished_ms);
+                    let remaining_ms = per_node_ms * total.saturating_sub(done.len()) as u64;
+                    // If the current node is taking longer than the average so far, there is no useful
+                    // estimate.
+                    (elapsed_ms < per_node_ms).then(|| remaining_ms.saturating_sub(elapsed_ms))
+                });
         Self {
             plan: plan.id,
             done: done.len(),
@@ -370,7 +384,7 @@ impl ProgressSummary {
             } else {
                 left_ms
             }
-            .filter(|left| *left > 0 && !is_held),
+            .filter(|remaining_ms| *remaining_ms > 0 && !is_blocked),
         }
     }
 }
@@ -382,15 +396,15 @@ impl NodeState {
             plan_activity(node, state).unwrap_or_else(|| health_activity(node, hosts, state));
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match failing_soak_check(node, hosts, state) {
-            Some(what) => format!("serving, but {what}"),
+            Some(failed_check) => format!("serving, but {failed_check}"),
             None => doing.to_owned(),
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
-        let installed = || version_of(state, node.digest.or(node.installed)?);
+        let installed_version = || version_of(state, node.digest.or(node.installed)?);
         let version = restarted_version(node, state).or_else(|| node.version.clone());
         Self {
             node: node.node.clone(),
-            version: version.or_else(installed),
+            version: version.or_else(installed_version),
             doing,
             in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
             for_ms,
@@ -409,8 +423,8 @@ fn step_remaining_ms(node: &Node, state: &State) -> Option<u64> {
     match step {
         progress::Step::Drained => plan.drain_expiry?.run_ms.checked_sub(state.run_ms()),
         progress::Step::Soaking => {
-            let since = state.run_ms().saturating_sub(progress.since_run_ms);
-            plan.strategy.deadlines.soak.0.checked_sub(since)
+            let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+            plan.strategy.deadlines.soak.0.checked_sub(elapsed_ms)
         }
         _ => None,
     }
@@ -449,8 +463,7 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
 fn failing_soak_check<'a>(node: &Node, hosts: &'a Hosts, state: &State) -> Option<&'a str> {
     let progress = state.active_plan_of(&node.node)?.nodes.get(&node.node)?;
     let step = Some(progress::Step::Soaking);
-    let is_soaking =
-        matches!(&progress.status, progress::Status::Updating { step: now } if *now == step);
+    let is_soaking = matches!(&progress.status, progress::Status::Updating { step: current_step } if *current_step == step);
     let sample = hosts
         .get(&node.node)
         .filter(|_| is_soaking)?
@@ -494,8 +507,8 @@ impl UnstartedUpdate {
     /// Returns the newest plan if it is an update that recently failed before it changed any node.
     fn from_state(state: &State, wall_ms: u64) -> Option<Self> {
         let plan = state.plans.values().next_back()?;
-        let began = plan.nodes.values().any(|node| node.permitted);
-        if !plan.is_update() || plan.status != Status::Failed || began {
+        let has_changed_node = plan.nodes.values().any(|node| node.permitted);
+        if !plan.is_update() || plan.status != Status::Failed || has_changed_node {
             return None;
         }
         let ended_ms_ago = wall_ms.saturating_sub(plan.ended_wall_ms?);
@@ -512,11 +525,11 @@ impl NewestUpdate {
     fn from_plan(plan: &Plan, state: &State, wall_ms: u64) -> Self {
         // Ignore a rollback that failed before any node received a permit, such as in its
         // rehearsal. It changed nothing.
-        let was_refused = |other: &Plan| {
+        let failed_before_start = |other: &Plan| {
             other.status == Status::Failed && other.nodes.values().all(|node| !node.permitted)
         };
         let is_its_rollback =
-            |other: &&Plan| other.rolls_back == Some(plan.id) && !was_refused(other);
+            |other: &&Plan| other.rolls_back == Some(plan.id) && !failed_before_start(other);
         let taken_back_by = state.plans.values().rev().find(is_its_rollback);
         let is_rolled_back = matches!(plan.status, Status::RollingBack | Status::RolledBack);
         // `targets` returns the nodes that a rollback would change, and none past the point of no
@@ -533,10 +546,10 @@ impl NewestUpdate {
             .filter(|name| back.contains(name))
             .cloned();
         // Check whether a binary that the rollback would restore has been revoked.
-        let mut before = targets(state, plan).into_values();
-        let revoked = before.find_map(|binary| {
-            let known = state.quarantine.get(&binary.digest);
-            known.filter(|known| known.is_revoked())
+        let mut previous_binaries = targets(state, plan).into_values();
+        let revoked = previous_binaries.find_map(|binary| {
+            let entry = state.quarantine.get(&binary.digest);
+            entry.filter(|entry| entry.is_revoked())
         });
         Self {
             back_to_revoked: revoked.map(ToString::to_string),
@@ -567,7 +580,7 @@ impl NewestUpdate {
                 .release
                 .as_ref()
                 .and_then(|release| state.quarantine.get(&release.sha256))
-                .is_some_and(|known| !known.is_revoked()),
+                .is_some_and(|entry| !entry.is_revoked()),
         }
     }
 }

@@ -46,13 +46,13 @@ impl FromStr for Moment {
         }
         // Complete a timestamp that ends after the date (10 characters), the minutes (16) or the
         // seconds (19).
-        let rest = match text.len() {
+        let suffix = match text.len() {
             10 => "T00:00:00Z",
             16 => ":00Z",
             19 => "Z",
             _ => "",
         };
-        wall_ms(&format!("{text}{rest}"))
+        wall_ms(&format!("{text}{suffix}"))
             .map(Self::At)
             .ok_or_else(|| {
                 "expected a duration before now, such as 2h, or a UTC timestamp, such as 2026-12-19T03:00".to_owned()
@@ -170,24 +170,24 @@ mod tests {
 
     #[test]
     fn moment_parses_durations_and_utc_timestamps() {
-        let read = |text: &str| {
+        let parse_ms = |text: &str| {
             // Evaluate against a current time of 10,000,000 ms. Two hours are 7,200,000 ms.
             text.parse::<Moment>()
                 .map(|moment| moment.wall_ms(10_000_000))
         };
-        assert_eq!(read("2h"), Ok(2_800_000));
-        let at = Ok(1_795_000_020_000);
+        assert_eq!(parse_ms("2h"), Ok(2_800_000));
+        let expected = Ok(1_795_000_020_000);
         for text in [
             "2026-11-18T11:07",
             "2026-11-18T11:07:00",
             "2026-11-18T11:07:00Z",
             "2026-11-18T12:07:00+01:00",
         ] {
-            assert_eq!(read(text), at, "{text}");
+            assert_eq!(parse_ms(text), expected, "{text}");
         }
-        assert_eq!(read("2026-11-18"), read("2026-11-18T00:00"));
+        assert_eq!(parse_ms("2026-11-18"), parse_ms("2026-11-18T00:00"));
         for bad in ["", "yesterday", "2", "03:00", "2026-13-01"] {
-            assert!(read(bad).is_err(), "{bad}");
+            assert!(parse_ms(bad).is_err(), "{bad}");
         }
         for text in ["2h", "2026-11-18T11:07:00Z"] {
             assert_eq!(text.parse::<Moment>().unwrap().to_string(), text);

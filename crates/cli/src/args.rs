@@ -106,7 +106,7 @@ impl Cli {
         let raw_args = std::env::args_os().collect::<Vec<_>>();
         // clap does not know `--help-all`. Pass it as `--help`, with the hidden options made
         // visible.
-        let all = raw_args.iter().any(|arg| arg == "--help-all");
+        let wants_full_help = raw_args.iter().any(|arg| arg == "--help-all");
         let args = raw_args.into_iter().map(|arg| {
             if arg == "--help-all" {
                 "--help".into()
@@ -114,7 +114,11 @@ impl Cli {
                 arg
             }
         });
-        let detail = if all { Detail::All } else { Detail::Common };
+        let detail = if wants_full_help {
+            Detail::All
+        } else {
+            Detail::Common
+        };
         Self::parse_args(args.collect(), detail).unwrap_or_else(|error| error.exit())
     }
 

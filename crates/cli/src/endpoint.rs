@@ -49,12 +49,12 @@ pub fn build_session(globals: Globals) -> Result<Session, Failure> {
     }
     let context = context(&globals)?;
     let token = token(&globals, &context)?;
-    let texts = if globals.endpoint.is_empty() {
+    let addresses = if globals.endpoint.is_empty() {
         context.endpoints
     } else {
         globals.endpoint.clone()
     };
-    let mut endpoints = texts
+    let mut endpoints = addresses
         .iter()
         .map(|text| endpoint(text))
         .collect::<Result<Vec<_>, _>>()?;
@@ -63,11 +63,11 @@ pub fn build_session(globals: Globals) -> Result<Session, Failure> {
         let path = from_env.map_or_else(|| PathBuf::from(CONTROL_SOCKET), PathBuf::from);
         endpoints.push(Endpoint::ControlSocket(path));
     }
-    let authority = context.ca_file.as_deref().map(read_file).transpose()?;
+    let ca_pem = context.ca_file.as_deref().map(read_file).transpose()?;
     let client = Client::new(Settings {
         endpoints,
         token,
-        authority: authority.map(String::into_bytes),
+        authority: ca_pem.map(String::into_bytes),
         timeout: globals
             .timeout
             .map_or(DEFAULT_TIMEOUT, |timeout| timeout.as_duration()),
@@ -108,23 +108,25 @@ fn endpoint(text: &str) -> Result<Endpoint, Failure> {
 
 /// Loads the selected context, or returns an empty one if none is selected.
 fn context(globals: &Globals) -> Result<Context, Failure> {
-    let home = std::env::var_os("XDG_CONFIG_HOME")
+    let config_dir = std::env::var_os("XDG_CONFIG_HOME")
         .map(PathBuf::from)
-        .or_else(|| std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config")));
-    let path = home.map(|home| home.join("aegis-updates/cli.toml"));
-    let contexts: ContextFile = match path.as_ref().filter(|path| path.exists()) {
+        .or_else(|| {
+            std::env::var_os("HOME").map(|config_dir| PathBuf::from(config_dir).join(".config"))
+        });
+    let path = config_dir.map(|config_dir| config_dir.join("aegis-updates/cli.toml"));
+    let file: ContextFile = match path.as_ref().filter(|path| path.exists()) {
         Some(path) => toml::from_str(&read_file(path)?)
             .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
         None => ContextFile::default(),
     };
-    let Some(name) = globals.context.as_ref().or(contexts.current.as_ref()) else {
+    let Some(name) = globals.context.as_ref().or(file.current.as_ref()) else {
         return Ok(Context::default());
     };
-    contexts.contexts.get(name).cloned().ok_or_else(|| {
-        let known: Vec<_> = contexts.contexts.keys().map(String::as_str).collect();
+    file.contexts.get(name).cloned().ok_or_else(|| {
+        let available: Vec<_> = file.contexts.keys().map(String::as_str).collect();
         Failure::usage(format!(
             "unknown context `{name}` (available contexts: {})",
-            known.join(", ")
+            available.join(", ")
         ))
     })
 }

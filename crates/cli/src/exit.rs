@@ -130,11 +130,11 @@ impl Failure {
 }
 
 /// Maps the HTTP status of an error response to an exit code.
-fn exit_for_response(refused: &ErrorResponse) -> Exit {
-    match refused.status {
+fn exit_for_response(response: &ErrorResponse) -> Exit {
+    match response.status {
         400 => Exit::Usage,
         401 | 403 => Exit::NotAllowed,
-        503 if refused.is_outcome_unknown() => Exit::OutcomeUnknown,
+        503 if response.is_outcome_unknown() => Exit::OutcomeUnknown,
         429 | 503 => Exit::Unavailable,
         500.. => Exit::Internal,
         _ => Exit::Refused,
@@ -153,13 +153,13 @@ impl fmt::Display for Failure {
             Self::Client(error) => {
                 write!(f, "error: {error}")?;
                 let remedy = match error {
-                    Error::Refused(refused) if refused.is_outcome_unknown() => {
+                    Error::Refused(response) if response.is_outcome_unknown() => {
                         OUTCOME_UNKNOWN_REMEDY
                     }
-                    Error::Refused(refused) if refused.is_leaderless() => {
+                    Error::Refused(response) if response.is_leaderless() => {
                         "run `aegis-updates status` to see which daemons are unreachable, start them, and retry"
                     }
-                    Error::Refused(refused) => refused.body.remedy.as_str(),
+                    Error::Refused(response) => response.body.remedy.as_str(),
                     Error::Unreachable { why, .. } if why.contains("Permission denied") => {
                         "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
                     }
@@ -195,20 +195,17 @@ mod tests {
     fn rollback_is_success_only_if_requested() {
         // `false`: no node needs an operator.
         let exit_for = |status, expected| Exit::from_status(status, false, expected);
-        let (forward, back) = (PlanStatus::Completed, PlanStatus::RolledBack);
-        assert_eq!(exit_for(PlanStatus::Completed, forward), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::RolledBack, forward), Exit::RolledBack);
-        assert_eq!(exit_for(PlanStatus::RolledBack, back), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::Failed, back), Exit::PlanFailed);
-        assert_eq!(exit_for(PlanStatus::Cancelled, forward), Exit::Cancelled);
+        let (update, rollback) = (PlanStatus::Completed, PlanStatus::RolledBack);
+        assert_eq!(exit_for(PlanStatus::Completed, update), Exit::Reached);
+        assert_eq!(exit_for(PlanStatus::RolledBack, update), Exit::RolledBack);
+        assert_eq!(exit_for(PlanStatus::RolledBack, rollback), Exit::Reached);
+        assert_eq!(exit_for(PlanStatus::Failed, rollback), Exit::PlanFailed);
+        assert_eq!(exit_for(PlanStatus::Cancelled, update), Exit::Cancelled);
         let cancelled = PlanStatus::Cancelled;
         assert_eq!(exit_for(cancelled, cancelled), Exit::Reached);
-        assert_eq!(exit_for(PlanStatus::Paused, forward), Exit::NeedsOperator);
-        assert_eq!(
-            exit_for(PlanStatus::InProgress, forward),
-            Exit::StillRunning
-        );
-        let stuck = Exit::from_status(PlanStatus::Failed, true, forward);
+        assert_eq!(exit_for(PlanStatus::Paused, update), Exit::NeedsOperator);
+        assert_eq!(exit_for(PlanStatus::InProgress, update), Exit::StillRunning);
+        let stuck = Exit::from_status(PlanStatus::Failed, true, update);
         assert_eq!(stuck, Exit::NeedsOperator);
     }
 }

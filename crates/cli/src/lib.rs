@@ -72,19 +72,19 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
 
 async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
     match verb {
-        Verb::Roll(verbs) => roll::run(session, verbs).await,
-        Verb::Top(verbs) => overview::run(session, verbs).await,
-        Verb::Plan(verbs) => plan::run(session, verbs).await,
-        Verb::Node(verbs) => node::run(session, verbs).await,
-        Verb::Cluster(verbs) => cluster::run(session, verbs).await,
-        Verb::Token(verbs) => token::run(session, verbs).await,
-        Verb::Journal(verbs) => journal::run(session, verbs).await,
-        Verb::Release(verbs) => release::run(session, verbs).await,
-        Verb::Policy(verbs) => policy::run(session, verbs).await,
-        Verb::Cache(verbs) => cache::run(session, verbs).await,
-        Verb::Admin(verbs) => admin::run(session, verbs).await,
-        Verb::Scope(verbs) => scope::run(session, verbs).await,
-        Verb::Snapshot(verbs) => snapshot::run(session, verbs).await,
+        Verb::Roll(subcommand) => roll::run(session, subcommand).await,
+        Verb::Top(subcommand) => overview::run(session, subcommand).await,
+        Verb::Plan(subcommand) => plan::run(session, subcommand).await,
+        Verb::Node(subcommand) => node::run(session, subcommand).await,
+        Verb::Cluster(subcommand) => cluster::run(session, subcommand).await,
+        Verb::Token(subcommand) => token::run(session, subcommand).await,
+        Verb::Journal(subcommand) => journal::run(session, subcommand).await,
+        Verb::Release(subcommand) => release::run(session, subcommand).await,
+        Verb::Policy(subcommand) => policy::run(session, subcommand).await,
+        Verb::Cache(subcommand) => cache::run(session, subcommand).await,
+        Verb::Admin(subcommand) => admin::run(session, subcommand).await,
+        Verb::Scope(subcommand) => scope::run(session, subcommand).await,
+        Verb::Snapshot(subcommand) => snapshot::run(session, subcommand).await,
         Verb::Adopt { .. }
         | Verb::Doctor { .. }
         | Verb::Config(_)

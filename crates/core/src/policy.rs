@@ -99,21 +99,23 @@ impl Policy {
             Some(window) if window.left_ms(now) >= Some(candidate.takes_ms) => None,
             Some(window) => Some(Reason::Outside(window.clone())),
         };
-        let cohort = candidate
+        let foreign_cohort = candidate
             .cohort
-            .filter(|cohort| !self.cohorts.contains(*cohort));
-        let early = candidate.not_before_unix_ms.filter(|from| now < *from);
-        let found = [
+            .filter(|foreign_cohort| !self.cohorts.contains(*foreign_cohort));
+        let future_start = candidate
+            .not_before_unix_ms
+            .filter(|start_ms| now < *start_ms);
+        let possible_reasons = [
             window_reason,
-            cohort.map(|cohort| Reason::OtherCohort(cohort.to_owned())),
-            early.map(|from| Reason::TooEarly {
-                left_ms: from - now,
+            foreign_cohort.map(|foreign_cohort| Reason::OtherCohort(foreign_cohort.to_owned())),
+            future_start.map(|start_ms| Reason::TooEarly {
+                left_ms: start_ms - now,
             }),
             (candidate.approvals < self.approvals).then_some(Reason::Approvals),
             candidate.hard_fork.then_some(Reason::HardFork),
             candidate.irreversible.then_some(Reason::Irreversible),
         ];
-        found.into_iter().flatten().collect()
+        possible_reasons.into_iter().flatten().collect()
     }
 }
 
@@ -186,7 +188,7 @@ mod tests {
             cohorts: ["early".to_owned()].into(),
             approvals: 1,
         };
-        let due = Candidate {
+        let eligible = Candidate {
             cohort: Some("early"),
             not_before_unix_ms: Some(3 * HOUR),
             approvals: 1,
@@ -194,18 +196,18 @@ mod tests {
             now_unix_ms: 3 * HOUR,
             ..Candidate::default()
         };
-        assert_eq!(evaluate(&policy, due), "allow");
-        let long = Candidate {
+        assert_eq!(evaluate(&policy, eligible), "allow");
+        let too_slow = Candidate {
             takes_ms: HOUR + 1,
-            ..due
+            ..eligible
         };
-        assert_eq!(evaluate(&policy, long), "defer outside_window");
+        assert_eq!(evaluate(&policy, too_slow), "defer outside_window");
         let early = Candidate {
             now_unix_ms: HOUR,
-            ..due
+            ..eligible
         };
         assert_eq!(evaluate(&policy, early), "defer outside_window too_early");
-        let other = Candidate {
+        let ineligible = Candidate {
             cohort: Some("beta"),
             approvals: 0,
             hard_fork: true,
@@ -213,7 +215,7 @@ mod tests {
             ..early
         };
         assert_eq!(
-            evaluate(&policy, other),
+            evaluate(&policy, ineligible),
             "deny outside_window other_cohort too_early not_approved hard_fork irreversible"
         );
     }

@@ -124,8 +124,8 @@ impl Snapshot {
             Status::Committed { digest, .. } => Some(digest),
             _ => None,
         };
-        let differs = move |found: &Digest| digest.is_some_and(|digest| digest != found);
-        let found = self.reported_digests.iter();
-        found.filter_map(move |(node, found)| differs(found).then_some(node))
+        let differs = move |reported: &Digest| digest.is_some_and(|digest| digest != reported);
+        let reported = self.reported_digests.iter();
+        reported.filter_map(move |(node, reported)| differs(reported).then_some(node))
     }
 }

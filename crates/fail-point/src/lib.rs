@@ -32,10 +32,10 @@ mod armed {
     pub const RAFT_SNAPSHOT_EVERY_ENV: &str = "AEGIS_UPDATES_IMAGE_EVERY";
     /// The subcommand of the database supervisor. Fail points are disabled there, because the
     /// supervisor is meant to outlive the daemon and is not the process under test.
-    const SUPERVISOR: &str = "run-database";
+    const SUPERVISOR_SUBCOMMAND: &str = "run-database";
 
     /// The trigger file's path, read from the environment once.
-    static FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
+    static TRIGGER_FILE: OnceLock<Option<PathBuf>> = OnceLock::new();
     /// How often this process has reached the label in the trigger file.
     static HITS: AtomicU64 = AtomicU64::new(0);
 
@@ -49,22 +49,22 @@ mod armed {
                 hook(label);
             }
         });
-        let Some(file) = FILE.get_or_init(file) else {
+        let Some(trigger_file) = TRIGGER_FILE.get_or_init(trigger_file_path) else {
             return;
         };
-        let Ok(text) = fs::read_to_string(file) else {
+        let Ok(text) = fs::read_to_string(trigger_file) else {
             return;
         };
         let mut words = text.split_whitespace();
         if words.next() != Some(label) {
             return;
         }
-        let nth = words.next().and_then(|word| word.parse().ok()).unwrap_or(1);
-        if HITS.fetch_add(1, Ordering::Relaxed) + 1 < nth {
+        let crash_on_hit = words.next().and_then(|word| word.parse().ok()).unwrap_or(1);
+        if HITS.fetch_add(1, Ordering::Relaxed) + 1 < crash_on_hit {
             return;
         }
         // Crash even if the rename fails.
-        let _ = fs::rename(file, file.with_extension("reached"));
+        let _ = fs::rename(trigger_file, trigger_file.with_extension("reached"));
         let _ = kill_process(getpid(), Signal::KILL);
         // Never run past the fail point while the signal is being delivered.
         loop {
@@ -99,9 +99,9 @@ mod armed {
 
     /// Returns the trigger file's path. Returns `None` if none is set or this process is the
     /// supervisor.
-    fn file() -> Option<PathBuf> {
-        let supervisor = std::env::args().nth(1).as_deref() == Some(SUPERVISOR);
-        let named = std::env::var_os(FAIL_POINT_ENV).map(PathBuf::from);
-        named.filter(|_| !supervisor)
+    fn trigger_file_path() -> Option<PathBuf> {
+        let is_supervisor = std::env::args().nth(1).as_deref() == Some(SUPERVISOR_SUBCOMMAND);
+        let configured_path = std::env::var_os(FAIL_POINT_ENV).map(PathBuf::from);
+        configured_path.filter(|_| !is_supervisor)
     }
 }

@@ -62,8 +62,8 @@ impl Check {
     /// Runs the check once. `node` is this node's name, which is passed to a command.
     pub async fn run(&self, node: &str, time_limit: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
-            let ran = subprocess::run(&self.command, node, "", time_limit).await;
-            return ran.map_err(|error| match error {
+            let result = subprocess::run(&self.command, node, "", time_limit).await;
+            return result.map_err(|error| match error {
                 subprocess::Error::Failed { .. } => CheckFailure::Failed(error.to_string()),
                 subprocess::Error::NoResult { .. } => CheckFailure::Unknown(error.to_string()),
             });
@@ -108,8 +108,8 @@ async fn query_prometheus(
     let url = format!("{}/api/v1/query", server.trim_end_matches('/'));
     let url =
         Url::parse_with_params(&url, [("query", query)]).map_err(|error| error.to_string())?;
-    let sent = client.get(url).send().await;
-    let response = sent.map_err(|error| root_cause(&error.without_url()))?;
+    let send_result = client.get(url).send().await;
+    let response = send_result.map_err(|error| root_cause(&error.without_url()))?;
     let status = response.status();
     let body: Value = response
         .json()
@@ -128,12 +128,12 @@ fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
         response["data"]["resultType"].as_str(),
         &response["data"]["result"],
     );
-    let number = |sample: &Value| sample[1].as_str().and_then(|text| text.parse().ok());
+    let parse_value = |sample: &Value| sample[1].as_str().and_then(|text| text.parse().ok());
     let values: Option<Vec<_>> = match kind {
-        Some("scalar") => number(result).map(|value| vec![(String::new(), value)]),
+        Some("scalar") => parse_value(result).map(|value| vec![(String::new(), value)]),
         Some("vector") => {
             let rows = result.as_array().into_iter().flatten();
-            rows.map(|row| Some((labels(&row["metric"]), number(&row["value"])?)))
+            rows.map(|row| Some((format_labels(&row["metric"]), parse_value(&row["value"])?)))
                 .collect()
         }
         _ => return Err("the query must return a scalar or an instant vector".to_owned()),
@@ -146,7 +146,7 @@ fn values(response: &Value) -> Result<Vec<(String, f64)>, String> {
 }
 
 /// Formats a series' labels as `name=value` pairs, without the metric name.
-fn labels(metric: &Value) -> String {
+fn format_labels(metric: &Value) -> String {
     let pairs = metric.as_object().into_iter().flatten();
     let pairs = pairs.filter(|(name, _)| *name != "__name__");
     let pairs = pairs.map(|(name, value)| format!("{name}={}", value.as_str().unwrap_or("?")));
@@ -194,10 +194,10 @@ mod tests {
             vector(&[row("x")]),
             json!({}),
         ] {
-            let check_result = check_result(&check, &unknown);
+            let outcome = check_result(&check, &unknown);
             assert!(
-                matches!(check_result, Err(CheckFailure::Unknown(_))),
-                "{check_result:?}"
+                matches!(outcome, Err(CheckFailure::Unknown(_))),
+                "{outcome:?}"
             );
         }
     }

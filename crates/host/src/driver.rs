@@ -58,8 +58,8 @@ pub struct Driver {
     pub effects: Arc<dyn HostEffects>,
     pub link: Arc<dyn ClusterLink>,
     /// Sets the state that the readiness endpoint reports to the load balancer.
-    pub switch: ReadinessSwitch,
-    pub boot: BootClock,
+    pub readiness: ReadinessSwitch,
+    pub clock: BootClock,
 }
 
 /// A message from a background task to the loop.
@@ -78,7 +78,7 @@ struct Background {
     probed_at: Option<Instant>,
     last_sample: Option<(Instant, SampleKey)>,
     /// When the drain request was last repeated.
-    drained_at: Option<Instant>,
+    drain_renewed_at: Option<Instant>,
     /// The ID of the running effect, and the token that cancels it.
     running_effect: Option<(u64, CancellationToken)>,
     latest_probe: Option<HealthProbe>,
@@ -103,7 +103,7 @@ impl Driver {
     pub async fn run(mut self, mut stop: watch::Receiver<bool>) -> Result<(), files::Error> {
         let (events, mut event_receiver) = mpsc::unbounded_channel();
         let (reports, report_queue) = mpsc::channel(REPORT_QUEUE_CAPACITY);
-        let reporting = tokio::spawn(send_reports(
+        let report_task = tokio::spawn(send_reports(
             self.link.clone(),
             report_queue,
             events.clone(),
@@ -118,7 +118,7 @@ impl Driver {
             probing: false,
             probed_at: None,
             last_sample: None,
-            drained_at: None,
+            drain_renewed_at: None,
             running_effect: None,
             latest_probe: None,
             ready: self.host.ledger.ready,
@@ -145,7 +145,7 @@ impl Driver {
                 break Err(error);
             }
         };
-        reporting.abort();
+        report_task.abort();
         manager_monitor.abort();
         result
     }
@@ -153,8 +153,8 @@ impl Driver {
     /// Feeds the current cluster state and time to the state machine, which reacts only to changes.
     /// Then starts any probe, sample or drain renewal that is due.
     async fn poll(&mut self, background: &mut Background) -> Result<(), files::Error> {
-        let age = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
-        let at_ms = boot_clock::now_ms().saturating_sub(age);
+        let contact_age_ms = u64::try_from(self.link.contact_age().as_millis()).unwrap_or(u64::MAX);
+        let at_ms = boot_clock::now_ms().saturating_sub(contact_age_ms);
         // `Contact` reports when this host last knew that the cluster had a quorum. It implies that
         // the applied state was current then, so that state must be delivered first.
         if let Some(applied) = self.link.applied() {
@@ -170,7 +170,7 @@ impl Driver {
             self.start_probe(background);
         }
         self.send_sample(background);
-        if self.host.ledger.drained && is_due(background.drained_at, DRAIN_RENEWAL_INTERVAL) {
+        if self.host.ledger.drained && is_due(background.drain_renewed_at, DRAIN_RENEWAL_INTERVAL) {
             self.renew_drain(background);
         }
         Ok(())
@@ -178,17 +178,21 @@ impl Driver {
 
     /// Returns the next time at which a probe, a sample or a state machine timeout is due.
     fn next_deadline(&self, background: &Background) -> Option<Instant> {
-        let probe = if background.probing {
+        let probe_deadline = if background.probing {
             None
         } else {
             background.probed_at.map(|at| at + self.probe_interval())
         };
         let now_ms = boot_clock::now_ms();
-        let machine = self.host.next_wakeup_ms(now_ms);
-        let machine = machine.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
+        let machine_deadline = self.host.next_wakeup_ms(now_ms);
+        let machine_deadline =
+            machine_deadline.map(|due| Instant::now() + Duration::from_millis(due - now_ms));
         // Samples continue during a slow probe, or the leader would consider this host unreachable.
-        let sample = background.last_sample.map(|(at, _)| at + SAMPLE_INTERVAL);
-        [probe, machine, sample].into_iter().flatten().min()
+        let sample_deadline = background.last_sample.map(|(at, _)| at + SAMPLE_INTERVAL);
+        [probe_deadline, machine_deadline, sample_deadline]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     /// Returns the probe interval. During an update, the plan sets it.
@@ -210,9 +214,9 @@ impl Driver {
     async fn handle_event(
         &mut self,
         background: &mut Background,
-        events: DriverEvent,
+        event: DriverEvent,
     ) -> Result<(), files::Error> {
-        let input = match events {
+        let input = match event {
             DriverEvent::Probed(probe) => {
                 background.probing = false;
                 let Some(probe) = probe else {
@@ -253,8 +257,8 @@ impl Driver {
         background: &mut Background,
         input: Input,
     ) -> Result<(), files::Error> {
-        let mut todo: VecDeque<Action> = advance(&mut self.host, input, self.boot.now()).into();
-        while let Some(action) = todo.pop_front() {
+        let mut actions: VecDeque<Action> = advance(&mut self.host, input, self.clock.now()).into();
+        while let Some(action) = actions.pop_front() {
             self.perform(background, action).await?;
         }
         Ok(())
@@ -276,7 +280,10 @@ impl Driver {
             // state.
             Action::Propose(observation) => drop(background.reports.try_send(observation)),
             Action::RequestPermit(permit) => self.request_permit(background, permit),
-            Action::Run { id, effect: act } => self.start_effect(background, id, act),
+            Action::Run {
+                id,
+                effect: requested_effect,
+            } => self.start_effect(background, id, requested_effect),
             Action::Cancel { id } => cancel(background, id),
         }
         Ok(())
@@ -301,9 +308,9 @@ impl Driver {
             (true, None) => return,
             (false, _) => (State::Drained, "the node is being updated"),
         };
-        let previous = self.switch.current();
+        let previous = self.readiness.current();
         if (previous.state, previous.reason.as_str()) != (state, reason) {
-            self.switch.set(state, reason);
+            self.readiness.set(state, reason);
         }
     }
 
@@ -337,18 +344,18 @@ impl Driver {
             term: self.link.term(),
             healthy: probe.database.healthy,
             drained: probe.database.drained,
-            ready: self.switch.current().state == State::Ready,
+            ready: self.readiness.current().state == State::Ready,
         };
-        let unchanged = background
+        let recent = background
             .last_sample
             .as_ref()
-            .filter(|(at, unchanged)| at.elapsed() < SAMPLE_INTERVAL && *unchanged == key);
-        if unchanged.is_some() {
+            .filter(|(at, recent)| at.elapsed() < SAMPLE_INTERVAL && *recent == key);
+        if recent.is_some() {
             return;
         }
         background.last_sample = Some((Instant::now(), key));
         let (effects, link) = (self.effects.clone(), self.link.clone());
-        let (ledger, switch) = (self.host.ledger.clone(), self.switch.clone());
+        let (ledger, switch) = (self.host.ledger.clone(), self.readiness.clone());
         tokio::spawn(async move {
             let sample = effects.sample(&ledger, &probe, &switch).await;
             link.send_sample(sample).await;
@@ -356,7 +363,7 @@ impl Driver {
     }
 
     fn renew_drain(&self, background: &mut Background) {
-        background.drained_at = Some(Instant::now());
+        background.drain_renewed_at = Some(Instant::now());
         let effects = self.effects.clone();
         tokio::spawn(async move {
             if let Err(error) = effects.renew_drain().await {
@@ -388,7 +395,7 @@ impl Driver {
         let name = act.name();
         let cancellation = CancellationToken::new();
         background.running_effect = Some((id, cancellation.clone()));
-        let running = tokio::spawn(async move {
+        let effect_task = tokio::spawn(async move {
             let run = effects.run(&act, &cancellation);
             if act.is_interruptible() {
                 cancellation.run_until_cancelled(run).await
@@ -397,7 +404,7 @@ impl Driver {
             }
         });
         tokio::spawn(async move {
-            let result = match running.await {
+            let result = match effect_task.await {
                 Ok(Some(result)) => result,
                 Err(error) if error.is_panic() => {
                     Err(Failure::new(FailureKind::Permanent, error.to_string()))
@@ -440,8 +447,8 @@ async fn at(due: Option<Instant>) {
     }
 }
 
-fn is_due(last: Option<Instant>, every: Duration) -> bool {
-    last.is_none_or(|last| last.elapsed() >= every)
+fn is_due(last: Option<Instant>, period: Duration) -> bool {
+    last.is_none_or(|last| last.elapsed() >= period)
 }
 
 /// Sends reports one at a time, so that they reach the log in order.
@@ -468,22 +475,22 @@ async fn monitor_process_manager(
     events: mpsc::UnboundedSender<DriverEvent>,
 ) {
     // The last error, so that a repeated one is logged only once.
-    let mut problem = None;
+    let mut last_error = None;
     loop {
         sleep(MANAGER_CHECK_INTERVAL).await;
         match effects.ensure_manager_running().await {
-            Ok(None) => problem = None,
+            Ok(None) => last_error = None,
             Ok(Some(detail)) => {
-                problem = None;
+                last_error = None;
                 tracing::warn!("this host {detail}");
                 let _ = events.send(DriverEvent::Input(Input::Repaired { detail }));
             }
             Err(error) => {
                 let text = error.to_string();
-                if problem.as_ref() != Some(&text) {
+                if last_error.as_ref() != Some(&text) {
                     tracing::error!(%error, "process manager unavailable; the database will not be restarted if it exits");
                 }
-                problem = Some(text);
+                last_error = Some(text);
             }
         }
     }

@@ -57,8 +57,8 @@ pub fn errno_context(
     doing: &'static str,
     path: &Path,
 ) -> impl FnOnce(rustix::io::Errno) -> Error + use<> {
-    let failed = io_context(doing, path);
-    move |errno| failed(errno.into())
+    let add_context = io_context(doing, path);
+    move |errno| add_context(errno.into())
 }
 
 /// Atomically replaces `path`. After a crash, the file has either its old or its new contents in
@@ -148,7 +148,7 @@ pub fn parent(path: &Path) -> &Path {
 #[cfg(not(feature = "replay"))]
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done,
+        Ok(result) => result,
         Err(error) => match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),
             // The task is only cancelled when the runtime shuts down, which drops this future next.

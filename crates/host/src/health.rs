@@ -47,11 +47,11 @@ async fn wait(
     check: &HealthCheck,
     expected_version: Option<&str>,
 ) -> Result<HealthSample, Error> {
-    let end = Instant::now() + check.deadline;
+    let give_up_at = Instant::now() + check.deadline;
     let needed = check.successes.max(1);
     let (mut healthy_streak, mut mismatch_streak) = (0, 0);
     loop {
-        let probed = tokio::time::timeout_at(end, probe()).await;
+        let probed = tokio::time::timeout_at(give_up_at, probe()).await;
         let sample =
             probed.unwrap_or_else(|_| HealthSample::unhealthy("the health check timed out"));
         match classify(&sample, expected_version) {
@@ -64,10 +64,12 @@ async fn wait(
         if healthy_streak >= needed {
             return Ok(sample);
         }
-        let late = Instant::now() + check.interval >= end;
+        let is_last_attempt = Instant::now() + check.interval >= give_up_at;
         match classify(&sample, expected_version) {
-            Verdict::WrongVersion(error) if mismatch_streak >= needed || late => return Err(error),
-            _ if late => {
+            Verdict::WrongVersion(error) if mismatch_streak >= needed || is_last_attempt => {
+                return Err(error);
+            }
+            _ if is_last_attempt => {
                 return Err(Error::NotHealthy {
                     last: sample,
                     deadline: check.deadline,
@@ -177,11 +179,11 @@ mod tests {
     /// Runs the wait against `samples`, repeated in a cycle. Also returns the number of probes
     /// made.
     async fn outcome(samples: Vec<HealthSample>) -> (Result<HealthSample, Error>, usize) {
-        let taken = Mutex::new(0);
+        let probe_count = Mutex::new(0);
         let probe = async || {
-            let mut taken = taken.lock().unwrap();
-            *taken += 1;
-            samples[(*taken - 1) % samples.len()].clone()
+            let mut probe_count = probe_count.lock().unwrap();
+            *probe_count += 1;
+            samples[(*probe_count - 1) % samples.len()].clone()
         };
         let check = HealthCheck {
             interval: Duration::from_millis(1),
@@ -189,30 +191,30 @@ mod tests {
             ..HealthCheck::new("")
         };
         let outcome = wait(probe, &check, Some("2.0.0")).await;
-        (outcome, *taken.lock().unwrap())
+        (outcome, *probe_count.lock().unwrap())
     }
 
     #[tokio::test]
     async fn unhealthy_probe_resets_the_streak() {
         let (good, unhealthy) = (sample(true, "2.0.0"), sample(false, "2.0.0"));
-        let row = vec![good.clone(), good.clone(), good.clone()];
-        let samples = [vec![good.clone(), good.clone(), unhealthy], row].concat();
-        let (outcome, taken) = outcome(samples).await;
-        assert_eq!((outcome, taken), (Ok(good), 6));
+        let streak = vec![good.clone(), good.clone(), good.clone()];
+        let samples = [vec![good.clone(), good.clone(), unhealthy], streak].concat();
+        let (outcome, probe_count) = outcome(samples).await;
+        assert_eq!((outcome, probe_count), (Ok(good), 6));
     }
 
     #[tokio::test]
     async fn repeated_wrong_version_fails_before_the_deadline() {
-        let other = sample(true, "1.0.0");
-        let (outcome, taken) = outcome(vec![
+        let wrong_version = sample(true, "1.0.0");
+        let (outcome, probe_count) = outcome(vec![
             sample(false, "1"),
-            other.clone(),
-            other.clone(),
-            other,
+            wrong_version.clone(),
+            wrong_version.clone(),
+            wrong_version,
         ])
         .await;
         let error = outcome.unwrap_err();
-        assert_eq!((error.class(), taken), (Class::VersionMismatch, 4));
+        assert_eq!((error.class(), probe_count), (Class::VersionMismatch, 4));
     }
 
     #[tokio::test]

@@ -37,9 +37,9 @@ impl Install {
 
     /// Returns the path of the binary in the release stored at `path`.
     pub fn program_of(&self, path: &Path) -> PathBuf {
-        let inside = self.link.as_ref();
-        match inside.and_then(|link| self.program.strip_prefix(link).ok()) {
-            Some(inside) => path.join(inside),
+        let relative_path = self.link.as_ref();
+        match relative_path.and_then(|link| self.program.strip_prefix(link).ok()) {
+            Some(relative_path) => path.join(relative_path),
             None => path.to_owned(),
         }
     }
@@ -53,13 +53,13 @@ impl Install {
     /// Returns every executable path that a database process can have. A process that was started
     /// before the link was swapped keeps running from its old release directory.
     pub fn executable_paths(&self) -> Vec<PathBuf> {
-        let resolved = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
-        let stored = self
+        let resolve = |path: &Path| path.canonicalize().unwrap_or_else(|_| path.to_owned());
+        let releases = self
             .releases_dir()
-            .and_then(|stored| fs::read_dir(stored).ok());
-        let stored = stored.into_iter().flatten().flatten();
-        let previous_paths = stored.map(|release| resolved(&self.program_of(&release.path())));
-        std::iter::once(resolved(&self.program))
+            .and_then(|releases| fs::read_dir(releases).ok());
+        let releases = releases.into_iter().flatten().flatten();
+        let previous_paths = releases.map(|release| resolve(&self.program_of(&release.path())));
+        std::iter::once(resolve(&self.program))
             .chain(previous_paths)
             .collect()
     }

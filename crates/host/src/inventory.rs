@@ -78,11 +78,11 @@ impl Inventory {
     pub fn minimum(&self, other: &Self) -> Self {
         let mut lower = self.clone();
         for (model, count) in &mut lower.0 {
-            if let (Count::Exact(items) | Count::Approximate(items), Some(others)) =
+            if let (Count::Exact(items) | Count::Approximate(items), Some(other_items)) =
                 (count, other.items(model))
             {
                 for (name, count) in items {
-                    *count = (*count).min(others.get(name).copied().unwrap_or(0));
+                    *count = (*count).min(other_items.get(name).copied().unwrap_or(0));
                 }
             }
         }
@@ -92,14 +92,14 @@ impl Inventory {
     /// Returns the models whose counts differ.
     pub fn differences(&self, other: &Self) -> BTreeSet<String> {
         let models = self.0.keys();
-        let differ = models.filter(|model| self.items(model) != other.items(model));
-        differ.cloned().collect()
+        let differing = models.filter(|model| self.items(model) != other.items(model));
+        differing.cloned().collect()
     }
 
     /// Returns what `later` lacks. Growth in one table does not hide a loss in another.
     pub fn losses(&self, later: &Self) -> Vec<Loss> {
-        let lost = |model: &String| self.loss(model, later.0.get(model));
-        self.0.keys().filter_map(lost).collect()
+        let loss_of_model = |model: &String| self.loss(model, later.0.get(model));
+        self.0.keys().filter_map(loss_of_model).collect()
     }
 
     fn loss(&self, model: &str, later: Option<&Count>) -> Option<Loss> {
@@ -117,15 +117,15 @@ impl Inventory {
         };
         let after = later.and_then(Count::items);
         for (name, &count) in before {
-            let left = after.and_then(|after| after.get(name)).map_or(0, |n| *n);
+            let remaining = after.and_then(|after| after.get(name)).map_or(0, |n| *n);
             let tolerated = if self.is_approximate(model) {
                 count / 2
             } else {
                 0
             };
-            if count.saturating_sub(left) > tolerated {
-                loss.missing += count - left;
-                loss.emptied |= left == 0;
+            if count.saturating_sub(remaining) > tolerated {
+                loss.missing += count - remaining;
+                loss.emptied |= remaining == 0;
                 loss.items.push(name.clone());
             }
         }

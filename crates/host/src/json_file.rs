@@ -59,5 +59,5 @@ pub fn is_too_new(error: &Error) -> bool {
 }
 
 fn check_format(path: &Path, bytes: &[u8]) -> Result<(), Error> {
-    format::check(bytes).map_err(|newer| io_context("read", path)(io::Error::other(newer)))
+    format::check(bytes).map_err(|too_new| io_context("read", path)(io::Error::other(too_new)))
 }

@@ -106,7 +106,7 @@ mod tests {
         file.save(&ledger).unwrap();
         assert_eq!(file.load(&name).unwrap(), ledger);
 
-        let listed = |content: &[u8]| {
+        let is_allowlisted = |content: &[u8]| {
             let entries = std::fs::read_dir(directory.path()).unwrap();
             let mut files = entries.map(|entry| std::fs::read_to_string(entry.unwrap().path()));
             files.any(|text| text.unwrap().contains(&Digest::of(content).to_string()))
@@ -122,7 +122,7 @@ mod tests {
             std::fs::remove_file(directory.path().join("ledger.json")).unwrap();
             std::fs::remove_file(directory.path().join("ledger.json.mirror")).unwrap();
             assert!(
-                listed(binary),
+                is_allowlisted(binary),
                 "the allowlist must contain the last good binary"
             );
             file.save(&ledger).unwrap();

@@ -85,11 +85,11 @@ impl ExecutorLock {
 
     async fn acquire_within(path: &Path, timeout: Duration) -> Result<Self, Error> {
         const POLL_INTERVAL: Duration = Duration::from_millis(20);
-        let end = tokio::time::Instant::now() + timeout;
+        let deadline = tokio::time::Instant::now() + timeout;
         loop {
             match Self::try_acquire(path) {
                 // Poll, because waiting on a `flock` would block a thread.
-                Err(Error::Held { .. }) if tokio::time::Instant::now() < end => {
+                Err(Error::Held { .. }) if tokio::time::Instant::now() < deadline => {
                     tokio::time::sleep(POLL_INTERVAL).await;
                 }
                 outcome => return outcome,
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
     use crate::session::ResourceLimits;
 
-    const LONG: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     async fn spawn_locking_child(lock: &ExecutorLock) -> Child {
         let mut command = Command::new("/bin/sleep");
@@ -177,7 +177,9 @@ mod tests {
             Err(Error::Held { .. })
         ));
         drop(first);
-        ExecutorLock::acquire_or_kill(&path, LONG).await.unwrap();
+        ExecutorLock::acquire_or_kill(&path, TEST_TIMEOUT)
+            .await
+            .unwrap();
     }
 
     #[tokio::test]

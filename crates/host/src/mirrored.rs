@@ -42,20 +42,20 @@ impl MirroredFile {
     }
 
     pub fn path(&self) -> &Path {
-        let [first, _] = &self.paths;
-        first
+        let [primary, _] = &self.paths;
+        primary
     }
 
     /// Reads the primary file, or the mirror if the primary is damaged. Returns `None` if the
     /// primary is missing, because removing it is taken to mean removing both.
     pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
-        let [first, mirror] = &self.paths;
-        read(first).or_else(|damage| {
-            if json_file::is_too_new(&damage) {
-                return Err(damage);
+        let [primary, mirror] = &self.paths;
+        read(primary).or_else(|primary_error| {
+            if json_file::is_too_new(&primary_error) {
+                return Err(primary_error);
             }
-            let intact = read(mirror).ok().flatten().ok_or(damage)?;
-            tracing::warn!(path = %first.display(), "file is damaged; reading its mirror instead");
+            let intact = read(mirror).ok().flatten().ok_or(primary_error)?;
+            tracing::warn!(path = %primary.display(), "file is damaged; reading its mirror instead");
             Ok(Some(intact))
         })
     }
@@ -67,8 +67,9 @@ impl MirroredFile {
             .map_err(|error| io_context("encode", self.path())(error.into()))?;
         // Insert the checksum as the object's first field.
         let fields = text.trim_start_matches('{');
-        let sum = Digest::of(fields.as_bytes());
-        let mut bytes = format!("{CHECKSUM_PREFIX}{sum}{CHECKSUM_SUFFIX}{fields}").into_bytes();
+        let checksum = Digest::of(fields.as_bytes());
+        let mut bytes =
+            format!("{CHECKSUM_PREFIX}{checksum}{CHECKSUM_SUFFIX}{fields}").into_bytes();
         // `self.length` stays 0 if a write fails, so that the next write uses an atomic rename.
         let length = std::mem::take(&mut self.length);
         bytes.resize(
@@ -105,9 +106,14 @@ fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, Error> {
 /// Verifies the file's checksum. A file without one, as written in file format 1, is accepted.
 fn verify_checksum(bytes: &[u8]) -> io::Result<()> {
     let text = str::from_utf8(bytes).map_err(io::Error::other)?.trim_end();
-    let fits = |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
+    let checksum_matches =
+        |(sum, fields): (&str, &str)| Digest::of(fields.as_bytes()).to_string() == sum;
     match text.strip_prefix(CHECKSUM_PREFIX) {
-        Some(rest) if !rest.split_once(CHECKSUM_SUFFIX).is_some_and(fits) => {
+        Some(rest)
+            if !rest
+                .split_once(CHECKSUM_SUFFIX)
+                .is_some_and(checksum_matches) =>
+        {
             Err(io::Error::other("checksum mismatch"))
         }
         _ => Ok(()),
@@ -121,12 +127,12 @@ mod tests {
     use super::*;
 
     #[derive(Debug, PartialEq, Serialize, serde::Deserialize)]
-    struct Note {
+    struct Document {
         text: String,
     }
 
-    fn note(letter: &str, times: usize) -> Note {
-        Note {
+    fn document(letter: &str, times: usize) -> Document {
+        Document {
             text: letter.repeat(times),
         }
     }
@@ -136,22 +142,22 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = MirroredFile::new(directory.path().join("note"));
         let [old, new] = ["a", "b"].map(|letter| {
-            file.write(&note(letter, 1_900)).unwrap();
+            file.write(&document(letter, 1_900)).unwrap();
             fs::read(&file.paths[1]).unwrap()
         });
         // Each bit of `sector_mask` selects whether one of the first four 512-byte sectors has the
         // new content. The mask 15 is left out, because it is a complete write.
-        for arrived in 0..15 {
+        for sector_mask in 0..15 {
             let torn: Vec<u8> = (0..PADDING_BLOCK)
-                .map(|at| [old[at], new[at]][arrived >> (at / 512) & 1])
+                .map(|offset| [old[offset], new[offset]][sector_mask >> (offset / 512) & 1])
                 .collect();
-            for (first, mirror, letter) in [(&torn, &old, "a"), (&new, &torn, "b")] {
-                fs::write(&file.paths[0], first).unwrap();
+            for (primary, mirror, letter) in [(&torn, &old, "a"), (&new, &torn, "b")] {
+                fs::write(&file.paths[0], primary).unwrap();
                 fs::write(&file.paths[1], mirror).unwrap();
                 assert_eq!(
                     file.read().unwrap(),
-                    Some(note(letter, 1_900)),
-                    "{arrived:b}"
+                    Some(document(letter, 1_900)),
+                    "{sector_mask:b}"
                 );
             }
         }
@@ -161,23 +167,23 @@ mod tests {
     fn a_newer_format_is_not_replaced_by_the_older_mirror() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = MirroredFile::new(directory.path().join("note"));
-        file.write(&note("a", 1)).unwrap();
+        file.write(&document("a", 1)).unwrap();
         fs::write(file.path(), r#"{"text":"b","format":99}"#).unwrap();
-        assert!(json_file::is_too_new(&file.read::<Note>().unwrap_err()));
+        assert!(json_file::is_too_new(&file.read::<Document>().unwrap_err()));
     }
 
     #[test]
     fn bit_flip_falls_back_to_the_mirror() {
         let directory = tempfile::tempdir().unwrap();
         let mut file = MirroredFile::new(directory.path().join("note"));
-        file.write(&note("1", 9)).unwrap();
+        file.write(&document("1", 9)).unwrap();
         let intact = fs::read(file.path()).unwrap();
         // The first 120 bytes cover the checksum and the fields.
         for bit in 0..120 * 8 {
             let mut bytes = intact.clone();
             bytes[bit / 8] ^= 1 << (bit % 8);
             fs::write(file.path(), bytes).unwrap();
-            assert_eq!(file.read().unwrap(), Some(note("1", 9)), "{bit}");
+            assert_eq!(file.read().unwrap(), Some(document("1", 9)), "{bit}");
         }
     }
 
@@ -186,12 +192,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let mut file = MirroredFile::new(directory.path().join("note"));
         for times in [1, 2, 3 * PADDING_BLOCK, 3] {
-            file.write(&note("a", times)).unwrap();
+            file.write(&document("a", times)).unwrap();
             let plain = serde_json::from_slice(&fs::read(file.path()).unwrap()).ok();
-            assert_eq!(plain, Some(note("a", times)));
+            assert_eq!(plain, Some(document("a", times)));
             assert_eq!(file.read().unwrap(), plain);
         }
         fs::write(file.path(), r#"{"text":"b"}"#).unwrap();
-        assert_eq!(file.read().unwrap(), Some(note("b", 1)));
+        assert_eq!(file.read().unwrap(), Some(document("b", 1)));
     }
 }

@@ -43,12 +43,12 @@ impl ReadinessSwitch {
     /// Creates the switch. A restarted daemon passes the state that it had persisted, so that the
     /// restart does not affect traffic.
     pub fn new(state: State, reason: &str) -> Self {
-        let (now, _) = watch::channel(Readiness {
+        let (sender, _) = watch::channel(Readiness {
             state,
             reason: reason.to_owned(),
         });
         Self {
-            current: Arc::new(now),
+            current: Arc::new(sender),
             last_poll_ms: Arc::default(),
         }
     }

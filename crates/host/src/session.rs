@@ -94,20 +94,20 @@ pub fn set_new_session(command: &mut Command, limits: ResourceLimits, owner: Opt
 /// iterate over all descriptors, but a server needs as many as it can get. If no limit is given, or
 /// the given one cannot be set, the hard limit is used.
 fn apply_limit(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io::Errno> {
-    let both = |limit| Rlimit {
+    let soft_and_hard = |limit| Rlimit {
         current: limit,
         maximum: limit,
     };
     match (resource, limit) {
         (Resource::Nofile, limit) => {
             let hard_limit = getrlimit(resource).maximum;
-            match limit.map(|limit| setrlimit(resource, both(Some(limit)))) {
+            match limit.map(|limit| setrlimit(resource, soft_and_hard(Some(limit)))) {
                 Some(Ok(())) => Ok(()),
-                Some(Err(_)) | None => setrlimit(resource, both(hard_limit)),
+                Some(Err(_)) | None => setrlimit(resource, soft_and_hard(hard_limit)),
             }
         }
         (_, None) => Ok(()),
-        (_, limit) => setrlimit(resource, both(limit)),
+        (_, limit) => setrlimit(resource, soft_and_hard(limit)),
     }
 }
 
@@ -116,12 +116,12 @@ fn apply_limit(resource: Resource, limit: Option<u64>) -> Result<(), rustix::io:
 /// The error can occur just after a binary was written. If another thread forked during the write,
 /// its child holds the file open until it calls `exec`.
 pub async fn spawn(command: &mut Command) -> io::Result<Child> {
-    const TRIES: u32 = 40;
-    const PAUSE: Duration = Duration::from_millis(25);
-    for _ in 1..TRIES {
+    const MAX_ATTEMPTS: u32 = 40;
+    const RETRY_DELAY: Duration = Duration::from_millis(25);
+    for _ in 1..MAX_ATTEMPTS {
         match command.spawn() {
             Err(error) if error.kind() == io::ErrorKind::ExecutableFileBusy => {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             outcome => return outcome,
         }

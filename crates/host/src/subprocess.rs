@@ -53,11 +53,11 @@ pub async fn run_locked(
     variables: &[(&str, &str)],
     time_limit: Duration,
 ) -> Result<(), Error> {
-    let ran = run_with(argv, variables, "", Some(lock), time_limit).await;
+    let result = run_with(argv, variables, "", Some(lock), time_limit).await;
     // Clear the recorded PID. If that fails, a stale record of a process that has exited is
     // harmless.
     let _ = lock.record_child(None).await;
-    ran
+    result
 }
 
 async fn run_with(
@@ -70,7 +70,7 @@ async fn run_with(
     let Some((program, arguments)) = argv.split_first() else {
         return Ok(());
     };
-    let failed = |why: String| Error::NoResult {
+    let no_result = |why: String| Error::NoResult {
         program: program.clone(),
         why,
     };
@@ -79,27 +79,27 @@ async fn run_with(
     let dev_null = |_| File::options().read(true).write(true).open("/dev/null");
     let output = tempfile::tempfile().or_else(dev_null);
     let output = output.and_then(|output| Ok((output.try_clone()?, output.try_clone()?, output)));
-    let (stdout, stderr, mut output) = output.map_err(|error| failed(error.to_string()))?;
+    let (stdout, stderr, mut output) = output.map_err(|error| no_result(error.to_string()))?;
     // A locked command inherits the lock as its standard input.
     let stdin = lock.map_or_else(|| Ok(Stdio::piped()), ExecutorLock::for_child);
     let mut command = Command::new(program);
     command
         .args(arguments)
         .envs(variables.iter().copied())
-        .stdin(stdin.map_err(|error| failed(error.to_string()))?)
+        .stdin(stdin.map_err(|error| no_result(error.to_string()))?)
         .stdout(stdout)
         .stderr(stderr)
         .kill_on_drop(true);
     set_new_session(&mut command, ResourceLimits::default(), None);
     let mut child = spawn(&mut command)
         .await
-        .map_err(|error| failed(format!("failed to start: {error}")))?;
-    let leader = child.id();
+        .map_err(|error| no_result(format!("failed to start: {error}")))?;
+    let group_leader = child.id();
     if let Some(lock) = lock
-        && let Err(error) = lock.record_child(leader).await
+        && let Err(error) = lock.record_child(group_leader).await
     {
-        let _ = leader.map(kill_group);
-        return Err(failed(error.to_string()));
+        let _ = group_leader.map(kill_group);
+        return Err(no_result(error.to_string()));
     }
     let wait = async {
         if let Some(mut pipe) = child.stdin.take() {
@@ -109,11 +109,11 @@ async fn run_with(
         child.wait().await
     };
     let status = match timeout(time_limit, wait).await {
-        Ok(status) => status.map_err(|error| failed(error.to_string()))?,
+        Ok(status) => status.map_err(|error| no_result(error.to_string()))?,
         Err(_) => {
             // Kill its descendants as well.
-            let _ = leader.map(kill_group);
-            return Err(failed(format!("timed out after {time_limit:?}")));
+            let _ = group_leader.map(kill_group);
+            return Err(no_result(format!("timed out after {time_limit:?}")));
         }
     };
     if status.success() {
@@ -144,27 +144,33 @@ fn last_line(output: &mut File) -> Option<String> {
 mod tests {
     use super::*;
 
-    async fn ran(script: &str, time_limit: Duration) -> Result<(), Error> {
+    async fn run_script(script: &str, time_limit: Duration) -> Result<(), Error> {
         let argv = ["/bin/sh", "-c", script].map(str::to_owned);
         run(&argv, "n1", "a message", time_limit).await
     }
 
     #[tokio::test]
     async fn reports_exit_status_and_last_output_line() {
-        let long = Duration::from_secs(5);
-        let reads = "read line; test \"$line $NODE\" = 'a message n1'";
-        assert_eq!(ran(reads, long).await, Ok(()));
-        let refused = ran("echo no; echo 'too slow' >&2; exit 3", long).await;
-        let refused = refused.unwrap_err().to_string();
-        assert_eq!(refused, "/bin/sh failed (exit status: 3): too slow");
+        let time_limit = Duration::from_secs(5);
+        let checks_input = "read line; test \"$line $NODE\" = 'a message n1'";
+        assert_eq!(run_script(checks_input, time_limit).await, Ok(()));
+        let failure = run_script("echo no; echo 'too slow' >&2; exit 3", time_limit).await;
+        let failure = failure.unwrap_err().to_string();
+        assert_eq!(failure, "/bin/sh failed (exit status: 3): too slow");
         assert_eq!(
-            ran("sleep 60 &", long).await,
+            run_script("sleep 60 &", time_limit).await,
             Ok(()),
             "a background process must not delay the result"
         );
-        let late = ran("sleep 60 | cat", Duration::from_millis(200)).await;
-        assert!(matches!(late, Err(Error::NoResult { .. })), "{late:?}");
-        let absent = run(&["/no/such".to_owned()], "", "", long).await;
-        assert!(matches!(absent, Err(Error::NoResult { .. })), "{absent:?}");
+        let timed_out = run_script("sleep 60 | cat", Duration::from_millis(200)).await;
+        assert!(
+            matches!(timed_out, Err(Error::NoResult { .. })),
+            "{timed_out:?}"
+        );
+        let not_found = run(&["/no/such".to_owned()], "", "", time_limit).await;
+        assert!(
+            matches!(not_found, Err(Error::NoResult { .. })),
+            "{not_found:?}"
+        );
     }
 }

@@ -77,13 +77,14 @@ impl TrustedCertificates {
         let all = certificates.iter().cloned().chain(authorities);
         roots.add_parsable_certificates(all);
         let provider = Arc::new(aws_lc_rs::default_provider());
-        let chains = WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
+        let verifier_builder =
+            WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
         let name = name.map(|name| ServerName::try_from(name.to_owned()));
         let name = name.transpose()?;
         Ok(Self(Arc::new(PinnedVerifier {
             certificates,
             // Without a usable root certificate, only exact matches are accepted.
-            chain_verifier: chains.build().ok(),
+            chain_verifier: verifier_builder.build().ok(),
             name,
             provider,
         })))
@@ -108,15 +109,19 @@ impl ServerCertVerifier for PinnedVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if self.certificates.iter().any(|known| known == end_entity) {
+        if self
+            .certificates
+            .iter()
+            .any(|trusted| trusted == end_entity)
+        {
             return Ok(ServerCertVerified::assertion());
         }
-        let chains = self
+        let verifier = self
             .chain_verifier
             .as_ref()
             .ok_or(CertificateError::UnknownIssuer)?;
         let name = self.name.as_ref().unwrap_or(server_name);
-        chains.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
+        verifier.verify_server_cert(end_entity, intermediates, name, ocsp_response, now)
     }
 
     fn verify_tls12_signature(
@@ -167,8 +172,8 @@ pub fn builder(trust: TlsTrust) -> reqwest::ClientBuilder {
 /// request".
 pub fn root_cause(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
-    while let Some(root_cause) = cause.source() {
-        cause = root_cause;
+    while let Some(inner) = cause.source() {
+        cause = inner;
     }
     cause.to_string()
 }

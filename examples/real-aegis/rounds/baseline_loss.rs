@@ -28,20 +28,20 @@ use tokio::task::JoinSet;
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CLIENTS: u32 = 4;
-const WRITE_EVERY: Duration = Duration::from_millis(20);
-const WRITE_FOR: Duration = Duration::from_secs(3);
+const WRITE_INTERVAL: Duration = Duration::from_millis(20);
+const WRITE_DURATION: Duration = Duration::from_secs(3);
 const STOPS_PER_SIGNAL: u32 = 5;
 
 /// Stops the first node's database `STOPS_PER_SIGNAL` times with SIGTERM and as often with SIGKILL,
 /// and prints the losses. The node's process manager restarts it each time.
 pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
     let name = cluster.names().remove(0);
-    let observed = cluster
+    let targets = cluster
         .hosts
         .iter()
         .map(|host| host.observer_target())
         .collect();
-    let observer = Observer::start(observed, cluster.tools.clock)
+    let observer = Observer::start(targets, cluster.tools.clock)
         .map_err(Error::io("start", "the observer"))?;
     for (signal, signal_name) in [(Signal::TERM, "SIGTERM"), (Signal::KILL, "SIGKILL")] {
         let (mut written, mut lost, mut stops_with_loss) = (0, 0, 0);
@@ -65,15 +65,16 @@ pub async fn measure(cluster: &Cluster) -> Result<(), Error> {
 async fn wait_until_healthy(
     observer: &Observer,
     name: &str,
-    before: Option<ProcessInstance>,
+    old_process: Option<ProcessInstance>,
 ) -> Result<ProcessInstance, Error> {
-    let what = format!("{name} is healthy");
-    wait_for(HEALTHY_TIMEOUT, &what, async || {
+    let description = format!("{name} is healthy");
+    wait_for(HEALTHY_TIMEOUT, &description, async || {
         let observations = observer.observations();
         let process = observations.running(name)?.instance;
         // `u64::MAX` selects the latest probe.
         let health = observations.health_at(name, u64::MAX);
-        let is_ready = matches!(health, Some(Health::Healthy { .. })) && Some(process) != before;
+        let is_ready =
+            matches!(health, Some(Health::Healthy { .. })) && Some(process) != old_process;
         is_ready.then_some(process)
     })
     .await
@@ -93,7 +94,7 @@ async fn write_and_stop(
         let prefix = format!("own-{}-{client}", process.pid);
         clients.spawn(write_until_error(address.clone(), name.to_owned(), prefix));
     }
-    tokio::time::sleep(WRITE_FOR).await;
+    tokio::time::sleep(WRITE_DURATION).await;
     let pid = i32::try_from(process.pid).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| Error(format!("{} is not a valid PID", process.pid)))?;
     kill_process(pid, signal).map_err(|error| Error(format!("cannot stop {name}: {error}")))?;
@@ -106,7 +107,7 @@ async fn write_until_error(address: String, name: String, prefix: String) -> Vec
     let Ok(mut connection) = Connection::connect(&address, REQUEST_TIMEOUT).await else {
         return written;
     };
-    let mut ticks = tokio::time::interval(WRITE_EVERY);
+    let mut ticks = tokio::time::interval(WRITE_INTERVAL);
     for number in 0_u32.. {
         ticks.tick().await;
         let key = format!("{prefix}-{number}");

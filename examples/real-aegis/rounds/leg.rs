@@ -38,7 +38,7 @@ const SETTLE_WITHIN_MS: u64 = 250_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 /// One request in this many is a write. The database rewrites its whole key file on every write, so
 /// more writes would only measure that.
-const WRITE_EVERY: u64 = 4;
+const REQUESTS_PER_WRITE: u64 = 4;
 
 /// The parameters of one leg.
 #[derive(Debug)]
@@ -67,18 +67,18 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     // Watch the installed binaries, then start the traffic and the plan.
     let paths = cluster.hosts.iter();
     let paths = paths.map(|host| (host.name.clone(), host.install_path()));
-    let install = InstallWatcher::start(paths.collect(), clock)
+    let install_watcher = InstallWatcher::start(paths.collect(), clock)
         .map_err(Error::io("watch", "the install paths"))?;
     let spec = ScenarioSpec {
         name: leg.name.clone(),
         title: format!("{} → {}", before.version, leg.to.version),
         action: leg.action,
         quiet: true,
-        write_every: WRITE_EVERY,
+        write_every: REQUESTS_PER_WRITE,
     };
     let balancer = Haproxy::start(cluster, crate::AGENT_CHECK_INTERVAL)?;
     let mut run = ScenarioRun::start_behind(Box::new(balancer), cluster, spec).await?;
-    let (plan, earlier_records) = (run.plan, run.journal.records.len());
+    let (plan, initial_record_count) = (run.plan, run.journal.records.len());
     let sampler = Sampler::start(cluster.api.clone(), plan.to_string(), clock);
     // Kill the leader if requested, then wait for the plan to end and the nodes to become ready.
     let fault = match leg.kill {
@@ -87,7 +87,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     };
     let status = run.wait_for_plan(cluster).await?;
     let (at_ms, ready) = wait_until_settled(cluster, || run.observations(), TIMEOUT).await;
-    let view = cluster.api.get(&format!("/plans/{plan}"), TIMEOUT).await?;
+    let plan_response = cluster.api.get(&format!("/plans/{plan}"), TIMEOUT).await?;
     // Collect the trace events, ending with the plan's final state.
     let mut events = sampler.finish();
     events.push(TraceEvent::Plan(describe_plan(plan, leg.to)));
@@ -96,8 +96,8 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
         at_ms,
         plan: plan.to_string(),
         status: status.clone(),
-        mixed: view["plan"]["mixed"].as_bool().unwrap_or_default(),
-        next_steps: view["plan"]["next"].as_array().map_or(0, Vec::len),
+        mixed: plan_response["plan"]["mixed"].as_bool().unwrap_or_default(),
+        next_steps: plan_response["plan"]["next"].as_array().map_or(0, Vec::len),
         ready,
     }));
     // Read the rest of the audit journal, and derive the expected result.
@@ -107,7 +107,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     // After a leader change, require only that no node was updated while it was the leader.
     if leg.kill.is_some()
         || leader_changed_early(
-            records.get(earlier_records..).unwrap_or_default(),
+            records.get(initial_record_count..).unwrap_or_default(),
             plan,
             cluster.hosts.len(),
         )
@@ -127,7 +127,7 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
     trace.add_observations(&result.observations);
     trace
         .events
-        .extend(install.finish().into_iter().map(TraceEvent::Path));
+        .extend(install_watcher.finish().into_iter().map(TraceEvent::Path));
     let traffic = Traffic::summarize(&result.load, &result.read_back);
     trace.events.push(TraceEvent::Traffic(traffic));
     trace.write(&cluster.directory().join(format!("{}.jsonl", leg.name)))?;
@@ -142,11 +142,11 @@ pub async fn run_leg(cluster: &mut Cluster, leg: Leg<'_>) -> Result<LegOutcome, 
 /// Collects violations from both the verdicts and the trace rules. They overlap, but check in
 /// different ways.
 fn violations(result: &ScenarioResult, trace: &Trace) -> Vec<String> {
-    let bad = check_all(result).into_iter().filter(|verdict| !verdict.ok);
+    let failed = check_all(result).into_iter().filter(|verdict| !verdict.ok);
     // Ignore the verdict that the process list was scanned often enough, because the trace rules
     // allow for gaps between observations.
-    let bad = bad.filter(|verdict| verdict.name != "observer");
-    let mut messages: Vec<String> = bad
+    let failed = failed.filter(|verdict| verdict.name != "observer");
+    let mut messages: Vec<String> = failed
         .map(|verdict| format!("{}: {}", verdict.name, verdict.detail))
         .collect();
     messages.extend(rules::violations(trace));
@@ -163,8 +163,9 @@ fn leader_changed_early(records: &[Record], plan: PlanId, nodes: usize) -> bool 
         .filter(is_updated)
         .nth(nodes.saturating_sub(2));
     let opened = |record: &&Record| matches!(record.fact, Fact::TermOpened { .. });
-    let first_opened = records.iter().find(opened).map(|record| record.position);
-    first_opened.is_some_and(|opened| next_to_last_update.is_none_or(|due| opened < due.position))
+    let first_new_term = records.iter().find(opened).map(|record| record.position);
+    first_new_term
+        .is_some_and(|opened| next_to_last_update.is_none_or(|update| opened < update.position))
 }
 
 /// Waits for the step in `kill`, then kills and restarts the current leader's daemon. Returns
@@ -174,7 +175,7 @@ async fn kill_leader(
     run: &mut ScenarioRun,
     kill: Kill,
 ) -> Result<Option<Fault>, Error> {
-    let end = Instant::now() + 2 * TIMEOUT;
+    let deadline = Instant::now() + 2 * TIMEOUT;
     // Poll the audit journal until enough nodes have entered the step.
     loop {
         let facts = run.follow().await?;
@@ -182,7 +183,7 @@ async fn kill_leader(
         if entered.count() > kill.nodes_before {
             break;
         }
-        if run.has_ended() || Instant::now() >= end {
+        if run.has_ended() || Instant::now() >= deadline {
             return Ok(None);
         }
         sleep(POLL_INTERVAL).await;
@@ -192,14 +193,14 @@ async fn kill_leader(
     let from_ms = cluster.tools.clock.now_ms();
     cluster.host_mut(&leader)?.kill().await?;
     // If requested, keep the daemon down until another member is the leader.
-    let end = Instant::now() + TIMEOUT;
+    let deadline = Instant::now() + TIMEOUT;
     while kill.wait_for_new_leader
         && run
             .journal
             .leader()
-            .is_some_and(|now| now.as_str() == leader)
+            .is_some_and(|current_leader| current_leader.as_str() == leader)
     {
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err(Error(format!(
                 "no new leader was elected after {leader} was killed"
             )));

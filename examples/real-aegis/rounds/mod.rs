@@ -139,17 +139,17 @@ async fn run_round(
     if let Err(error) = result {
         report.violations.push(format!("round aborted: {error}"));
     }
-    let kill = match (script.kill, report.killed.take()) {
+    let kill_summary = match (script.kill, report.killed.take()) {
         (None, _) => "no kill".to_owned(),
-        (Some(kill), Some(name)) => {
+        (Some(kill_summary), Some(name)) => {
             tally.killed += 1;
-            format!("leader {name} was killed {kill}")
+            format!("leader {name} was killed {kill_summary}")
         }
-        (Some(kill), None) => {
+        (Some(kill_summary), None) => {
             tally.missed_kills += 1;
             report
                 .violations
-                .push(format!("the planned kill {kill} did not happen"));
+                .push(format!("the planned kill {kill_summary} did not happen"));
             "no kill".to_owned()
         }
     };
@@ -158,7 +158,7 @@ async fn run_round(
         count => format!("{count} VIOLATIONS"),
     };
     print_line(&format!(
-        "round {}: {}; {kill}; {verdict}",
+        "round {}: {}; {kill_summary}; {verdict}",
         script.number,
         report.legs.join(", ")
     ));
@@ -235,14 +235,14 @@ async fn prepare_roll(cluster: &Cluster, to: &Release) -> Result<PlanAction, Err
 /// Reads back the writes kept from all rounds, each from the node that accepted it. Returns the
 /// lost ones.
 async fn final_read_back(fixture: &Fixture, tally: &mut Tally) -> Vec<String> {
-    let back = read_back(&fixture.sampled_writes, &fixture.cluster.databases()).await;
+    let result = read_back(&fixture.sampled_writes, &fixture.cluster.databases()).await;
     print_line(&format!(
         "final read-back: {} writes kept from all rounds, each read from the node that accepted it, {} lost",
-        back.checked,
-        back.lost.len()
+        result.checked,
+        result.lost.len()
     ));
-    tally.counters.lost += back.lost.len();
-    back.lost
+    tally.counters.lost += result.lost.len();
+    result.lost
 }
 
 impl RoundReport {
@@ -273,7 +273,7 @@ impl RoundReport {
         self.killed = self.killed.take().or(outcome.killed);
         let violations = outcome.violations.into_iter();
         self.violations
-            .extend(violations.map(|why| format!("{label}: {why}")));
+            .extend(violations.map(|violation| format!("{label}: {violation}")));
         load.acknowledged
     }
 

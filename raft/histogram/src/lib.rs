@@ -62,8 +62,8 @@ impl<T> Histogram<T> {
 
     pub fn record_n(&mut self, value: u64, count: u64) {
         let bits = (u64::BITS - value.leading_zeros()) as usize;
-        if let Some(known) = self.counts.get_mut(bits) {
-            *known += count;
+        if let Some(bucket) = self.counts.get_mut(bits) {
+            *bucket += count;
         }
     }
 
@@ -85,10 +85,10 @@ impl<T> Histogram<T> {
     fn percentile(&self, permille: u64) -> u64 {
         let samples: u64 = self.counts.iter().sum();
         let rank = (samples * permille).div_ceil(1_000).max(1);
-        let mut below = 0;
+        let mut cumulative = 0;
         let bits = self.counts.iter().position(|count| {
-            below += count;
-            below >= rank
+            cumulative += count;
+            cumulative >= rank
         });
         match bits {
             None | Some(0) => 0,

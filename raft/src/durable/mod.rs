@@ -15,7 +15,7 @@ pub(crate) mod power;
 pub(crate) fn sync_file(file: &File) -> io::Result<()> {
     file.sync_all()?;
     #[cfg(test)]
-    power::file_synced(file)?;
+    power::record_file_sync(file)?;
     Ok(())
 }
 
@@ -23,6 +23,6 @@ pub(crate) fn sync_file(file: &File) -> io::Result<()> {
 pub(crate) fn sync_directory(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()?;
     #[cfg(test)]
-    power::directory_synced(dir)?;
+    power::record_directory_sync(dir)?;
     Ok(())
 }

@@ -14,25 +14,27 @@ use std::time::SystemTime;
 type FileId = (u64, Option<SystemTime>);
 
 static SYNCED: Mutex<Synced> = Mutex::new(Synced {
-    bytes: BTreeMap::new(),
-    names: BTreeMap::new(),
+    file_lengths: BTreeMap::new(),
+    directories: BTreeMap::new(),
 });
 
 /// The length of each file and the entries of each directory, as of their last sync.
 struct Synced {
-    bytes: BTreeMap<FileId, u64>,
-    names: BTreeMap<PathBuf, BTreeMap<OsString, FileId>>,
+    file_lengths: BTreeMap<FileId, u64>,
+    directories: BTreeMap<PathBuf, BTreeMap<OsString, FileId>>,
 }
 
-pub(super) fn file_synced(file: &File) -> io::Result<()> {
+pub(super) fn record_file_sync(file: &File) -> io::Result<()> {
     let metadata = file.metadata()?;
-    synced().bytes.insert(id(&metadata), metadata.len());
+    synced()
+        .file_lengths
+        .insert(file_id(&metadata), metadata.len());
     Ok(())
 }
 
-pub(super) fn directory_synced(dir: &Path) -> io::Result<()> {
+pub(super) fn record_directory_sync(dir: &Path) -> io::Result<()> {
     let names = names(dir)?;
-    synced().names.insert(dir.to_owned(), names);
+    synced().directories.insert(dir.to_owned(), names);
     Ok(())
 }
 
@@ -41,12 +43,12 @@ pub(super) fn directory_synced(dir: &Path) -> io::Result<()> {
 pub(crate) fn copy_after_power_loss(from: &Path, to: &Path) -> io::Result<()> {
     let current_names = names(from)?;
     let synced = synced();
-    for (name, file) in synced.names.get(from).into_iter().flatten() {
+    for (name, file) in synced.directories.get(from).into_iter().flatten() {
         let Some((current_name, _)) = current_names.iter().find(|(_, other)| *other == file) else {
             continue;
         };
         let mut bytes = fs::read(from.join(current_name))?;
-        let synced_len = synced.bytes.get(file).copied().unwrap_or(0);
+        let synced_len = synced.file_lengths.get(file).copied().unwrap_or(0);
         bytes.truncate(usize::try_from(synced_len).unwrap_or(usize::MAX));
         fs::write(to.join(name), bytes)?;
     }
@@ -64,12 +66,12 @@ fn names(dir: &Path) -> io::Result<BTreeMap<OsString, FileId>> {
         match entry.metadata() {
             // Another thread renamed or removed it after the listing.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            metadata => drop(names.insert(entry.file_name(), id(&metadata?))),
+            metadata => drop(names.insert(entry.file_name(), file_id(&metadata?))),
         }
     }
     Ok(names)
 }
 
-fn id(metadata: &Metadata) -> FileId {
+fn file_id(metadata: &Metadata) -> FileId {
     (metadata.ino(), metadata.created().ok())
 }

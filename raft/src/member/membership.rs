@@ -28,11 +28,11 @@ impl Member {
         timeout: Duration,
     ) -> Result<(), MembershipError> {
         let view = self.view();
-        if let Some(known) = view.nodes.get(&id) {
-            return if *known == node {
+        if let Some(existing) = view.nodes.get(&id) {
+            return if *existing == node {
                 Ok(())
             } else {
-                refused(format!("member {id} already exists as {known}"))
+                refused(format!("member {id} already exists as {existing}"))
             };
         }
         // `true` is `retain`, which has no effect because no voter is removed.
@@ -166,7 +166,7 @@ impl Member {
         let changed = timeout_at(deadline, self.0.raft.change_membership(change, retain)).await;
         let index = match changed {
             Err(_) => return Err(MembershipError::Unknown),
-            Ok(Ok(written)) => written.log_id.index,
+            Ok(Ok(response)) => response.log_id.index,
             Ok(Err(error)) => return Err(self.map_change_error(error)),
         };
         self.wait_committed(index, deadline).await
@@ -176,13 +176,15 @@ impl Member {
     async fn wait_committed(&self, index: u64, deadline: Instant) -> Result<(), MembershipError> {
         let mut metrics = self.0.raft.metrics();
         loop {
-            let done = {
-                let now = metrics.borrow_watched();
-                let committed = &now.committed_membership_config;
-                committed.log_id().is_some_and(|at| at.index >= index)
-                    && *committed == now.membership_config
+            let is_committed = {
+                let current = metrics.borrow_watched();
+                let committed = &current.committed_membership_config;
+                committed
+                    .log_id()
+                    .is_some_and(|log_id| log_id.index >= index)
+                    && *committed == current.membership_config
             };
-            if done {
+            if is_committed {
                 return Ok(());
             }
             match timeout_at(deadline, metrics.changed()).await {

@@ -45,16 +45,16 @@ pub(super) fn spawn(
     stopped: watch::Receiver<bool>,
 ) -> (JoinHandle<()>, watch::Receiver<Progress>) {
     let applied = *monitor.disk.applied().borrow();
-    let now = Progress::from_metrics(&monitor.raft.metrics().borrow_watched(), applied);
-    let (sender, receiver) = watch::channel(now);
+    let initial = Progress::from_metrics(&monitor.raft.metrics().borrow_watched(), applied);
+    let (sender, receiver) = watch::channel(initial);
     let flush_task = flush_applied(monitor.disk.clone());
-    let running = async move {
+    let task = async move {
         tokio::select! {
             () = monitor.run(sender, stopped) => {}
             () = flush_task => {}
         }
     };
-    (tokio::spawn(running), receiver)
+    (tokio::spawn(task), receiver)
 }
 
 /// Flushes the WAL promptly after entries are applied, so that a killed member does not restart
@@ -97,7 +97,7 @@ impl Monitor {
             }
             // After every event, pass on a changed membership and publish the progress if it
             // changed.
-            let now = {
+            let latest = {
                 let metrics = metrics.borrow_watched();
                 let membership = &metrics.membership_config;
                 if last_membership.as_ref() != Some(membership) {
@@ -108,9 +108,9 @@ impl Monitor {
                 self.check_core(&metrics);
                 Progress::from_metrics(&metrics, *applied.borrow())
             };
-            progress.send_if_modified(|known| std::mem::replace(known, now) != now);
+            progress.send_if_modified(|published| std::mem::replace(published, latest) != latest);
         }
-        progress.send_modify(|known| known.running = false);
+        progress.send_modify(|published| published.running = false);
     }
 
     /// Raises a fatal error if the disk has stalled, and triggers a snapshot if the log is large.

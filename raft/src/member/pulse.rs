@@ -35,7 +35,7 @@ const FIRST_CAMPAIGN_DELAY: Duration = Duration::from_millis(10);
 /// votes, and a slot is one voter's turn. It must be long enough for one round trip.
 const SLOTS_PER_HEARTBEAT: u64 = 4;
 /// Campaign slots per voter. After the last one, only the randomized election timeout applies.
-const ROUNDS: usize = 4;
+const SLOTS_PER_VOTER: usize = 4;
 /// Delays between probes of the leader's port. An exiting process may close its listener after its connections.
 const PROBE_DELAYS: [Duration; 4] = [
     Duration::ZERO,
@@ -123,7 +123,7 @@ impl ElectionDriver {
             let remaining: Vec<u64> = voters.filter(|id| *id != old_leader.node).collect();
             (metrics.id, remaining)
         };
-        let candidates = voters.iter().cycle().take(voters.len() * ROUNDS);
+        let candidates = voters.iter().cycle().take(voters.len() * SLOTS_PER_VOTER);
         let mut pause = FIRST_CAMPAIGN_DELAY;
         for candidate in candidates {
             if self.wait_for_new_term(old_leader, pause).await {
@@ -140,7 +140,7 @@ impl ElectionDriver {
     }
 
     /// Returns whether a term newer than that of `old_leader` starts before `within` elapses.
-    async fn wait_for_new_term(&self, old_leader: VoteRecord, within: Duration) -> bool {
+    async fn wait_for_new_term(&self, old_leader: VoteRecord, time_limit: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let new_term = async {
             while metrics.borrow_watched().current_term <= old_leader.term {
@@ -149,7 +149,7 @@ impl ElectionDriver {
                 }
             }
         };
-        timeout(within, new_term).await.is_ok()
+        timeout(time_limit, new_term).await.is_ok()
     }
 
     /// Sends a heartbeat (leader) or switches the election timer (follower). Returns the delay until the next call.

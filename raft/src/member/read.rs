@@ -62,7 +62,8 @@ impl Member {
             // Retry after the delay, or immediately if the leader changes.
             let mut progress = self.watch();
             let retry_at = (Instant::now() + pause).min(deadline);
-            let leader_changed = progress.wait_for(|now| now.leader != leader || !now.running);
+            let leader_changed =
+                progress.wait_for(|status| status.leader != leader || !status.running);
             let _ = timeout_at(retry_at, leader_changed).await;
             pause = RETRY_DELAY_MAX.min(pause * 2);
             if Instant::now() >= deadline {
@@ -74,13 +75,13 @@ impl Member {
     async fn wait_applied(&self, index: u64, deadline: Instant) -> Result<(), Unavailable> {
         let mut applied = self.0.applied.clone();
         let mut progress = self.watch();
-        let waited = async {
+        let wait = async {
             tokio::select! {
                 reached = applied.wait_for(|applied| *applied >= Some(index)) => reached.is_ok(),
-                _ = progress.wait_for(|now| !now.running) => false,
+                _ = progress.wait_for(|status| !status.running) => false,
             }
         };
-        match timeout_at(deadline, waited).await {
+        match timeout_at(deadline, wait).await {
             Ok(true) => Ok(()),
             Ok(false) => Err(Unavailable::ShuttingDown),
             Err(_) => Err(Unavailable::QuorumLost),

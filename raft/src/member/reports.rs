@@ -43,7 +43,7 @@ impl Reporter {
         let mut participation = self.participation.subscribe();
         let task = async {
             tokio::select! {
-                _ = participation.wait_for(|now| *now == Participation::Outdated) => {}
+                _ = participation.wait_for(|state| *state == Participation::Outdated) => {}
                 ended = self.verify_then_report() => tracing::debug!(?ended, "stopped sending progress reports because the Raft store is closed"),
             }
             self.stop_participating().await;
@@ -62,10 +62,14 @@ impl Reporter {
             sleep(RETRY_DELAY).await;
         }
         // Allow full participation, unless the member was marked as outdated in the meantime.
-        let mark_full = |now: &mut Participation| {
-            let asked = *now == Participation::Verifying;
-            *now = if asked { Participation::Full } else { *now };
-            asked
+        let mark_full = |state: &mut Participation| {
+            let was_verifying = *state == Participation::Verifying;
+            *state = if was_verifying {
+                Participation::Full
+            } else {
+                *state
+            };
+            was_verifying
         };
         if self.participation.send_if_modified(mark_full) {
             self.raft.runtime_config().elect(true);
@@ -96,11 +100,11 @@ impl Reporter {
         let trusted = responses
             .iter()
             .filter(|(_, response)| response.store_is_current);
-        let mut present: BTreeSet<u64> = trusted.map(|(id, _)| *id).collect();
-        present.insert(self.disk.identity().member);
+        let mut responders: BTreeSet<u64> = trusted.map(|(id, _)| *id).collect();
+        responders.insert(self.disk.identity().member);
         // Continue with a peer's membership if it is newer than this member's.
         let term_and_index =
-            |record: &MembershipRecord| record.log_id.map(|at| (at.term, at.index));
+            |record: &MembershipRecord| record.log_id.map(|log_id| (log_id.term, log_id.index));
         let newest = responses.into_values().map(|response| response.membership);
         let newest = newest.max_by_key(term_and_index);
         if let Some(newer) = newest.filter(|newest| term_and_index(newest) > term_and_index(record))
@@ -111,7 +115,7 @@ impl Reporter {
         }
         // During joint consensus there are two voter sets, and both need a majority.
         let mut voters = record.membership.voters.iter();
-        Ok(voters.all(|voters| voters.intersection(&present).count() * 2 > voters.len()))
+        Ok(voters.all(|voters| voters.intersection(&responders).count() * 2 > voters.len()))
     }
 
     /// Sends the current report number to every witness that lacks it. `delivered` tracks the
@@ -137,11 +141,11 @@ impl Reporter {
         number: u64,
         peers: BTreeSet<u64>,
     ) -> io::Result<BTreeMap<u64, ReportResponse>> {
-        let asked = peers.into_iter().map(|id| async move {
+        let requests = peers.into_iter().map(|id| async move {
             let response = self.network.report(id, number, RESPONSE_TIMEOUT).await?;
             Some((id, response))
         });
-        let responses: BTreeMap<_, _> = join_all(asked).await.into_iter().flatten().collect();
+        let responses: BTreeMap<_, _> = join_all(requests).await.into_iter().flatten().collect();
         let highest = responses.values().map(|response| response.number).max();
         if self.disk.check_outdated(highest.unwrap_or(0))? {
             self.participation.send_replace(Participation::Outdated);

@@ -47,7 +47,7 @@ impl Member {
             listener,
             credentials,
             handler,
-            join_filter: joining,
+            join_filter,
             anonymous_join,
             advertised,
             addresses,
@@ -85,7 +85,7 @@ impl Member {
             &leader_contact,
             &participation,
         );
-        let router = Arc::new(Router::new(&cluster_name, routes, handler, joining));
+        let router = Arc::new(Router::new(&cluster_name, routes, handler, join_filter));
         let server_task =
             tokio::spawn(serve(listener, transport.acceptor, router, stopped.clone()));
         // Start the background tasks: heartbeats and elections, the check for a restored store, and
@@ -96,7 +96,7 @@ impl Member {
             network: transport.network.clone(),
             participation: participation.clone(),
         };
-        let pulse_task =
+        let election_task =
             ElectionDriver::new(&reporter, &leader_contact, timing).spawn(stopped.clone());
         let reporter_task = tokio::spawn(reporter.run(stopped.clone()));
         let monitor = Monitor {
@@ -117,7 +117,12 @@ impl Member {
             participation,
             membership_lock: tokio::sync::Mutex::new(()),
             stop,
-            tasks: Mutex::new(vec![server_task, pulse_task, reporter_task, monitor_task]),
+            tasks: Mutex::new(vec![
+                server_task,
+                election_task,
+                reporter_task,
+                monitor_task,
+            ]),
             disk: Mutex::new(Some(store.disk)),
         })))
     }

@@ -61,18 +61,18 @@ impl Member {
         deadline: Instant,
     ) -> Result<u64, TransferError> {
         let mut progress = self.watch();
-        let decided =
-            progress.wait_for(|now| (now.term > term && now.leader.is_some()) || !now.running);
-        let now = match timeout_at(deadline, decided).await {
+        let election = progress
+            .wait_for(|status| (status.term > term && status.leader.is_some()) || !status.running);
+        let status = match timeout_at(deadline, election).await {
             Err(_) => return Err(TransferError::TimedOut),
             Ok(Err(_)) => return Err(TransferError::Fatal("the Raft core has stopped".to_owned())),
-            Ok(Ok(now)) => *now,
+            Ok(Ok(status)) => *status,
         };
-        match now.leader {
-            Some(leader) if leader == to => Ok(now.term),
-            Some(leader) if now.running => Err(TransferError::OtherLeaderElected {
+        match status.leader {
+            Some(leader) if leader == to => Ok(status.term),
+            Some(leader) if status.running => Err(TransferError::OtherLeaderElected {
                 leader,
-                term: now.term,
+                term: status.term,
             }),
             _ => Err(TransferError::Fatal("the Raft core has stopped".to_owned())),
         }

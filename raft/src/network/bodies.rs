@@ -62,7 +62,7 @@ pub fn samples(payloads: &[Vec<u8>]) -> io::Result<Vec<(u8, Vec<u8>)>> {
 }
 
 /// The log ID that precedes the sample entries.
-const LAST: LogIdRecord = LogIdRecord {
+const LAST_LOG_ID: LogIdRecord = LogIdRecord {
     term: 3,
     leader: 1,
     index: 17,
@@ -99,8 +99,11 @@ fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
             .map(PayloadRecord::Normal),
     );
     let record = |(at, body)| {
-        let index = LAST.index + 1 + at as u64;
-        let at = LogIdRecord { index, ..LAST };
+        let index = LAST_LOG_ID.index + 1 + at as u64;
+        let at = LogIdRecord {
+            index,
+            ..LAST_LOG_ID
+        };
         EntryRecord {
             log_id: at,
             payload: body,
@@ -112,7 +115,7 @@ fn records(payloads: &[Vec<u8>]) -> Vec<EntryRecord> {
 /// Returns a sample of each request that carries a vote, a snapshot chunk, and each of `records`.
 /// The numbers are indexes into `ROUND_TRIPS`.
 fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, Vec<u8>)>> {
-    let last = Some(LAST.into());
+    let last = Some(LAST_LOG_ID.into());
     let vote_request = VoteRequest {
         vote,
         last_log_id: last,
@@ -135,9 +138,9 @@ fn request_samples(vote: Vote, records: &[EntryRecord]) -> io::Result<Vec<(u8, V
     let install = InstallRequest {
         vote: vote.into(),
         meta: SnapshotMetaRecord {
-            last_log_id: Some(LAST),
+            last_log_id: Some(LAST_LOG_ID),
             last_membership: MembershipRecord {
-                log_id: Some(LAST),
+                log_id: Some(LAST_LOG_ID),
                 membership: membership(),
             },
         },

@@ -52,22 +52,22 @@ impl Connector {
         &self,
         address: &str,
     ) -> Result<(Channel, Option<CertIdentity>), String> {
-        let failed = |error: io::Error| format!("{address}: {error}");
-        let stream = TcpStream::connect(address).await.map_err(failed)?;
-        stream.set_nodelay(true).map_err(failed)?;
+        let describe_error = |error: io::Error| format!("{address}: {error}");
+        let stream = TcpStream::connect(address).await.map_err(describe_error)?;
+        stream.set_nodelay(true).map_err(describe_error)?;
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let host = host
             .trim_start_matches('[')
             .trim_end_matches(']')
             .to_owned();
         let name = ServerName::try_from(host).map_err(|error| format!("{address}: {error}"))?;
-        let stream = self.0.connect(name, stream).await.map_err(failed)?;
+        let stream = self.0.connect(name, stream).await.map_err(describe_error)?;
         let (_, session) = stream.get_ref();
         let chain = session.peer_certificates();
-        let named = chain
+        let identity = chain
             .and_then(|chain| chain.first())
             .and_then(parse_identity);
-        Ok((TlsStream::Client(stream), named))
+        Ok((TlsStream::Client(stream), identity))
     }
 }
 
@@ -105,8 +105,8 @@ impl Acceptor {
         let identity = match client_cert {
             None => Some((PeerIdentity::Anonymous, None)),
             Some(certificate) => parse_identity(certificate)
-                .filter(|named| named.cluster == cluster)
-                .map(|named| (PeerIdentity::Member(named.member), named.key)),
+                .filter(|certified| certified.cluster == cluster)
+                .map(|certified| (PeerIdentity::Member(certified.member), certified.key)),
         };
         Ok((TlsStream::Server(stream), identity, trust))
     }

@@ -123,11 +123,11 @@ impl RaftNetworkV2<Types> for PeerLink {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         if self.lane == Lane::Append && self.network.quiet.is_quiet() {
-            let what =
+            let reason =
                 "no quorum: replication is paused so that the other members can elect a leader";
-            return Err(RPCError::Unreachable(Unreachable::from_string(what)));
+            return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
         }
-        let (kind, within) = match self.lane {
+        let (kind, time_limit) = match self.lane {
             Lane::Heartbeat => (MessageKind::Heartbeat, option.soft_ttl()),
             _ => (MessageKind::Append, self.network.append_timeout),
         };
@@ -139,7 +139,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                 RPCTypes::AppendEntries,
                 wire::APPEND,
                 &request,
-                within,
+                time_limit,
             )
             .await?;
         self.check_append_response(&sent_append, &response)?;
@@ -185,7 +185,7 @@ impl RaftNetworkV2<Types> for PeerLink {
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let request = wire::WireVoteRequest::from(request);
-        let within = option.soft_ttl();
+        let time_limit = option.soft_ttl();
         let response: wire::WireVoteResponse = self
             .control()
             .call(
@@ -193,7 +193,7 @@ impl RaftNetworkV2<Types> for PeerLink {
                 RPCTypes::Vote,
                 wire::PRE_VOTE,
                 &request,
-                within,
+                time_limit,
             )
             .await?;
         Ok(response.into())
@@ -206,15 +206,15 @@ impl RaftNetworkV2<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         option: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let within = option.soft_ttl();
-        let sent = self.send_snapshot(
+        let time_limit = option.soft_ttl();
+        let transfer = self.send_snapshot(
             vote,
             SnapshotMetaRecord::from(&snapshot.meta),
             snapshot.snapshot,
-            within,
+            time_limit,
         );
         tokio::select! {
-            response = sent => Ok(response?),
+            response = transfer => Ok(response?),
             closed = cancel => Err(StreamingError::Closed(closed)),
         }
     }
@@ -225,14 +225,14 @@ impl RaftNetworkV2<Types> for PeerLink {
         option: RPCOption,
     ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
         let request = wire::TransferRequest::from(request);
-        let (kind, rpc, within) = (
+        let (kind, rpc, time_limit) = (
             MessageKind::TransferLeader,
             RPCTypes::TransferLeader,
             option.soft_ttl(),
         );
         let response: wire::TransferResponse = self
             .control()
-            .call(kind, rpc, wire::TRANSFER, &request, within)
+            .call(kind, rpc, wire::TRANSFER, &request, time_limit)
             .await?;
         Ok(response.into())
     }
@@ -270,8 +270,12 @@ impl PeerLink {
         let matched = &self.network.matched;
         match response {
             AppendResponse::Success => matched.record(self.to, sent_append.term, sent_append.last),
-            AppendResponse::Partial(upto) => {
-                matched.record(self.to, sent_append.term, upto.map(|at| at.index));
+            AppendResponse::Partial(last_accepted) => {
+                matched.record(
+                    self.to,
+                    sent_append.term,
+                    last_accepted.map(|log_id| log_id.index),
+                );
             }
             AppendResponse::Conflict
                 if sent_append.previous <= matched.get(self.to, sent_append.term) =>
@@ -287,8 +291,8 @@ impl PeerLink {
                         .map_or(0, |disk| disk.peer_report(self.to));
                     self.record_report(known_report + 1);
                 }
-                let what = "the member is missing entries that it acknowledged";
-                return Err(RPCError::Unreachable(Unreachable::from_string(what)));
+                let reason = "the member is missing entries that it acknowledged";
+                return Err(RPCError::Unreachable(Unreachable::from_string(reason)));
             }
             AppendResponse::Conflict | AppendResponse::HigherVote(_) => {}
         }
@@ -312,16 +316,16 @@ impl PeerLink {
         rpc: RPCTypes,
         path: &str,
         request: &impl Serialize,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<A, RPCError<Types>> {
-        self.post(kind, path, request, within)
+        self.post(kind, path, request, time_limit)
             .await
             .map_err(|error| match error {
                 CallError::TimedOut => RPCError::Timeout(Timeout {
                     action: rpc,
                     id: self.network.dialer.member(),
                     target: self.to,
-                    timeout: within,
+                    timeout: time_limit,
                 }),
                 CallError::NoResponse(_) => RPCError::Network(NetworkError::new(&error)),
                 CallError::NoAddress | CallError::NotSent(_) => {
@@ -336,12 +340,12 @@ impl PeerLink {
         kind: MessageKind,
         path: &str,
         message: &impl Serialize,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<A, CallError> {
         let Network {
             dialer,
             disk,
-            reachability: contacts,
+            reachability,
             ..
         } = &self.network;
         let not_sent = |error: &dyn std::fmt::Display| CallError::NotSent(error.to_string());
@@ -352,8 +356,10 @@ impl PeerLink {
             .header(wire::KNOWN_REPORT_HEADER, known_report)
             .body(body);
         let request = request.map_err(|error| not_sent(&error))?;
-        let called = dialer.call(self.to, self.lane, kind, request, within).await;
-        let checked = called.and_then(|response| match response.status() {
+        let result = dialer
+            .call(self.to, self.lane, kind, request, time_limit)
+            .await;
+        let outcome = result.and_then(|response| match response.status() {
             StatusCode::OK => Ok(response),
             status => {
                 let reason = String::from_utf8_lossy(response.body());
@@ -362,8 +368,8 @@ impl PeerLink {
         });
         // Record rejections too. They are the only way for a member to learn that it was removed
         // while offline.
-        contacts.record(self.to, checked.as_ref().err().map(|error| error as _));
-        let response = checked?;
+        reachability.record(self.to, outcome.as_ref().err().map(|error| error as _));
+        let response = outcome?;
         decode(path, response.body()).map_err(|error| CallError::NoResponse(error.to_string()))
     }
 
@@ -374,15 +380,15 @@ impl PeerLink {
         vote: Vote,
         meta: SnapshotMetaRecord,
         snapshot: SnapshotFile,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<SnapshotResponse<Types>, RPCError<Types>> {
         let SnapshotFile { bytes, sha256, .. } = snapshot;
         // `last_offset` is `None` until the receiver has reported how much it has.
-        let mut sent = None;
+        let mut last_offset = None;
         let mut received = 0;
         // The first chunk is empty. Its response says where to resume an earlier attempt.
-        while sent.is_none() || received < bytes {
-            let data = match sent {
+        while last_offset.is_none() || received < bytes {
+            let data = match last_offset {
                 None => Vec::new(),
                 Some(_) => read_chunk(&snapshot, received)
                     .await
@@ -400,18 +406,18 @@ impl PeerLink {
                     RPCTypes::InstallSnapshot,
                     wire::SNAPSHOT_CHUNK,
                     &chunk,
-                    within,
+                    time_limit,
                 )
                 .await?;
-            if sent.is_some() && response.bytes != expected {
-                let what = format!(
+            if last_offset.is_some() && response.bytes != expected {
+                let reason = format!(
                     "the member has {} bytes of the Raft snapshot, expected {expected}",
                     response.bytes
                 );
-                return Err(RPCError::Network(NetworkError::from_string(what)));
+                return Err(RPCError::Network(NetworkError::from_string(reason)));
             }
             received = response.bytes;
-            sent = Some(received);
+            last_offset = Some(received);
         }
         let request = wire::InstallRequest {
             vote: vote.into(),
@@ -426,11 +432,11 @@ impl PeerLink {
                 RPCTypes::InstallSnapshot,
                 path,
                 &request,
-                within,
+                time_limit,
             )
             .await?
         {
-            InstallResponse::Vote(ballot) => Ok(SnapshotResponse::new(ballot.into())),
+            InstallResponse::Vote(receiver_vote) => Ok(SnapshotResponse::new(receiver_vote.into())),
             InstallResponse::Incomplete => Err(RPCError::Network(NetworkError::from_string(
                 "the member received an incomplete Raft snapshot",
             ))),
@@ -438,13 +444,13 @@ impl PeerLink {
                 // Check the local file, to report where the corruption is.
                 let verified = run_blocking(move || verify(&snapshot)).await;
                 let local_is_corrupt = !matches!(verified, Ok(Ok(true)));
-                let what = if local_is_corrupt {
+                let reason = if local_is_corrupt {
                     "the local Raft snapshot is corrupt"
                 } else {
                     "the Raft snapshot was corrupted in transit"
                 };
-                tracing::error!(to = self.to, "{what}");
-                Err(RPCError::Unreachable(Unreachable::from_string(what)))
+                tracing::error!(to = self.to, "{reason}");
+                Err(RPCError::Unreachable(Unreachable::from_string(reason)))
             }
         }
     }

@@ -54,7 +54,7 @@ pub(super) struct Connection {
 
 pub(super) struct Connections {
     me: CertIdentity,
-    connector: Mutex<Connectors>,
+    connectors: Mutex<Connectors>,
     addresses: Mutex<Addresses>,
     pools: Mutex<BTreeMap<(u64, Lane), LanePool>>,
 }
@@ -87,11 +87,13 @@ impl Addresses {
     /// An older membership is ignored. A member that was offline receives newer memberships from
     /// its peers, and its own stale one must not overwrite them.
     fn update_membership(&mut self, record: &MembershipRecord) -> Vec<u64> {
-        let at = record.log_id.map(|at| (at.term, at.index));
-        if at < self.membership_log_id {
+        let position = record
+            .log_id
+            .map(|position| (position.term, position.index));
+        if position < self.membership_log_id {
             return Vec::new();
         }
-        self.membership_log_id = at;
+        self.membership_log_id = position;
         let mut moved = Vec::new();
         for (id, node) in &record.membership.nodes {
             self.keys.extend(node.key.map(|key| (*id, key)));
@@ -138,7 +140,7 @@ impl Connections {
         let former = Vec::new();
         Self {
             me,
-            connector: Mutex::new(Connectors {
+            connectors: Mutex::new(Connectors {
                 current: current_connector,
                 previous: former,
             }),
@@ -151,8 +153,8 @@ impl Connections {
     pub(super) fn renew(&self, tls: Arc<ClientConfig>) {
         let new = Arc::new(Connector::new(Some(self.me.clone()), tls));
         let mut connectors = self.connectors();
-        let former = std::mem::replace(&mut connectors.current, new);
-        connectors.previous.push(Arc::downgrade(&former));
+        let old_connector = std::mem::replace(&mut connectors.current, new);
+        connectors.previous.push(Arc::downgrade(&old_connector));
     }
 
     /// Closes idle connections that use old credentials, unless a replacement is still being
@@ -166,12 +168,14 @@ impl Connections {
         }
         drop(pools);
         let mut connectors = self.connectors();
-        connectors.previous.retain(|known| known.strong_count() > 0);
+        connectors
+            .previous
+            .retain(|old_connector| old_connector.strong_count() > 0);
         connectors.previous.is_empty()
     }
 
     fn connectors(&self) -> MutexGuard<'_, Connectors> {
-        self.connector
+        self.connectors
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
     }
@@ -308,12 +312,12 @@ impl Connections {
         address: &str,
         outcome: Result<Connection, String>,
     ) -> Result<(), String> {
-        let current = self.address(to);
+        let current_address = self.address(to);
         let mut pools = self.pools.lock().unwrap_or_else(PoisonError::into_inner);
         let pool = pools.entry((to, lane)).or_default();
         pool.connecting = None;
         let connection = outcome?;
-        if current.as_deref() != Some(address) {
+        if current_address.as_deref() != Some(address) {
             return Err(format!("member {to} is no longer at {address}"));
         }
         pool.idle.push(connection);

@@ -113,13 +113,13 @@ impl Dialer {
         lane: Lane,
         kind: MessageKind,
         request: Request<Bytes>,
-        within: Duration,
+        time_limit: Duration,
     ) -> Result<Response<Bytes>, CallError> {
         let me = self.member();
         // Records whether the request may have left this host, which decides how a timeout is
         // reported.
         let sent = AtomicBool::new(false);
-        let called = async {
+        let round_trip = async {
             self.inject_fault(me, to, kind, &sent, Some((lane, &request)))
                 .await?;
             let response = match lane {
@@ -137,7 +137,7 @@ impl Dialer {
                 CallError::NotSent("timed out while connecting".to_owned())
             }
         };
-        timeout(within, called)
+        timeout(time_limit, round_trip)
             .await
             .unwrap_or_else(|_| Err(timed_out()))
     }
@@ -150,7 +150,7 @@ impl Dialer {
         to: u64,
         kind: MessageKind,
         sent: &AtomicBool,
-        copy: Option<(Lane, &Request<Bytes>)>,
+        resend: Option<(Lane, &Request<Bytes>)>,
     ) -> Result<(), CallError> {
         let Some(faults) = &self.faults else {
             return Ok(());
@@ -162,7 +162,7 @@ impl Dialer {
                 Ok(())
             }
             FaultAction::Duplicate(delay) => {
-                self.send_later(to, copy, delay);
+                self.send_later(to, resend, delay);
                 Ok(())
             }
             FaultAction::Drop => {
@@ -171,7 +171,7 @@ impl Dialer {
                 pending().await
             }
             FaultAction::Reorder(delay) => {
-                self.send_later(to, copy, delay);
+                self.send_later(to, resend, delay);
                 sent.store(true, Ordering::Relaxed);
                 pending().await
             }
@@ -185,8 +185,8 @@ impl Dialer {
     }
 
     /// Sends a copy of the request after a delay and discards the response.
-    fn send_later(&self, to: u64, copy: Option<(Lane, &Request<Bytes>)>, delay: Duration) {
-        let Some((lane, request)) = copy else {
+    fn send_later(&self, to: u64, resend: Option<(Lane, &Request<Bytes>)>, delay: Duration) {
+        let Some((lane, request)) = resend else {
             return;
         };
         let (connections, request) = (self.connections.clone(), request.clone());
@@ -219,8 +219,8 @@ async fn exchange_detached(
             .await
             .unwrap_or_else(timed_out)
     });
-    let ended = |error: tokio::task::JoinError| Err(CallError::NoResponse(error.to_string()));
-    exchanged.await.unwrap_or_else(ended)
+    let join_error = |error: tokio::task::JoinError| Err(CallError::NoResponse(error.to_string()));
+    exchanged.await.unwrap_or_else(join_error)
 }
 
 /// Sends the request on a pooled connection and reads the response. Sets `sent` once the request

@@ -37,21 +37,22 @@ impl DelayEstimator {
     /// for the first request from a sender, or after a reboot.
     pub(super) fn estimate(&mut self, member: u64, sent: &SendTime, arrived: &ClockReading) -> u64 {
         let offset_ms = i128::from(arrived.boottime_ms) - i128::from(sent.boottime_ms);
-        let boots = [sent.boot_id.clone(), arrived.boot_id.clone()];
-        let known = self.0.take();
-        let known = known.filter(|known| known.member == member && known.boot_ids == boots);
-        let mut sender = known.unwrap_or(Sender {
+        let boot_ids = [sent.boot_id.clone(), arrived.boot_id.clone()];
+        let previous = self.0.take();
+        let previous =
+            previous.filter(|previous| previous.member == member && previous.boot_ids == boot_ids);
+        let mut sender = previous.unwrap_or(Sender {
             member,
-            boot_ids: boots,
+            boot_ids,
             previous_min_ms: offset_ms,
             current_min_ms: offset_ms,
             window_start_ms: arrived.boottime_ms,
         });
         let baseline = sender.previous_min_ms.min(sender.current_min_ms);
-        let late = u64::try_from(offset_ms - baseline).unwrap_or(0);
+        let delay_ms = u64::try_from(offset_ms - baseline).unwrap_or(0);
         sender.record(offset_ms, arrived.boottime_ms);
         self.0 = Some(sender);
-        late
+        delay_ms
     }
 }
 
@@ -96,54 +97,54 @@ mod tests {
     }
 
     /// The sender's clock is 5 s ahead of this host's.
-    fn estimate_delay(lateness: &mut DelayEstimator, sent_ms: u64, transit_ms: u64) -> u64 {
+    fn estimate_delay(estimator: &mut DelayEstimator, sent_ms: u64, transit_ms: u64) -> u64 {
         let sent = SendTime::from(clock_reading("theirs", sent_ms + 5_000));
-        lateness.estimate(1, &sent, &clock_reading("ours", sent_ms + transit_ms))
+        estimator.estimate(1, &sent, &clock_reading("ours", sent_ms + transit_ms))
     }
 
     #[test]
     fn requests_queued_during_a_freeze_are_late() {
-        let mut lateness = DelayEstimator::default();
-        assert_eq!(estimate_delay(&mut lateness, 10_000, 2), 0);
-        assert_eq!(estimate_delay(&mut lateness, 10_100, 1), 0);
-        assert_eq!(estimate_delay(&mut lateness, 10_200, 9), 8);
-        assert_eq!(estimate_delay(&mut lateness, 10_300, 8_001), 8_000);
-        assert_eq!(estimate_delay(&mut lateness, 10_400, 7_901), 7_900);
-        assert_eq!(estimate_delay(&mut lateness, 18_400, 1), 0);
+        let mut estimator = DelayEstimator::default();
+        assert_eq!(estimate_delay(&mut estimator, 10_000, 2), 0);
+        assert_eq!(estimate_delay(&mut estimator, 10_100, 1), 0);
+        assert_eq!(estimate_delay(&mut estimator, 10_200, 9), 8);
+        assert_eq!(estimate_delay(&mut estimator, 10_300, 8_001), 8_000);
+        assert_eq!(estimate_delay(&mut estimator, 10_400, 7_901), 7_900);
+        assert_eq!(estimate_delay(&mut estimator, 18_400, 1), 0);
     }
 
     #[test]
     fn baseline_survives_a_gap_longer_than_the_window() {
-        let mut lateness = DelayEstimator::default();
-        assert_eq!(estimate_delay(&mut lateness, 0, 1), 0);
-        assert_eq!(estimate_delay(&mut lateness, 100, 3_600_001), 3_600_000);
-        assert_eq!(estimate_delay(&mut lateness, 200, 3_600_001), 3_600_000);
+        let mut estimator = DelayEstimator::default();
+        assert_eq!(estimate_delay(&mut estimator, 0, 1), 0);
+        assert_eq!(estimate_delay(&mut estimator, 100, 3_600_001), 3_600_000);
+        assert_eq!(estimate_delay(&mut estimator, 200, 3_600_001), 3_600_000);
     }
 
     #[test]
     fn clock_drift_does_not_accumulate() {
-        let mut lateness = DelayEstimator::default();
+        let mut estimator = DelayEstimator::default();
         // The clocks drift by 3 ms per window. The baseline is at most two windows old.
         let drifting = (0..10).map(|window| {
             let sent_ms = window * (WINDOW_MS + 1);
-            estimate_delay(&mut lateness, sent_ms, 1 + window * 3)
+            estimate_delay(&mut estimator, sent_ms, 1 + window * 3)
         });
-        let latest = drifting.collect::<Vec<_>>();
-        assert!(latest.iter().all(|late| *late <= 6), "{latest:?}");
+        let delays = drifting.collect::<Vec<_>>();
+        assert!(delays.iter().all(|delay_ms| *delay_ms <= 6), "{delays:?}");
     }
 
     #[test]
     fn new_leader_or_reboot_resets_the_baseline() {
-        let mut lateness = DelayEstimator::default();
-        assert_eq!(estimate_delay(&mut lateness, 1_000, 1), 0);
+        let mut estimator = DelayEstimator::default();
+        assert_eq!(estimate_delay(&mut estimator, 1_000, 1), 0);
         let sent = SendTime::from(clock_reading("theirs", 1_000));
         assert_eq!(
-            lateness.estimate(2, &sent, &clock_reading("ours", 9_000)),
+            estimator.estimate(2, &sent, &clock_reading("ours", 9_000)),
             0
         );
         let rebooted = SendTime::from(clock_reading("theirs again", 10));
         assert_eq!(
-            lateness.estimate(2, &rebooted, &clock_reading("ours", 9_100)),
+            estimator.estimate(2, &rebooted, &clock_reading("ours", 9_100)),
             0
         );
     }

@@ -143,16 +143,16 @@ mod tests {
         contact: &LeaderContact,
         now: &mut Instant,
         term: u64,
-        every_ms: u64,
-        times: u64,
+        interval_ms: u64,
+        count: u64,
     ) -> Duration {
         let leader = VoteRecord {
             term,
             node: 1,
             committed: true,
         };
-        for _ in 0..times {
-            *now += Duration::from_millis(every_ms);
+        for _ in 0..count {
+            *now += Duration::from_millis(interval_ms);
             contact.record_at(leader, *now);
         }
         contact.election_timeout(LEASE)

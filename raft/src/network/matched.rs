@@ -20,17 +20,17 @@ struct Acknowledged {
 
 impl MatchedIndexes {
     pub(super) fn record(&self, follower: u64, term: u64, index: Option<u64>) {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let reached = Acknowledged { term, index };
-        let known = all.entry(follower).or_insert(reached);
-        *known = reached.max(*known);
+        let mut by_follower = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let acknowledged = Acknowledged { term, index };
+        let highest = by_follower.entry(follower).or_insert(acknowledged);
+        *highest = acknowledged.max(*highest);
     }
 
     /// The newest index that the follower acknowledged in `term`.
     pub(super) fn get(&self, follower: u64, term: u64) -> Option<u64> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let reached = all.get(&follower)?;
-        reached.index.filter(|_| reached.term == term)
+        let by_follower = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let acknowledged = by_follower.get(&follower)?;
+        acknowledged.index.filter(|_| acknowledged.term == term)
     }
 }
 

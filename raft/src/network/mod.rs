@@ -139,12 +139,12 @@ impl Router {
         cluster: &str,
         routes: Routes,
         handler: Handler,
-        joining: JoinFilter,
+        join_filter: JoinFilter,
     ) -> Self {
         Self {
             routes,
             handler,
-            join_filter: joining,
+            join_filter,
             cluster: cluster.to_owned(),
         }
     }
@@ -185,8 +185,8 @@ impl Network {
 
     /// Records an announced address. `first_hand` is true if member `id` announced it itself, and
     /// false if another member relayed it.
-    pub(crate) fn record_address(&self, id: u64, address: &str, own: bool) {
-        self.dialer.record_address(id, address, own);
+    pub(crate) fn record_address(&self, id: u64, address: &str, first_hand: bool) {
+        self.dialer.record_address(id, address, first_hand);
     }
 
     /// Returns whether member `to` accepts a connection at its known address.
@@ -209,12 +209,17 @@ impl Network {
     pub(crate) async fn read_index(
         &self,
         leader: u64,
-        within: Duration,
+        time_limit: Duration,
     ) -> Option<ReadIndexResponse> {
-        let timeout_ms = u64::try_from(within.as_millis()).unwrap_or(u64::MAX);
+        let timeout_ms = u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX);
         let request = wire::ReadIndexRequest { timeout_ms };
         let leader = self.link(leader, Lane::Read);
-        let response = leader.post(MessageKind::ReadIndex, wire::READ_INDEX, &request, within);
+        let response = leader.post(
+            MessageKind::ReadIndex,
+            wire::READ_INDEX,
+            &request,
+            time_limit,
+        );
         response.await.ok()
     }
 
@@ -225,16 +230,16 @@ impl Network {
         &self,
         to: u64,
         number: u64,
-        within: Duration,
+        time_limit: Duration,
     ) -> Option<ReportResponse> {
         let mut addresses = self.dialer.announced_addresses();
-        let own = self.advertised.as_deref().map(str::to_owned);
-        addresses.extend(own.map(|own| (self.dialer.member(), own)));
+        let own_address = self.advertised.as_deref().map(str::to_owned);
+        addresses.extend(own_address.map(|own_address| (self.dialer.member(), own_address)));
         let (to, request) = (
             self.link(to, Lane::Control),
             wire::ReportRequest { number, addresses },
         );
-        to.post(MessageKind::Report, wire::REPORT, &request, within)
+        to.post(MessageKind::Report, wire::REPORT, &request, time_limit)
             .await
             .ok()
     }

@@ -35,19 +35,19 @@ impl PeerClient {
         &self,
         to: u64,
         request: Request<Bytes>,
-        deadline: Duration,
+        time_limit: Duration,
     ) -> Result<Response<Bytes>, PeerError> {
-        let called = self
+        let result = self
             .dialer
             .call(
                 to,
                 Lane::Application,
                 MessageKind::Application,
                 request,
-                deadline,
+                time_limit,
             )
             .await;
-        called.map_err(|error| match error {
+        result.map_err(|error| match error {
             CallError::NoAddress => PeerError::Unknown(to),
             CallError::NotSent(reason) => PeerError::NotSent { to, reason },
             CallError::NoResponse(reason) => PeerError::NoResponse { to, reason },
@@ -83,7 +83,7 @@ pub async fn request_join(
     address: &str,
     fingerprint: [u8; 32],
     request: Request<Bytes>,
-    deadline: Duration,
+    time_limit: Duration,
 ) -> Result<Response<Bytes>, JoinError> {
     let tls = tls::join_config(fingerprint).map_err(|pki::Error(reason)| JoinError(reason))?;
     let exchange = async {
@@ -102,8 +102,8 @@ pub async fn request_join(
             .map_err(|e| failed(&e))?;
         Ok(Response::from_parts(head, body.to_bytes()))
     };
-    let timed_out = || JoinError(format!("{address} did not respond within {deadline:?}"));
-    timeout(deadline, exchange)
+    let timed_out = || JoinError(format!("{address} did not respond within {time_limit:?}"));
+    timeout(time_limit, exchange)
         .await
         .unwrap_or_else(|_| Err(timed_out()))
 }

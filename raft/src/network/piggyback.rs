@@ -28,24 +28,27 @@ pub(super) fn skip_commit_only_requests(
 ) -> impl Stream<Item = Request> {
     // `streak` counts requests with entries that arrived in quick succession.
     let initial = (requests.fuse(), 0_u32, Instant::now());
-    stream::unfold(initial, |(mut requests, mut streak, mut last)| async move {
-        let mut request = requests.next().await?;
-        if request.entries.is_empty()
-            && streak >= STEADY_AFTER
-            && let Ok(Some(next)) = timeout(WAIT_MAX, requests.next()).await
-        {
-            request = next;
-        }
-        if !request.entries.is_empty() {
-            streak = if last.elapsed() <= STEADY_GAP {
-                streak.saturating_add(1)
-            } else {
-                0
-            };
-            last = Instant::now();
-        }
-        Some((request, (requests, streak, last)))
-    })
+    stream::unfold(
+        initial,
+        |(mut requests, mut streak, mut last_entries_at)| async move {
+            let mut request = requests.next().await?;
+            if request.entries.is_empty()
+                && streak >= STEADY_AFTER
+                && let Ok(Some(next)) = timeout(WAIT_MAX, requests.next()).await
+            {
+                request = next;
+            }
+            if !request.entries.is_empty() {
+                streak = if last_entries_at.elapsed() <= STEADY_GAP {
+                    streak.saturating_add(1)
+                } else {
+                    0
+                };
+                last_entries_at = Instant::now();
+            }
+            Some((request, (requests, streak, last_entries_at)))
+        },
+    )
 }
 
 #[cfg(test)]

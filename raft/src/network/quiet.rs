@@ -17,9 +17,9 @@ use tokio::time::Instant;
 use crate::types::Types;
 
 #[derive(Default)]
-pub(super) struct QuietPeriods(OnceLock<Phases>);
+pub(super) struct QuietPeriods(OnceLock<Schedule>);
 
-struct Phases {
+struct Schedule {
     metrics: WatchReceiverOf<Types, RaftMetrics<Types>>,
     /// The latest term in which this member was leader, and the time of its first check in that term.
     elected: Mutex<(u64, Instant)>,
@@ -38,7 +38,7 @@ impl QuietPeriods {
         phase: Duration,
     ) {
         // Set once, when the member starts.
-        let _ = self.0.set(Phases {
+        let _ = self.0.set(Schedule {
             metrics,
             elected: Mutex::new((0, Instant::now())),
             lease,
@@ -47,7 +47,7 @@ impl QuietPeriods {
     }
 
     pub(super) fn is_quiet(&self) -> bool {
-        let Some(Phases {
+        let Some(Schedule {
             metrics,
             elected,
             lease,
@@ -60,9 +60,10 @@ impl QuietPeriods {
         if is_sole_voter_leader(&metrics) {
             return false;
         }
-        let since = metrics.last_quorum_acked.map(|acked| acked.elapsed());
-        let since = since.unwrap_or_else(|| time_as_leader(elected, metrics.current_term));
-        in_quiet_period(since, *lease, *phase)
+        let since_acked = metrics.last_quorum_acked.map(|acked| acked.elapsed());
+        let since_acked =
+            since_acked.unwrap_or_else(|| time_as_leader(elected, metrics.current_term));
+        in_quiet_period(since_acked, *lease, *phase)
     }
 }
 
@@ -83,10 +84,10 @@ fn time_as_leader(elected: &Mutex<(u64, Instant)>, term: u64) -> Duration {
 
 /// Returns whether the leader is in a quiet period. After the lease expires, quiet and sending periods alternate.
 fn in_quiet_period(since_acked: Duration, lease: Duration, phase: Duration) -> bool {
-    let Some(over) = since_acked.checked_sub(lease) else {
+    let Some(since_expiry) = since_acked.checked_sub(lease) else {
         return false;
     };
-    (over.as_millis() / phase.as_millis().max(1)).is_multiple_of(2)
+    (since_expiry.as_millis() / phase.as_millis().max(1)).is_multiple_of(2)
 }
 
 #[cfg(test)]

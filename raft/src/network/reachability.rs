@@ -45,18 +45,21 @@ impl Reachability {
 
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(super) fn reason(&self) -> Option<String> {
-        let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let unreachable = all.values().filter(|outage| outage.is_logged);
+        let outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let unreachable = outages.values().filter(|outage| outage.is_logged);
         let longest = unreachable.min_by_key(|outage| outage.since);
         longest.map(|outage| outage.last_error.clone())
     }
 
     fn update(&self, member: u64, failure: Option<String>) -> Option<Change> {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outages = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(last_error) = failure else {
-            return all.remove(&member)?.is_logged.then_some(Change::Reachable);
+            return outages
+                .remove(&member)?
+                .is_logged
+                .then_some(Change::Reachable);
         };
-        let outage = all.entry(member).or_insert_with(|| Outage {
+        let outage = outages.entry(member).or_insert_with(|| Outage {
             since: Instant::now(),
             is_logged: false,
             last_error: String::new(),
@@ -74,17 +77,18 @@ mod tests {
 
     #[test]
     fn outage_and_recovery_are_each_logged_once() {
-        let contacts = Reachability::default();
-        let change = |failed: bool| contacts.update(2, failed.then(|| "refused".to_owned()));
+        let reachability = Reachability::default();
+        let record_request =
+            |failed: bool| reachability.update(2, failed.then(|| "refused".to_owned()));
         // Short outages are not reported.
-        assert_eq!([true, false].map(change), [None, None]);
-        assert_eq!(change(true), None);
-        assert_eq!(contacts.reason(), None);
+        assert_eq!([true, false].map(record_request), [None, None]);
+        assert_eq!(record_request(true), None);
+        assert_eq!(reachability.reason(), None);
         // Backdate the outage, so that the next failure crosses the threshold.
-        contacts.0.lock().unwrap().get_mut(&2).unwrap().since -= UNREACHABLE_AFTER;
-        assert_eq!(change(true), Some(Change::Unreachable));
-        assert_eq!(contacts.reason().as_deref(), Some("refused"));
-        let changes = [true, false, false].map(change);
+        reachability.0.lock().unwrap().get_mut(&2).unwrap().since -= UNREACHABLE_AFTER;
+        assert_eq!(record_request(true), Some(Change::Unreachable));
+        assert_eq!(reachability.reason().as_deref(), Some("refused"));
+        let changes = [true, false, false].map(record_request);
         assert_eq!(changes, [None, Some(Change::Reachable), None]);
     }
 }

@@ -171,10 +171,10 @@ impl Routes {
         {
             self.participation.send_replace(Participation::Outdated);
         }
-        let now = *self.participation.borrow();
-        match now {
+        let state = *self.participation.borrow();
+        match state {
             Participation::Full => Ok(()),
-            Participation::Verifying | Participation::Outdated => Err(unavailable(now)),
+            Participation::Verifying | Participation::Outdated => Err(unavailable(state)),
         }
     }
 
@@ -185,11 +185,11 @@ impl Routes {
         for (id, address) in &addresses {
             self.network.record_address(*id, address, *id == sender);
         }
-        let known = self
+        let previous_number = self
             .disk
             .record_peer_report(sender, number)
             .map_err(unavailable)?;
-        if known < number {
+        if previous_number < number {
             self.disk.sync().await.map_err(unavailable)?;
         }
         let membership = self
@@ -199,7 +199,7 @@ impl Routes {
             .membership_config
             .clone();
         encode_response(&wire::ReportResponse {
-            number: known,
+            number: previous_number,
             store_is_current: *self.participation.borrow() != Participation::Outdated,
             membership: MembershipRecord::from(&*membership),
         })
@@ -224,12 +224,12 @@ impl Routes {
     /// Passes this request's delay to the store, so that the append time of its entries reflects
     /// when they were sent.
     fn record_delay(&self, sender: u64, sent: &SendTime) {
-        let mut lateness = self
+        let mut estimator = self
             .delay_estimator
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let late_ms = lateness.estimate(sender, sent, &self.disk.clock().now());
-        self.disk.set_request_delay(late_ms);
+        let delay_ms = estimator.estimate(sender, sent, &self.disk.clock().now());
+        self.disk.set_request_delay(delay_ms);
     }
 
     async fn vote(&self, sender: u64, body: &[u8]) -> HandlerResult {
@@ -266,8 +266,8 @@ impl Routes {
 
     async fn chunk(&self, body: &[u8]) -> HandlerResult {
         let chunk: Chunk = decode_request(body)?;
-        let inbox = self.snapshot_receiver.clone();
-        let written = run_blocking(move || inbox.write_chunk(&chunk))
+        let receiver = self.snapshot_receiver.clone();
+        let written = run_blocking(move || receiver.write_chunk(&chunk))
             .await
             .map_err(unavailable)?;
         // A full disk does not damage stored data, so it is not fatal. The sender retries.
@@ -280,8 +280,8 @@ impl Routes {
         let request: wire::InstallRequest = decode_request(body)?;
         check_sender(sender, &request.vote)?;
         let meta = SnapshotMeta::try_from(request.meta).map_err(malformed)?;
-        let inbox = self.snapshot_receiver.clone();
-        let finished = run_blocking(move || inbox.finish(request.sha256, request.bytes))
+        let receiver = self.snapshot_receiver.clone();
+        let finished = run_blocking(move || receiver.finish(request.sha256, request.bytes))
             .await
             .map_err(unavailable)?;
         let snapshot_file = match finished {
@@ -310,15 +310,15 @@ impl Routes {
 
     async fn read_index(&self, body: &[u8]) -> HandlerResult {
         let request: wire::ReadIndexRequest = decode_request(body)?;
-        let within = Duration::from_millis(request.timeout_ms);
-        encode_response(&local_read_index(&self.raft, within).await)
+        let time_limit = Duration::from_millis(request.timeout_ms);
+        encode_response(&local_read_index(&self.raft, time_limit).await)
     }
 }
 
 /// Confirms this member's leadership with a quorum and returns the index that a linearizable read
 /// must wait for.
-pub(crate) async fn local_read_index(raft: &Raft, within: Duration) -> ReadIndexResponse {
-    match timeout(within, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
+pub(crate) async fn local_read_index(raft: &Raft, time_limit: Duration) -> ReadIndexResponse {
+    match timeout(time_limit, raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
         Ok(Ok(linearizer)) => ReadIndexResponse::Index(linearizer.read_log_id().index()),
         Ok(Err(RaftError::APIError(LinearizableReadError::ForwardToLeader(_)))) => {
             ReadIndexResponse::NotLeader

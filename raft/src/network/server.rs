@@ -91,7 +91,7 @@ async fn serve_connection(
     let Ok(Ok((stream, Some((identity, key)), trust))) = accepted else {
         return;
     };
-    let (permit, idle_max) = match identity {
+    let (permit, idle_timeout) = match identity {
         PeerIdentity::Anonymous => (Some(permit), HEADER_TIMEOUT),
         PeerIdentity::Member(_) => (None, MEMBER_IDLE_TIMEOUT),
     };
@@ -102,7 +102,7 @@ async fn serve_connection(
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(idle_max)
+        .header_read_timeout(idle_timeout)
         .serve_connection(TokioIo::new(stream), service);
     let served = tokio::select! {
         served = served => served,

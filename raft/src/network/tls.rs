@@ -36,8 +36,8 @@ pub(super) fn member_configs(
     credentials: &Credentials,
     anonymous_join: bool,
 ) -> Result<TlsConfigs, pki::Error> {
-    let authorities = certificates(&credentials.authority_pem)?;
-    let mut chain = certificates(&credentials.certificate_pem)?;
+    let authorities = parse_certificates(&credentials.authority_pem)?;
+    let mut chain = parse_certificates(&credentials.certificate_pem)?;
     // A joining host knows only the CA's fingerprint, so send the CA certificate in the chain.
     chain.extend(authorities.iter().cloned());
     let key = || {
@@ -47,22 +47,23 @@ pub(super) fn member_configs(
     let provider = Arc::new(aws_lc_rs::default_provider());
 
     // The server side, which verifies clients against the trusted CAs.
-    let clients = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
-    let clients = if anonymous_join {
-        clients.allow_unauthenticated()
+    let client_verifier =
+        WebPkiClientVerifier::builder_with_provider(roots.clone(), provider.clone());
+    let client_verifier = if anonymous_join {
+        client_verifier.allow_unauthenticated()
     } else {
-        clients
+        client_verifier
     };
-    let clients = clients.build().map_err(invalid_certificates)?;
+    let client_verifier = client_verifier.build().map_err(invalid_certificates)?;
     let server = ServerConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&[&TLS13])
         .map_err(invalid_certificates)?
-        .with_client_cert_verifier(clients.clone())
+        .with_client_cert_verifier(client_verifier.clone())
         .with_single_cert(chain.clone(), key()?)
         .map_err(invalid_certificates)?;
 
     // The client side. rustls calls any custom verifier `dangerous`.
-    let servers = Arc::new(MemberCertVerifier {
+    let server_verifier = Arc::new(MemberCertVerifier {
         trust: TrustAnchor::Roots(roots),
         provider: provider.clone(),
     });
@@ -70,13 +71,13 @@ pub(super) fn member_configs(
         .with_protocol_versions(&[&TLS13])
         .map_err(invalid_certificates)?
         .dangerous()
-        .with_custom_certificate_verifier(servers)
+        .with_custom_certificate_verifier(server_verifier)
         .with_client_auth_cert(chain, key()?)
         .map_err(invalid_certificates)?;
     Ok(TlsConfigs {
         client: Arc::new(client),
         server: Arc::new(server),
-        client_verifier: clients,
+        client_verifier,
     })
 }
 
@@ -84,7 +85,7 @@ pub(super) fn member_configs(
 /// It trusts only a member whose chain ends in the CA with this fingerprint.
 pub(super) fn join_config(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pki::Error> {
     let provider = Arc::new(aws_lc_rs::default_provider());
-    let servers = MemberCertVerifier {
+    let server_verifier = MemberCertVerifier {
         trust: TrustAnchor::Fingerprint(fingerprint),
         provider: provider.clone(),
     };
@@ -92,7 +93,7 @@ pub(super) fn join_config(fingerprint: [u8; 32]) -> Result<Arc<ClientConfig>, pk
         .with_protocol_versions(&[&TLS13])
         .map_err(invalid_certificates)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(servers))
+        .with_custom_certificate_verifier(Arc::new(server_verifier))
         .with_no_client_auth();
     Ok(Arc::new(client))
 }
@@ -139,7 +140,7 @@ impl ServerCertVerifier for MemberCertVerifier {
             TrustAnchor::Fingerprint(expected) => {
                 let root = intermediates
                     .iter()
-                    .find(|sent| fingerprint_of(sent) == *expected);
+                    .find(|certificate| fingerprint_of(certificate) == *expected);
                 let unknown = || self.trust.explain(CertificateError::UnknownIssuer.into());
                 let root = root.ok_or_else(unknown)?;
                 let mut roots = RootCertStore::empty();
@@ -188,15 +189,15 @@ impl ServerCertVerifier for MemberCertVerifier {
     }
 }
 
-fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
-    let found = found.map_err(invalid_certificates)?;
-    if found.is_empty() {
+fn parse_certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, pki::Error> {
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
+    let parsed = parsed.map_err(invalid_certificates)?;
+    if parsed.is_empty() {
         return Err(pki::Error(
             "no certificate found in the PEM data".to_owned(),
         ));
     }
-    Ok(found)
+    Ok(parsed)
 }
 
 fn build_root_store(

@@ -175,8 +175,8 @@ fn to_record(id: Option<LogId>) -> Option<LogIdRecord> {
     id.map(LogIdRecord::from)
 }
 
-fn to_log_id(at: Option<LogIdRecord>) -> Option<LogId> {
-    at.map(LogId::from)
+fn to_log_id(record: Option<LogIdRecord>) -> Option<LogId> {
+    record.map(LogId::from)
 }
 
 impl From<VoteRequest<Types>> for WireVoteRequest {
@@ -197,13 +197,13 @@ impl From<VoteRequest<Types>> for WireVoteRequest {
 impl From<WireVoteRequest> for VoteRequest<Types> {
     fn from(request: WireVoteRequest) -> Self {
         let WireVoteRequest {
-            vote: ballot,
-            last_log_id: last,
+            vote,
+            last_log_id,
             leadership_transfer,
         } = request;
         Self {
-            vote: ballot.into(),
-            last_log_id: to_log_id(last),
+            vote: vote.into(),
+            last_log_id: to_log_id(last_log_id),
             leadership_transfer,
         }
     }
@@ -228,15 +228,15 @@ impl WireVoteResponse {
 impl From<WireVoteResponse> for VoteResponse<Types> {
     fn from(response: WireVoteResponse) -> Self {
         let WireVoteResponse {
-            vote: ballot,
+            vote,
             granted,
-            last_log_id: last,
+            last_log_id,
             report: _,
         } = response;
         Self {
-            vote: ballot.into(),
+            vote: vote.into(),
             vote_granted: granted,
-            last_log_id: to_log_id(last),
+            last_log_id: to_log_id(last_log_id),
         }
     }
 }
@@ -264,20 +264,20 @@ impl TryFrom<AppendRequest> for AppendEntriesRequest<Types> {
 
     fn try_from(request: AppendRequest) -> std::io::Result<Self> {
         let AppendRequest {
-            vote: ballot,
-            prev_log_id: previous,
-            entries: records,
-            leader_commit: committed,
+            vote,
+            prev_log_id,
+            entries,
+            leader_commit,
             sent: _,
         } = request;
         Ok(Self {
-            vote: ballot.into(),
-            prev_log_id: to_log_id(previous),
-            entries: records
+            vote: vote.into(),
+            prev_log_id: to_log_id(prev_log_id),
+            entries: entries
                 .into_iter()
                 .map(TryInto::try_into)
                 .collect::<Result<_, _>>()?,
-            leader_commit: to_log_id(committed),
+            leader_commit: to_log_id(leader_commit),
         })
     }
 }
@@ -286,7 +286,9 @@ impl From<AppendEntriesResponse<Types>> for AppendResponse {
     fn from(response: AppendEntriesResponse<Types>) -> Self {
         match response {
             AppendEntriesResponse::Success => Self::Success,
-            AppendEntriesResponse::PartialSuccess(upto) => Self::Partial(to_record(upto)),
+            AppendEntriesResponse::PartialSuccess(last_accepted) => {
+                Self::Partial(to_record(last_accepted))
+            }
             AppendEntriesResponse::Conflict => Self::Conflict,
             AppendEntriesResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
@@ -297,9 +299,11 @@ impl From<AppendResponse> for AppendEntriesResponse<Types> {
     fn from(response: AppendResponse) -> Self {
         match response {
             AppendResponse::Success => Self::Success,
-            AppendResponse::Partial(upto) => Self::PartialSuccess(to_log_id(upto)),
+            AppendResponse::Partial(last_accepted) => {
+                Self::PartialSuccess(to_log_id(last_accepted))
+            }
             AppendResponse::Conflict => Self::Conflict,
-            AppendResponse::HigherVote(ballot) => Self::HigherVote(ballot.into()),
+            AppendResponse::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }

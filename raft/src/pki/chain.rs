@@ -21,21 +21,22 @@ impl Credentials {
     pub fn issuer(&self) -> Option<[u8; 32]> {
         // Verify as of the certificate's last valid moment, so that the current time does not
         // matter.
-        let until = expiry(&self.certificate_pem)?;
+        let expires_at = expiry(&self.certificate_pem)?;
         let authorities = pem_blocks(&self.authority_pem);
-        let signed = |authority: &&String| is_signed_by(&self.certificate_pem, authority, until);
-        fingerprint(authorities.iter().find(signed)?).ok()
+        let is_issuer =
+            |authority: &&String| is_signed_by(&self.certificate_pem, authority, expires_at);
+        fingerprint(authorities.iter().find(is_issuer)?).ok()
     }
 
     pub fn trusts(&self, authority: &Authority) -> bool {
-        let known = fingerprint(&authority.certificate_pem);
-        known.is_ok_and(|known| self.trusted(known).is_some())
+        let ca_fingerprint = fingerprint(&authority.certificate_pem);
+        ca_fingerprint.is_ok_and(|ca_fingerprint| self.trusted(ca_fingerprint).is_some())
     }
 
     /// Returns the PEM certificate of the trusted CA with this fingerprint.
     pub fn trusted(&self, authority: [u8; 32]) -> Option<String> {
         let mut authorities = pem_blocks(&self.authority_pem).into_iter();
-        authorities.find(|known| fingerprint(known) == Ok(authority))
+        authorities.find(|pem| fingerprint(pem) == Ok(authority))
     }
 }
 
@@ -84,7 +85,7 @@ pub fn expiry(certificate_pem: &str) -> Option<SystemTime> {
 
 /// Splits `pem` into its blocks and discards any text between them.
 pub(super) fn pem_blocks(pem: &str) -> Vec<String> {
-    let mut pem_blocks = Vec::new();
+    let mut blocks = Vec::new();
     let mut block = String::new();
     for line in pem.lines().map(str::trim_end) {
         if line.starts_with(BLOCK_BEGINS) {
@@ -93,8 +94,8 @@ pub(super) fn pem_blocks(pem: &str) -> Vec<String> {
         block.push_str(line);
         block.push('\n');
         if line.starts_with(BLOCK_ENDS) {
-            pem_blocks.push(std::mem::take(&mut block));
+            blocks.push(std::mem::take(&mut block));
         }
     }
-    pem_blocks
+    blocks
 }

@@ -20,8 +20,8 @@ pub(crate) struct CertIdentity {
 
 impl CertIdentity {
     pub(crate) fn matches(&self, expected: &Self) -> bool {
-        let named = (&self.cluster, self.member) == (&expected.cluster, expected.member);
-        named && keys_match(self.key, expected.key)
+        let is_same_member = (&self.cluster, self.member) == (&expected.cluster, expected.member);
+        is_same_member && keys_match(self.key, expected.key)
     }
 }
 
@@ -50,11 +50,11 @@ pub(crate) fn parse_identity(certificate: &CertificateDer<'_>) -> Option<CertIde
             GeneralName::URI(uri) => uri.strip_prefix(SCHEME),
             _ => None,
         });
-    let only = uris.next()?;
+    let identity_uri = uris.next()?;
     if uris.next().is_some() {
         return None;
     }
-    let (cluster, member) = only.split_once('/')?;
+    let (cluster, member) = identity_uri.split_once('/')?;
     Some(CertIdentity {
         cluster: cluster.to_owned(),
         member: member.parse().ok()?,

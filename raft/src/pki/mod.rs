@@ -101,9 +101,9 @@ impl Authority {
         let key = KeyPair::from_pem(key_pem).map_err(failed("parse the CA key"))?;
         let blocks = chain::pem_blocks(certificate_pem);
         let [certificate_pem] = blocks.as_slice() else {
-            let found = blocks.len();
+            let block_count = blocks.len();
             return Err(Error(format!(
-                "expected exactly one PEM block with the CA certificate, found {found}"
+                "expected exactly one PEM block with the CA certificate, found {block_count}"
             )));
         };
         let der = CertificateDer::from_pem_slice(certificate_pem.as_bytes())
@@ -128,8 +128,8 @@ impl Authority {
         if !is_signed_by(&test_certificate, certificate_pem, now)
             || !is_valid_at(certificate_pem, now)
         {
-            let why = "certificates signed by this CA fail verification; check that it is currently valid";
-            return Err(Error(why.to_owned()));
+            let reason = "certificates signed by this CA fail verification; check that it is currently valid";
+            return Err(Error(reason.to_owned()));
         }
         Ok(imported)
     }

@@ -148,13 +148,13 @@ fn import_rejects_an_unusable_ca() {
     let import = |certificate: &str, key: &str, at| Authority::import(certificate, key, at);
     let (certificate, key) = (&ca.certificate_pem, &ca.key_pem);
     assert!(import(certificate, key, fixed_time()).is_ok());
-    let later = fixed_time() + Duration::from_secs(11 * 365 * 86_400);
-    let two = format!("{certificate}{}", other.certificate_pem);
-    for refused in [
-        import(certificate, key, later),
+    let after_expiry = fixed_time() + Duration::from_secs(11 * 365 * 86_400);
+    let two_certificates = format!("{certificate}{}", other.certificate_pem);
+    for result in [
+        import(certificate, key, after_expiry),
         import(certificate, &other.key_pem, fixed_time()),
-        import(&two, key, fixed_time()),
+        import(&two_certificates, key, fixed_time()),
     ] {
-        assert!(refused.is_err());
+        assert!(result.is_err());
     }
 }

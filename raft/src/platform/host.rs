@@ -43,9 +43,9 @@ pub(crate) fn worker<T: Send + 'static>(
     let (sender, receiver) = channel();
     let thread = Builder::new().name(name.to_owned()).spawn(move || {
         while let Ok(first) = receiver.recv() {
-            let mut group = vec![first];
-            group.extend(receiver.try_iter());
-            work(group);
+            let mut batch = vec![first];
+            batch.extend(receiver.try_iter());
+            work(batch);
         }
     })?;
     Ok((sender, Worker(thread)))

@@ -18,7 +18,7 @@ use crate::platform::rocks::{
 pub(super) struct Database {
     db: DB,
     fatal: Fatal,
-    opened: Instant,
+    opened_at: Instant,
     /// When the current write or sync started, in milliseconds after `opened`. Zero if none is
     /// running.
     busy_since_ms: AtomicU64,
@@ -32,7 +32,7 @@ impl Database {
         Self {
             db,
             fatal,
-            opened: Instant::now(),
+            opened_at: Instant::now(),
             busy_since_ms: AtomicU64::new(0),
         }
     }
@@ -51,7 +51,7 @@ impl Database {
         match self.busy_since_ms.load(Ordering::Relaxed) {
             0 => Duration::ZERO,
             since => self
-                .opened
+                .opened_at
                 .elapsed()
                 .saturating_sub(Duration::from_millis(since)),
         }
@@ -60,9 +60,9 @@ impl Database {
     /// Reads and decodes a value from the `meta` column.
     pub(super) fn meta<T: serde::de::DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
         self.fatal.check()?;
-        let found = self.check_rocksdb("read", self.db.get_pinned_cf(self.column(META)?, key))?;
+        let value = self.check_rocksdb("read", self.db.get_pinned_cf(self.column(META)?, key))?;
         let name = String::from_utf8_lossy(key);
-        found
+        value
             .map(|bytes| self.fatal_on_error("read", decode(&name, &bytes)))
             .transpose()
     }
@@ -136,7 +136,7 @@ impl Database {
 
     /// Runs `work` and records its start time for `busy_for`.
     fn track_busy<T>(&self, work: impl FnOnce() -> T) -> T {
-        let now_ms = u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now_ms = u64::try_from(self.opened_at.elapsed().as_millis()).unwrap_or(u64::MAX);
         // If calls overlap, keep the older start time, so that a stall is not hidden.
         let is_oldest = self
             .busy_since_ms

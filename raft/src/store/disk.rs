@@ -100,7 +100,7 @@ impl Disk {
             snapshot: Mutex::new(snapshot),
             log_bytes: AtomicU64::new(0),
             member_id_max: AtomicU64::new(applied.member_id_max),
-            applied: watch::Sender::new(applied.meta.last_log_id.map(|at| at.index)),
+            applied: watch::Sender::new(applied.meta.last_log_id.map(|log_id| log_id.index)),
             append_times: Mutex::new(appended),
             request_delay_ms: AtomicU64::new(0),
         })
@@ -149,11 +149,11 @@ impl Disk {
         }
     }
 
-    pub(super) fn set_append_times(&self, newest: AppendTimes) {
+    pub(super) fn set_append_times(&self, times: AppendTimes) {
         *self
             .append_times
             .lock()
-            .unwrap_or_else(PoisonError::into_inner) = newest;
+            .unwrap_or_else(PoisonError::into_inner) = times;
     }
 
     pub(super) fn snapshot(&self) -> Option<SnapshotPointer> {
@@ -168,7 +168,7 @@ impl Disk {
         self.member_id_max
             .store(applied.member_id_max, Ordering::Release);
         self.applied
-            .send_replace(applied.meta.last_log_id.map(|at| at.index));
+            .send_replace(applied.meta.last_log_id.map(|log_id| log_id.index));
     }
 
     /// Subscribes to the last applied index. It is updated before the entry's proposer receives its
@@ -257,9 +257,9 @@ impl Disk {
     }
 
     /// Raises a fatal error for corrupt data and returns it as an I/O error.
-    pub(super) fn corruption_error(&self, what: String) -> io::Error {
-        self.database.fatal().trip(&what);
-        io::Error::new(io::ErrorKind::InvalidData, what)
+    pub(super) fn corruption_error(&self, message: String) -> io::Error {
+        self.database.fatal().trip(&message);
+        io::Error::new(io::ErrorKind::InvalidData, message)
     }
 }
 

@@ -23,7 +23,7 @@ impl Identity {
         match self.incarnation {
             // A cluster that has never been recovered uses its plain name.
             0 | 1 => self.cluster.clone(),
-            later => format!("{}.{later}", self.cluster),
+            incarnation => format!("{}.{incarnation}", self.cluster),
         }
     }
 }

@@ -61,10 +61,10 @@ impl RaftLogStorage<Types> for LogStore {
         fail_point("vote.before");
         // The report number is a counter that lets peers detect a store restored from an old copy.
         // It may be sent to them only after it is synced.
-        let number = self.0.write_with_report(batch)?;
+        let report_number = self.0.write_with_report(batch)?;
         fail_point("vote.written");
         self.0.wal.sync().await?;
-        self.0.mark_report_synced(number);
+        self.0.mark_report_synced(report_number);
         fail_point("vote.synced");
         *self.0.vote.lock().unwrap_or_else(PoisonError::into_inner) = Some(*vote);
         Ok(())
@@ -80,15 +80,15 @@ impl RaftLogStorage<Types> for LogStore {
         let mut last = None;
         let mut times = self.0.append_times();
         let now = times.clamp_to_last(self.0.append_time());
-        let (column, mut stored) = (self.0.database.column(LOG)?, Vec::new());
-        let mut written = Vec::new();
+        let (column, mut encoded) = (self.0.database.column(LOG)?, Vec::new());
+        let mut sized_entries = Vec::new();
         for entry in entries {
             let record = EntryRecord::from(entry.clone());
-            encode_into(&mut stored, &record)?;
-            written.push((entry, stored.len()));
+            encode_into(&mut encoded, &record)?;
+            sized_entries.push((entry, encoded.len()));
             times.record(&record, &now);
             last = Some(LogId::from(record.log_id));
-            batch.put_cf(column, index_key(record.log_id.index), &stored);
+            batch.put_cf(column, index_key(record.log_id.index), &encoded);
         }
         // Write the batch, then update the in-memory cache and the log bounds.
         if let Some(last) = last {
@@ -98,7 +98,7 @@ impl RaftLogStorage<Types> for LogStore {
             self.0.database.write(batch)?;
             fail_point("log.append.written");
             let mut tail = self.0.tail();
-            for (entry, bytes) in written {
+            for (entry, bytes) in sized_entries {
                 tail.push(entry, bytes);
             }
             drop(tail);
@@ -203,20 +203,20 @@ impl LogStore {
         // Otherwise read them from the database, and check that their indexes are consecutive.
         let mut entries = Vec::new();
         let mut bytes = 0;
-        let mut expected = None;
+        let mut expected_index = None;
         for row in self
             .0
             .database
             .rows(LOG, &index_key(start), &index_key(end), false)?
         {
             let (row_key, value) = row?;
-            let found = index_of(&row_key);
-            if expected.is_some() && expected != found {
+            let row_index = index_of(&row_key);
+            if expected_index.is_some() && expected_index != row_index {
                 return Err(self.0.corruption_error(format!(
-                    "the Raft log has a gap: expected entry {expected:?}, found {found:?}"
+                    "the Raft log has a gap: expected entry {expected_index:?}, found {row_index:?}"
                 )));
             }
-            expected = found.map(|index| index + 1);
+            expected_index = row_index.map(|index| index + 1);
             bytes += value.len();
             if bytes > bytes_max && !entries.is_empty() {
                 break;
@@ -252,9 +252,9 @@ impl AppendTimes {
     /// times go backwards.
     fn clamp_to_last(&self, now: ClockReading) -> ClockReading {
         match &self.last_entry {
-            Some(times) if times.boot_id == now.boot_id && times.boottime_ms > now.boottime_ms => {
+            Some(last) if last.boot_id == now.boot_id && last.boottime_ms > now.boottime_ms => {
                 ClockReading {
-                    boottime_ms: times.boottime_ms,
+                    boottime_ms: last.boottime_ms,
                     ..now
                 }
             }
@@ -264,7 +264,7 @@ impl AppendTimes {
 
     /// Records `now` as the time of the last entry, and of the last entry of this kind.
     fn record(&mut self, record: &EntryRecord, now: &ClockReading) {
-        let kind = match &record.payload {
+        let last_of_kind = match &record.payload {
             PayloadRecord::FirstOfTerm => {
                 self.previous_election = self.last_election.take();
                 &mut self.last_election
@@ -272,11 +272,11 @@ impl AppendTimes {
             PayloadRecord::Normal(payload) if payload.opening => &mut self.opening,
             PayloadRecord::Normal(_) | PayloadRecord::Membership(_) => &mut self.last_regular,
         };
-        for known in [kind, &mut self.last_entry] {
+        for time in [last_of_kind, &mut self.last_entry] {
             // Reuse the old string's allocation.
-            let mut boot_id = known.take().map(|known| known.boot_id).unwrap_or_default();
+            let mut boot_id = time.take().map(|time| time.boot_id).unwrap_or_default();
             boot_id.clone_from(&now.boot_id);
-            *known = Some(AppendTime {
+            *time = Some(AppendTime {
                 index: record.log_id.index,
                 boot_id,
                 boottime_ms: now.boottime_ms,
@@ -307,21 +307,27 @@ impl AppendTimes {
     /// The first entries of a term do not show that. An opening entry counts once it is applied,
     /// because it has then reported the idle time before it.
     pub(super) fn idle_since(&self, applied: Option<u64>) -> Option<&AppendTime> {
-        let opened = self.opening.as_ref();
-        let opened = opened.filter(|opening| Some(opening.index) <= applied);
+        let applied_opening = self.opening.as_ref();
+        let applied_opening = applied_opening.filter(|opening| Some(opening.index) <= applied);
         self.last_regular
             .iter()
-            .chain(opened)
-            .max_by_key(|at| at.index)
+            .chain(applied_opening)
+            .max_by_key(|time| time.index)
     }
 
     /// Returns the append from `idle_since`, followed by up to two later elections. Each election
     /// proves that a quorum existed, even if its winner crashed before opening the term.
     pub(super) fn quorum_evidence(&self, applied: Option<u64>) -> Vec<AppendTime> {
-        let known = self.idle_since(applied);
+        let last_progress = self.idle_since(applied);
         let elections = self.previous_election.iter().chain(&self.last_election);
-        let after = elections.filter(|at| known.is_some_and(|known| at.index > known.index));
-        known.into_iter().chain(after).cloned().collect()
+        let later_elections = elections.filter(|time| {
+            last_progress.is_some_and(|last_progress| time.index > last_progress.index)
+        });
+        last_progress
+            .into_iter()
+            .chain(later_elections)
+            .cloned()
+            .collect()
     }
 
     pub(super) fn put(&self, database: &Database, batch: &mut WriteBatch) -> io::Result<()> {
@@ -361,7 +367,7 @@ mod tests {
     /// time. The leader's ID is also used as the term.
     async fn append(store: &Store, clock: &AtomicU64, leader: u64, index: u64, now_ms: u64) -> u64 {
         clock.store(now_ms, Ordering::Relaxed);
-        let elected = CommittedLeaderId {
+        let committed_leader = CommittedLeaderId {
             term: leader,
             node: leader,
         };
@@ -372,7 +378,7 @@ mod tests {
         };
         log.save_vote(&vote).await.unwrap();
         let payload = EntryPayload::Normal(Payload::new(b"x".to_vec()));
-        let log_id = LogId::new(elected, index);
+        let log_id = LogId::new(committed_leader, index);
         let (sender, acknowledged) = Types::oneshot();
         log.append([Entry { log_id, payload }], IOFlushed::signal(sender))
             .await
@@ -391,10 +397,16 @@ mod tests {
             incarnation: 1,
         };
         let clock = Arc::new(AtomicU64::new(0));
-        let set = ManualClock(clock.clone());
+        let manual_clock = ManualClock(clock.clone());
         let fatal = Fatal::new(|reason| panic!("{reason}"));
-        let store =
-            Store::open_with_clock(dir.path(), identity, Presence::MayBeNew, fatal, set).unwrap();
+        let store = Store::open_with_clock(
+            dir.path(),
+            identity,
+            Presence::MayBeNew,
+            fatal,
+            manual_clock,
+        )
+        .unwrap();
         // Member 2 leads, so member 1 subtracts the request delay from the append time.
         assert_eq!(append(&store, &clock, 2, 0, 10_000).await, 10_000);
         store.disk.set_request_delay(8_000);

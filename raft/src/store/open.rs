@@ -118,7 +118,7 @@ impl Store {
 /// Records the current format in an existing store. Older builds then refuse to open it.
 pub fn raise_format(dir: &Path) -> io::Result<()> {
     match read_format_file(dir).map_err(io::Error::other)? {
-        Some(found) if found < FORMAT => write_format_file(dir, FORMAT),
+        Some(format) if format < FORMAT => write_format_file(dir, FORMAT),
         _ => Ok(()),
     }
 }
@@ -130,12 +130,12 @@ pub(super) fn read_format_file(dir: &Path) -> Result<Option<u32>, OpenError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(dir, error)),
     };
-    let found = text
+    let format = text
         .trim()
         .parse()
         .map_err(|_| unreadable(dir, format!("invalid content in the format file: {text:?}")))?;
-    check_format(dir, found)?;
-    Ok(Some(found))
+    check_format(dir, format)?;
+    Ok(Some(format))
 }
 
 fn check_format(dir: &Path, found: u32) -> Result<(), OpenError> {
@@ -156,15 +156,15 @@ fn check_owner(
     expected: &Identity,
     presence: Presence,
 ) -> Result<(), OpenError> {
-    let format = database
+    let stored_format = database
         .meta::<u32>(key::FORMAT)
         .map_err(|error| unreadable(dir, error))?;
     let found = database
         .meta::<Identity>(key::IDENTITY)
         .map_err(|error| unreadable(dir, error))?;
-    match (format, found) {
-        (Some(format), Some(found)) => {
-            check_format(dir, format)?;
+    match (stored_format, found) {
+        (Some(stored_format), Some(found)) => {
+            check_format(dir, stored_format)?;
             if found != *expected {
                 return Err(OpenError::Foreign {
                     dir: dir.to_owned(),

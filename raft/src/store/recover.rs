@@ -20,15 +20,15 @@ impl Store {
     /// removed.
     pub fn recover(self) -> io::Result<()> {
         let disk = &self.disk;
-        let mut next = disk.identity.clone();
-        next.incarnation += 1;
+        let mut new_identity = disk.identity.clone();
+        new_identity.incarnation += 1;
         let mut membership = self.newest_membership()?;
-        if !membership.contains(next.member) {
+        if !membership.contains(new_identity.member) {
             return Err(io::Error::other(
                 "this member is not in the stored Raft membership",
             ));
         }
-        membership.voters = vec![[next.member].into()];
+        membership.voters = vec![[new_identity.member].into()];
         // Append the new membership in a term above every term that this member has seen, and vote
         // for this member in that term.
         let last = disk.last_log_id().map(LogIdRecord::from);
@@ -37,7 +37,7 @@ impl Store {
         let term = terms.0.max(terms.1).unwrap_or(0) + 1;
         let log_id = LogIdRecord {
             term,
-            leader: next.member,
+            leader: new_identity.member,
             index: last.map_or(0, |last| last.index + 1),
         };
         let record = EntryRecord {
@@ -46,7 +46,7 @@ impl Store {
         };
         let vote = VoteRecord {
             term,
-            node: next.member,
+            node: new_identity.member,
             committed: false,
         };
         // Write the entry, the vote and the new identity in one batch.
@@ -54,7 +54,8 @@ impl Store {
         let log = disk.database.column(LOG)?;
         batch.put_cf(log, index_key(log_id.index), encode(&record)?);
         disk.database.put_meta(&mut batch, key::VOTE, &vote)?;
-        disk.database.put_meta(&mut batch, key::IDENTITY, &next)?;
+        disk.database
+            .put_meta(&mut batch, key::IDENTITY, &new_identity)?;
         disk.database.write(batch)?;
         disk.database.sync()
     }

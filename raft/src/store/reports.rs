@@ -37,7 +37,7 @@ pub(super) struct Reports {
     /// This member's highest report number.
     number: u64,
     /// The last log ID that has been reported.
-    last: Option<LogId>,
+    last_reported: Option<LogId>,
     has_witnesses: bool,
     /// The highest number that is known to be synced, and can therefore be sent.
     synced: u64,
@@ -100,9 +100,9 @@ impl Disk {
     /// number if the log has changed.
     pub(crate) async fn next_report(&self) -> io::Result<u64> {
         let last = self.last_log_id();
-        if self.reports().last != last {
+        if self.reports().last_reported != last {
             self.write_with_report(WriteBatch::default())?;
-            self.reports().last = last;
+            self.reports().last_reported = last;
         }
         self.current_report().await
     }
@@ -119,22 +119,22 @@ impl Disk {
 
     /// Returns whether the log has changed since the last report.
     pub(crate) fn has_unreported_entries(&self) -> bool {
-        self.reports().last != self.last_log_id()
+        self.reports().last_reported != self.last_log_id()
     }
 
     /// Stores a report number from `member` and returns the previous highest one. The write is
     /// durable after the next sync.
     pub(crate) fn record_peer_report(&self, member: u64, number: u64) -> io::Result<u64> {
         let mut reports = self.reports();
-        let known = reports.peer_numbers.get(&member).copied().unwrap_or(0);
-        if number > known {
+        let previous = reports.peer_numbers.get(&member).copied().unwrap_or(0);
+        if number > previous {
             let mut batch = WriteBatch::default();
             let column = self.database.column(META)?;
             batch.put_cf(column, peer_report_key(member), encode(&number)?);
             self.database.write(batch)?;
             reports.peer_numbers.insert(member, number);
         }
-        Ok(known)
+        Ok(previous)
     }
 
     /// Waits until earlier writes, such as those of `record_peer_report`, are durable.
@@ -155,11 +155,11 @@ impl Disk {
     /// member. A higher number is persisted, so the store is still known to be outdated after a
     /// restart.
     pub(crate) fn check_outdated(&self, number: u64) -> io::Result<bool> {
-        let me = self.identity.member;
+        let own_id = self.identity.member;
         if number > self.reports().number {
-            self.record_peer_report(me, number)?;
+            self.record_peer_report(own_id, number)?;
         }
         let reports = self.reports();
-        Ok(reports.peer_numbers.get(&me) > Some(&reports.number))
+        Ok(reports.peer_numbers.get(&own_id) > Some(&reports.number))
     }
 }

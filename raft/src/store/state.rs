@@ -34,7 +34,7 @@ use crate::types::{
 /// The approximate size limit of one write batch.
 const BATCH_BYTES: usize = 1 << 20;
 /// A backlog of at least this many unapplied entries counts as a burst.
-const BURST: u64 = 8;
+const BURST_BACKLOG: u64 = 8;
 /// The maximum number of entries by which the stored state may lag.
 const UNWRITTEN_MAX: u64 = 1_000;
 
@@ -61,8 +61,8 @@ pub(crate) struct AppliedRow {
 
 impl AppliedRow {
     /// Returns this row with the new `meta`, raising `member_id_max` if a member was added.
-    pub(super) fn advanced_to(self, covered: SnapshotMetaRecord) -> Self {
-        let newest = covered
+    pub(super) fn advanced_to(self, meta: SnapshotMetaRecord) -> Self {
+        let highest_id = meta
             .last_membership
             .membership
             .nodes
@@ -71,8 +71,8 @@ impl AppliedRow {
             .copied()
             .unwrap_or(0);
         Self {
-            member_id_max: self.member_id_max.max(newest),
-            meta: covered,
+            member_id_max: self.member_id_max.max(highest_id),
+            meta,
         }
     }
 }
@@ -80,8 +80,8 @@ impl AppliedRow {
 impl AppliedRow {
     /// Returns the row to store when a snapshot with this row replaces `previous`. It keeps the
     /// higher `member_id_max`.
-    pub(super) fn installed_over(self, before: &Self) -> Self {
-        let member_id_max = self.member_id_max.max(before.member_id_max);
+    pub(super) fn installed_over(self, previous: &Self) -> Self {
+        let member_id_max = self.member_id_max.max(previous.member_id_max);
         Self {
             meta: self.meta,
             member_id_max,
@@ -121,13 +121,13 @@ impl StateMachine {
                 payload.bytes,
             ),
             PayloadRecord::Membership(membership) => {
-                let configured = MembershipRecord {
+                let membership_record = MembershipRecord {
                     log_id: Some(record.log_id),
                     membership: membership.clone(),
                 };
                 self.applied = std::mem::take(&mut self.applied).advanced_to(SnapshotMetaRecord {
                     last_log_id: Some(record.log_id),
-                    last_membership: configured,
+                    last_membership: membership_record,
                 });
                 (EntryKind::Membership(membership), Bytes::new())
             }
@@ -190,7 +190,9 @@ impl StateMachine {
     fn can_defer_state(&self) -> bool {
         let appended = self.disk.last_log_id().map_or(0, |last| last.index);
         let applied = self.applied.meta.last_log_id.map_or(0, |last| last.index);
-        !self.must_write_state && self.unwritten < UNWRITTEN_MAX && appended >= applied + BURST
+        !self.must_write_state
+            && self.unwritten < UNWRITTEN_MAX
+            && appended >= applied + BURST_BACKLOG
     }
 
     /// Adds the application's deferred state rows and the `AppliedRow` to `batch`.
@@ -242,10 +244,10 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Builder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let covered = self.applied.meta.clone();
+        let meta = self.applied.meta.clone();
         Ok((
-            covered.last_log_id.map(LogId::from),
-            covered.last_membership.try_into()?,
+            meta.last_log_id.map(LogId::from),
+            meta.last_membership.try_into()?,
         ))
     }
 
@@ -379,30 +381,36 @@ mod tests {
             .append(entries, IOFlushed::noop())
             .await
             .unwrap();
-        let opened = || store.state_machine(Count(0)).unwrap();
+        let open_machine = || store.state_machine(Count(0)).unwrap();
         // Opening a new state machine shows what has been written to the store.
-        let stored = || opened().applied.meta.last_log_id.map(|last| last.index);
-        let counts = || {
+        let stored_index = || {
+            open_machine()
+                .applied
+                .meta
+                .last_log_id
+                .map(|last| last.index)
+        };
+        let journal_counts = || {
             let rows = store.disk.journal(&[], &[0xff], 99, false).unwrap();
             rows.into_iter().map(|(_, value)| value[0])
         };
 
         // With 30 entries in the log, this is a burst: only the journal is written.
-        apply(&mut opened(), 0..10).await;
-        assert_eq!((stored(), counts().count()), (None, 10));
+        apply(&mut open_machine(), 0..10).await;
+        assert_eq!((stored_index(), journal_counts().count()), (None, 10));
         // Simulate a crash: reopen the state machine and apply the entries again.
-        let mut machine = opened();
+        let mut machine = open_machine();
         apply(&mut machine, 0..15).await;
         // Building a snapshot forces the state to be written.
         let snapshot = machine.get_snapshot_builder().await.build_snapshot().await;
-        let covered = snapshot.unwrap().meta.last_log_id;
-        assert_eq!(covered.map(|last| last.index), Some(14));
+        let snapshot_log_id = snapshot.unwrap().meta.last_log_id;
+        assert_eq!(snapshot_log_id.map(|last| last.index), Some(14));
         // The next burst defers the state again, until the backlog is gone.
-        let mut machine = opened();
+        let mut machine = open_machine();
         apply(&mut machine, 15..20).await;
-        assert_eq!(stored(), Some(14));
+        assert_eq!(stored_index(), Some(14));
         apply(&mut machine, 20..30).await;
-        assert_eq!(stored(), Some(29));
-        assert!(counts().eq(1..=30));
+        assert_eq!(stored_index(), Some(29));
+        assert!(journal_counts().eq(1..=30));
     }
 }

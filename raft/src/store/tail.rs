@@ -46,9 +46,9 @@ impl Tail {
         let first = self.entries.front()?.0.log_id.index;
         let offset_of = |index: u64| usize::try_from(index.checked_sub(first)?).ok();
         let (start, end) = (offset_of(indexes.start)?, offset_of(indexes.end)?);
-        let found =
+        let cached =
             (start <= end && end <= self.entries.len()).then(|| self.entries.range(start..end))?;
-        Some(found.map(|(entry, _)| entry.clone()).collect())
+        Some(cached.map(|(entry, _)| entry.clone()).collect())
     }
 }
 
@@ -61,7 +61,7 @@ mod tests {
     fn get_returns_the_whole_range_or_none() {
         // Pushes entries with the given indexes into a cache that has room for three, then reads
         // `range`.
-        let after = |pushed: &[u64], range| {
+        let push_and_get = |pushed: &[u64], range| {
             let mut tail = Tail::default();
             for index in pushed {
                 let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, *index);
@@ -80,9 +80,13 @@ mod tests {
                     .collect::<Vec<_>>(),
             )
         };
-        assert_eq!(after(&[1, 2, 3, 4], 2..5), Some(vec![2, 3, 4]));
-        assert_eq!(after(&[1, 2, 3, 4], 1..3), None, "too old");
-        assert_eq!(after(&[1, 2], 2..4), None, "not written yet");
-        assert_eq!(after(&[1, 2, 9], 2..4), None, "a snapshot left a gap");
+        assert_eq!(push_and_get(&[1, 2, 3, 4], 2..5), Some(vec![2, 3, 4]));
+        assert_eq!(push_and_get(&[1, 2, 3, 4], 1..3), None, "too old");
+        assert_eq!(push_and_get(&[1, 2], 2..4), None, "not written yet");
+        assert_eq!(
+            push_and_get(&[1, 2, 9], 2..4),
+            None,
+            "a snapshot left a gap"
+        );
     }
 }

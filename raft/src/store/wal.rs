@@ -21,9 +21,9 @@ pub(super) struct Wal {
 
 impl Wal {
     pub(super) fn start(database: Arc<Database>) -> io::Result<Self> {
-        let (sender, worker) = worker("raft-wal", move |group: Vec<Option<SyncCallback>>| {
+        let (sender, worker) = worker("raft-wal", move |requests: Vec<Option<SyncCallback>>| {
             // If the batch contains only flush requests, skip the fsync.
-            let waiting: Vec<SyncCallback> = group.into_iter().flatten().collect();
+            let waiting: Vec<SyncCallback> = requests.into_iter().flatten().collect();
             if waiting.is_empty() {
                 // A failed flush is already handled as a fatal error.
                 drop(database.flush())
@@ -45,11 +45,11 @@ impl Wal {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        let refused = match sender {
+        let unsent_callback = match sender {
             Some(sender) => sender.send(Some(done)).err().and_then(|unsent| unsent.0),
             None => Some(done),
         };
-        if let Some(done) = refused {
+        if let Some(done) = unsent_callback {
             done(Err(io::Error::other("the Raft store is closed")));
         }
     }
@@ -94,11 +94,11 @@ impl Wal {
     }
 }
 
-fn sync_and_notify(database: &Database, group: Vec<SyncCallback>) {
+fn sync_and_notify(database: &Database, callbacks: Vec<SyncCallback>) {
     fail_point("log.sync.before");
     let result = database.sync();
     fail_point("log.sync.after");
-    for done in group {
+    for done in callbacks {
         done(match &result {
             Ok(()) => Ok(()),
             Err(error) => Err(io::Error::new(error.kind(), error.to_string())),
@@ -131,13 +131,13 @@ mod tests {
         let fatal = Fatal::new(|_| {});
         let store = Store::open(dir.path(), identity, Presence::MayBeNew, fatal.clone()).unwrap();
         // Block the WAL thread between two syncs while the disk fails.
-        let (release, held) = channel::<()>();
-        let (reached, before) = channel();
+        let (unblock_tx, unblock_rx) = channel::<()>();
+        let (blocked_tx, blocked_rx) = channel();
         store.disk.wal.sync_then(Box::new(move |_| {
-            reached.send(()).unwrap();
-            held.recv().unwrap();
+            blocked_tx.send(()).unwrap();
+            unblock_rx.recv().unwrap();
         }));
-        before.recv().unwrap();
+        blocked_rx.recv().unwrap();
         let log_id = LogId::new(CommittedLeaderId { term: 1, node: 1 }, 0);
         let payload = EntryPayload::Normal(Payload::new(b"x".to_vec()));
         let (sender, acknowledged) = Types::oneshot();
@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id));
         // Once a fatal error is raised, every database operation fails, including the pending sync.
         fatal.trip("the disk is gone");
-        release.send(()).unwrap();
+        unblock_tx.send(()).unwrap();
         assert!(acknowledged.await.unwrap().is_err());
     }
 }

@@ -20,17 +20,21 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
     let term = hosts[0].member.view().term;
     // A client that poses as member 2 and keeps its certificate from the old CA.
     let old_ca_peer = outsider(2, CLUSTER, cluster.credentials(CLUSTER, 2), &hosts[0]).await;
-    let (old, new) = (
+    let (old_ca, new_ca) = (
         &cluster.authority,
         Authority::create(CLUSTER, now()).unwrap(),
     );
-    let both = format!("{}{}", old.certificate_pem, new.certificate_pem);
-    let new_only = new.certificate_pem.clone();
-    let replaced = AtomicBool::new(false);
-    let replacing = async {
+    let both_pems = format!("{}{}", old_ca.certificate_pem, new_ca.certificate_pem);
+    let new_pem = new_ca.certificate_pem.clone();
+    let is_rotated = AtomicBool::new(false);
+    let rotation = async {
         // The three steps: trust both CAs, switch to certificates from the new CA, and stop
         // trusting the old CA.
-        for (trusted, issuer) in [(&both, old), (&both, &new), (&new_only, &new)] {
+        for (trusted, issuer) in [
+            (&both_pems, old_ca),
+            (&both_pems, &new_ca),
+            (&new_pem, &new_ca),
+        ] {
             let response = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
             assert_eq!(
                 response.unwrap().0,
@@ -52,25 +56,25 @@ async fn ca_rotation_under_load_locks_out_the_old_ca() {
                 .await;
             }
         }
-        replaced.store(true, Ordering::Relaxed);
+        is_rotated.store(true, Ordering::Relaxed);
     };
     // Keep writing and sending peer requests until the rotation ends.
-    let working = async {
-        while !replaced.load(Ordering::Relaxed) {
-            let written = hosts[0]
+    let workload = async {
+        while !is_rotated.load(Ordering::Relaxed) {
+            let write_result = hosts[0]
                 .member
                 .propose(payload("a", "1"), SHORT_TIMEOUT)
                 .await;
-            written.expect("every write succeeds");
+            write_result.expect("every write succeeds");
             let client = hosts[2].member.peer_client();
-            let asked = get_from_member_1(&client, "/health").await;
-            asked.expect("every peer request succeeds");
+            let peer_result = get_from_member_1(&client, "/health").await;
+            peer_result.expect("every peer request succeeds");
         }
     };
-    tokio::join!(replacing, working);
+    tokio::join!(rotation, workload);
     // The connection that was opened with the old certificate is closed too.
-    let refused = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
-    assert!(refused.is_err(), "{refused:?}");
+    let result = get_from_member_1(&old_ca_peer.member.peer_client(), "/health").await;
+    assert!(result.is_err(), "{result:?}");
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     assert_eq!(
         hosts[0].member.view().term,

@@ -56,19 +56,20 @@ async fn application_receives_the_leader_and_every_entry_kind() {
     let reply = put(&hosts[0], "a", "1").await.unwrap();
     assert_converged(&[&hosts[0], &hosts[1]]).await;
 
-    let seen = hosts[1].app.0.lock().unwrap().applied_entries.clone();
-    let indexes: Vec<u64> = seen.iter().map(|entry| entry.index).collect();
+    let applied_entries = hosts[1].app.0.lock().unwrap().applied_entries.clone();
+    let indexes: Vec<u64> = applied_entries.iter().map(|entry| entry.index).collect();
     assert_eq!(indexes, (0..=reply.index).collect::<Vec<_>>());
-    let blank_entry = seen
+    let blank_entry = applied_entries
         .iter()
         .find(|entry| entry.kind == EntryKind::FirstOfTerm)
         .unwrap();
     assert_eq!((blank_entry.term, blank_entry.leader), (reply.term, 1));
     assert!(
-        seen.iter()
+        applied_entries
+            .iter()
             .any(|entry| entry.kind == EntryKind::Normal { opening: true })
     );
-    let voters: Vec<_> = seen
+    let voters: Vec<_> = applied_entries
         .iter()
         .filter_map(|entry| match &entry.kind {
             EntryKind::Membership(membership) => Some(membership.voter_ids()),
@@ -76,7 +77,7 @@ async fn application_receives_the_leader_and_every_entry_kind() {
         })
         .collect();
     assert_eq!(voters.last().unwrap(), &[1, 2].into());
-    let normal = seen.last().unwrap();
+    let normal = applied_entries.last().unwrap();
     assert_eq!(
         (normal.term, normal.leader, &normal.kind),
         (reply.term, 1, &EntryKind::Normal { opening: false })
@@ -88,27 +89,27 @@ async fn leadership_is_handed_over() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(3).await;
     put(&hosts[0], "a", "1").await.unwrap();
-    let before = hosts[0].member.view().term;
+    let old_term = hosts[0].member.view().term;
     let term = hosts[0]
         .member
         .transfer_leader(2, SHORT_TIMEOUT)
         .await
         .unwrap();
-    assert!(term > before);
+    assert!(term > old_term);
     wait_until_leader(&hosts[1]).await;
     put(&hosts[1], "a", "2").await.unwrap();
 
     // The old leader rejects writes and transfers, and the new one rejects writes for the old term.
-    let refused = put(&hosts[0], "a", "3").await;
+    let result = put(&hosts[0], "a", "3").await;
     let not_written = WriteError::NotWritten(Unavailable::NoLeader);
-    assert_eq!(refused, Err(not_written.clone()));
+    assert_eq!(result, Err(not_written.clone()));
     let stale = hosts[1]
         .member
-        .propose_in_term(before, support::payload("a", "4"), SHORT_TIMEOUT)
+        .propose_in_term(old_term, support::payload("a", "4"), SHORT_TIMEOUT)
         .await;
     assert_eq!(stale, Err(not_written));
-    let again = hosts[0].member.transfer_leader(3, SHORT_TIMEOUT).await;
-    assert_eq!(again, Err(TransferError::NotLeader));
+    let second_transfer = hosts[0].member.transfer_leader(3, SHORT_TIMEOUT).await;
+    assert_eq!(second_transfer, Err(TransferError::NotLeader));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,13 +118,13 @@ async fn leadership_is_not_handed_to_a_member_that_is_down() {
     let mut hosts = cluster.form(3).await;
     hosts.pop().unwrap().member.shutdown().await;
     put(&hosts[0], "a", "1").await.unwrap();
-    let refused = hosts[0]
+    let result = hosts[0]
         .member
         .transfer_leader(3, Duration::from_secs(1))
         .await;
     assert!(
-        matches!(refused, Err(TransferError::TargetNotReady(_))),
-        "{refused:?}"
+        matches!(result, Err(TransferError::TargetNotReady(_))),
+        "{result:?}"
     );
     assert_eq!(hosts[0].member.view().role, Role::Leader);
     put(&hosts[0], "a", "2").await.unwrap();
@@ -155,8 +156,8 @@ async fn reads_are_linearizable_at_any_member() {
         for host in &hosts {
             let index = host.member.read_index(SHORT_TIMEOUT).await.unwrap();
             assert!(index >= reply.index);
-            let found = host.app.rows().get(b"a".as_slice()).cloned();
-            assert_eq!(found, Some(format!("={value}").into_bytes()));
+            let stored_value = host.app.rows().get(b"a".as_slice()).cloned();
+            assert_eq!(stored_value, Some(format!("={value}").into_bytes()));
         }
     }
 }
@@ -173,7 +174,7 @@ async fn requests_fail_in_time_without_a_quorum() {
     // The leader may not have noticed the lost quorum yet, so the outcome can be unknown. The write
     // must still return within its timeout plus a small margin.
     let started = Instant::now();
-    let first = leader
+    let first_write = leader
         .member
         .propose(support::payload("a", "2"), Duration::from_secs(2))
         .await;
@@ -182,10 +183,10 @@ async fn requests_fail_in_time_without_a_quorum() {
         "{:?}",
         started.elapsed()
     );
-    let lost = WriteError::NotWritten(Unavailable::QuorumLost);
+    let quorum_lost = WriteError::NotWritten(Unavailable::QuorumLost);
     assert!(
-        [Err(WriteError::OutcomeUnknown), Err(lost.clone())].contains(&first),
-        "{first:?}"
+        [Err(WriteError::OutcomeUnknown), Err(quorum_lost.clone())].contains(&first_write),
+        "{first_write:?}"
     );
 
     // Once the lease has expired, writes are rejected outright, and so are reads.
@@ -197,7 +198,7 @@ async fn requests_fail_in_time_without_a_quorum() {
             .is_none_or(|age| age > Duration::from_secs(2))
     })
     .await;
-    assert_eq!(put(leader, "a", "3").await, Err(lost));
+    assert_eq!(put(leader, "a", "3").await, Err(quorum_lost));
     let read = leader.member.read_index(Duration::from_secs(3)).await;
     assert!(
         matches!(read, Err(Unavailable::QuorumLost | Unavailable::NoLeader)),
@@ -239,7 +240,7 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
         .await
         .unwrap();
     assert_converged(&[&hosts[0], &learner]).await;
-    let first_seen = learner
+    let first_applied = learner
         .app
         .0
         .lock()
@@ -249,8 +250,8 @@ async fn lagging_learner_installs_a_snapshot_and_survives_a_restart() {
         .unwrap()
         .index;
     assert!(
-        first_seen > 200,
-        "the learner applied entries from {first_seen} instead of installing a snapshot"
+        first_applied > 200,
+        "the learner applied entries from {first_applied} instead of installing a snapshot"
     );
     // Journal keys are eight bytes long, so this range covers all of them. `false` reads forwards.
     let journal_rows = |host: &support::Host| {
@@ -277,20 +278,20 @@ async fn restart_restores_the_applied_state() {
     for value in 0..20 {
         put(&hosts[0], &value.to_string(), "x").await.unwrap();
     }
-    let before = hosts.pop().unwrap();
-    let rows = before.app.rows();
-    let applied = before.member.view().last_applied.unwrap();
-    before.member.shutdown().await;
-    let after = cluster.start(1).await;
-    assert_eq!(after.app.rows(), rows);
-    wait_until_leader(&after).await;
-    put(&after, "more", "y").await.unwrap();
+    let original = hosts.pop().unwrap();
+    let rows = original.app.rows();
+    let applied = original.member.view().last_applied.unwrap();
+    original.member.shutdown().await;
+    let restarted = cluster.start(1).await;
+    assert_eq!(restarted.app.rows(), rows);
+    wait_until_leader(&restarted).await;
+    put(&restarted, "more", "y").await.unwrap();
     // The state and `last_applied` are written atomically, so no entry is applied twice.
-    let first = after.app.0.lock().unwrap().applied_entries[0].index;
-    assert_eq!(first, applied + 1);
+    let first_applied = restarted.app.0.lock().unwrap().applied_entries[0].index;
+    assert_eq!(first_applied, applied + 1);
     // Read the last journal row: limit 1, backwards.
-    let backwards = after.member.journal(&[], &[0xff; 9], 1, true).unwrap();
-    assert_eq!(backwards.first().unwrap().1, b"more=y");
+    let last_rows = restarted.member.journal(&[], &[0xff; 9], 1, true).unwrap();
+    assert_eq!(last_rows.first().unwrap().1, b"more=y");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -298,8 +299,8 @@ async fn membership_changes_one_at_a_time() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(3).await;
     let leader = &hosts[0].member;
-    let follower = hosts[1].member.demote(3, SHORT_TIMEOUT).await;
-    assert_eq!(follower, Err(MembershipError::NotLeader));
+    let follower_result = hosts[1].member.demote(3, SHORT_TIMEOUT).await;
+    assert_eq!(follower_result, Err(MembershipError::NotLeader));
     let (first, second) = tokio::join!(
         leader.demote(3, LONG_TIMEOUT),
         leader.demote(2, LONG_TIMEOUT)
@@ -330,21 +331,27 @@ async fn idle_since_ignores_blank_entries_and_survives_restarts() {
         .await
         .unwrap();
     // An applied opening entry counts, because it has reported the idle time before it.
-    let opened = host.member.idle_since().unwrap();
-    assert_eq!(opened.index, opening.index);
+    let opening_append = host.member.idle_since().unwrap();
+    assert_eq!(opening_append.index, opening.index);
 
     host.member.shutdown().await;
-    let again = cluster.start(1).await;
+    let restarted = cluster.start(1).await;
     // The new term's blank entry does not count.
-    wait_until_leader(&again).await;
-    assert_eq!(again.member.idle_since().as_ref(), Some(&opened));
+    wait_until_leader(&restarted).await;
+    assert_eq!(
+        restarted.member.idle_since().as_ref(),
+        Some(&opening_append)
+    );
 
-    again.member.shutdown().await;
-    let last = cluster.start(1).await;
-    wait_until_leader(&last).await;
-    assert_eq!(last.member.idle_since().as_ref(), Some(&opened));
+    restarted.member.shutdown().await;
+    let restarted_again = cluster.start(1).await;
+    wait_until_leader(&restarted_again).await;
+    assert_eq!(
+        restarted_again.member.idle_since().as_ref(),
+        Some(&opening_append)
+    );
     // The evidence is the opening entry and the elections after the two restarts.
-    let evidence = last.member.quorum_evidence();
+    let evidence = restarted_again.member.quorum_evidence();
     assert_eq!(
         evidence.len(),
         3,

@@ -38,9 +38,9 @@ async fn child() {
     });
     let (member, app) = start(Path::new(&dir), fatal).await;
     // Number the keys from here, so that they differ from those of earlier rounds.
-    let first = app.rows().len();
+    let first_number = app.rows().len();
     let writers: Vec<_> = (0..WRITERS)
-        .map(|writer| tokio::spawn(write(member.clone(), writer, first)))
+        .map(|writer| tokio::spawn(write(member.clone(), writer, first_number)))
         .collect();
     for writer in writers {
         writer.await.unwrap();
@@ -49,8 +49,8 @@ async fn child() {
 
 /// Writes keys forever and prints each one once it is acknowledged. The values are long enough to
 /// fill files within seconds.
-async fn write(member: Member, writer: u64, first: usize) {
-    for count in first.. {
+async fn write(member: Member, writer: u64, first_number: usize) {
+    for count in first_number.. {
         let key = format!("w{writer}-{count}");
         if member
             .propose(payload(&key, &"v".repeat(500)), SHORT_TIMEOUT)
@@ -99,7 +99,7 @@ async fn start(dir: &Path, fatal: Fatal) -> (Member, KvApplication) {
     let _ = member.init(node(1, &address)).await;
     member
         .watch()
-        .wait_for(|now| now.leader == Some(1))
+        .wait_for(|progress| progress.leader == Some(1))
         .await
         .unwrap();
     (member, app)
@@ -170,11 +170,11 @@ async fn sigkill_loses_no_acknowledged_write() {
         // Kill at a different point in each round, across several snapshots and log purges.
         let kill_after = 37 + 311 * round;
         let mut child = spawn(Command::new(std::env::current_exe().unwrap()), dir.path());
-        let (more, fatal) = read_acknowledged(&mut child, kill_after);
+        let (new_keys, fatal) = read_acknowledged(&mut child, kill_after);
         child.wait().unwrap();
         assert_eq!(fatal, None);
-        assert!(more.len() >= kill_after);
-        acknowledged.extend(more);
+        assert!(new_keys.len() >= kill_after);
+        acknowledged.extend(new_keys);
         assert_keys_present(dir.path(), &acknowledged).await;
     }
 }

@@ -59,11 +59,11 @@ async fn election_timeout_grows_after_a_heartbeat_gap() {
 /// the transfer flag, encoded as released daemons send it, must be granted anyway.
 #[tokio::test(flavor = "multi_thread")]
 async fn released_transfer_flag_overrides_the_leader_lease() {
-    let mut world = TestCluster::new();
+    let mut cluster = TestCluster::new();
     // The leases must not expire during the test.
-    world.timing.election_min_ms = 60_000;
-    world.timing.election_max_ms = 90_000;
-    let hosts = world.form(3).await;
+    cluster.timing.election_min_ms = 60_000;
+    cluster.timing.election_max_ms = 90_000;
+    let hosts = cluster.form(3).await;
     let index = hosts[0].member.read_index(LONG_TIMEOUT).await.unwrap();
     for host in &hosts {
         host.member

@@ -24,14 +24,18 @@ fn exited_leader_is_replaced_before_its_lease_expires() {
     let (leader_runtime, follower_runtime) = (runtime(), runtime());
     let mut cluster = TestCluster::new();
     cluster.timing = SLOW_ELECTIONS;
-    let first = leader_runtime.block_on(async {
-        let first = cluster.start(1).await;
-        first.member.init(node(1, &first.address)).await.unwrap();
-        wait_until_leader(&first).await;
-        first
+    let initial_leader = leader_runtime.block_on(async {
+        let initial_leader = cluster.start(1).await;
+        initial_leader
+            .member
+            .init(node(1, &initial_leader.address))
+            .await
+            .unwrap();
+        wait_until_leader(&initial_leader).await;
+        initial_leader
     });
     follower_runtime.block_on(async {
-        let hosts = cluster.grow(first, 3).await;
+        let hosts = cluster.grow(initial_leader, 3).await;
         wait_until_leader(&hosts[0]).await;
         // Retry, because the newly promoted voters may not have acknowledged the leader yet.
         while put(&hosts[0], "before", "1").await.is_err() {}

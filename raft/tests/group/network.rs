@@ -91,12 +91,12 @@ async fn members_can_call_application_routes() {
         response,
         (StatusCode::OK, "1 heard /health from member 2".to_owned())
     );
-    let nowhere = hosts[1]
+    let unknown_member_result = hosts[1]
         .member
         .peer_client()
         .request(9, get("/health"), SHORT_TIMEOUT)
         .await;
-    assert_eq!(nowhere.unwrap_err(), PeerError::Unknown(9));
+    assert_eq!(unknown_member_result.unwrap_err(), PeerError::Unknown(9));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,13 +105,13 @@ async fn a_certificate_of_another_ca_is_refused() {
     let hosts = cluster.form(1).await;
     let other = Authority::create(CLUSTER, now()).unwrap();
     // The outsider trusts our CA, so the rejection must come from our listener.
-    let trusting = Credentials {
+    let foreign_credentials = Credentials {
         authority_pem: cluster.authority.certificate_pem.clone(),
         ..support::credentials(&other, CLUSTER, 2)
     };
-    let outsider = outsider(2, CLUSTER, trusting, &hosts[0]).await;
-    let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
-    assert!(refused.is_err(), "{refused:?}");
+    let outsider = outsider(2, CLUSTER, foreign_credentials, &hosts[0]).await;
+    let result = get_from_member_1(&outsider.member.peer_client(), "/health").await;
+    assert!(result.is_err(), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -121,8 +121,8 @@ async fn a_certificate_that_names_another_cluster_is_refused() {
     // The certificate is from the right CA, but for cluster `rock` instead of `CLUSTER`.
     let credentials = cluster.credentials("rock", 2);
     let outsider = outsider(2, CLUSTER, credentials, &hosts[0]).await;
-    let refused = get_from_member_1(&outsider.member.peer_client(), "/health").await;
-    assert!(refused.is_err(), "{refused:?}");
+    let result = get_from_member_1(&outsider.member.peer_client(), "/health").await;
+    assert!(result.is_err(), "{result:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -132,11 +132,11 @@ async fn client_rejects_a_server_with_the_wrong_member_id() {
     let credentials = cluster.credentials(CLUSTER, 3);
     // The outsider expects member 1, but connects to member 2.
     let outsider = outsider(3, CLUSTER, credentials, &hosts[1]).await;
-    let refused = get_from_member_1(&outsider.member.peer_client(), "/health")
+    let result = get_from_member_1(&outsider.member.peer_client(), "/health")
         .await
         .unwrap_err();
-    let PeerError::NotSent { reason, .. } = &refused else {
-        panic!("{refused:?}")
+    let PeerError::NotSent { reason, .. } = &result else {
+        panic!("{result:?}")
     };
     assert!(
         reason.contains("is member 2 of cluster paper, not member 1"),
@@ -151,15 +151,18 @@ async fn a_removed_member_is_refused_everywhere() {
     // Member 3 can be promoted without its own acknowledgement, so it may not know any addresses
     // yet.
     assert_converged(&[&hosts[0], &hosts[2]]).await;
-    let removed = hosts[2].member.peer_client();
+    let removed_client = hosts[2].member.peer_client();
     assert_eq!(
-        get_from_member_1(&removed, "/health").await.unwrap().0,
+        get_from_member_1(&removed_client, "/health")
+            .await
+            .unwrap()
+            .0,
         StatusCode::OK
     );
     hosts[0].member.remove(3, LONG_TIMEOUT).await.unwrap();
     for path in ["/health", "/raft/v1/vote", JOIN] {
         assert_eq!(
-            get_from_member_1(&removed, path).await.unwrap().0,
+            get_from_member_1(&removed_client, path).await.unwrap().0,
             StatusCode::FORBIDDEN,
             "{path}"
         );
@@ -247,8 +250,8 @@ async fn anonymous_host_can_only_call_join() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(1).await;
     let address = &hosts[0].address;
-    let ours = fingerprint(&cluster.authority.certificate_pem).unwrap();
-    let response = request_join(address, ours, get(JOIN), SHORT_TIMEOUT)
+    let ca_fingerprint = fingerprint(&cluster.authority.certificate_pem).unwrap();
+    let response = request_join(address, ca_fingerprint, get(JOIN), SHORT_TIMEOUT)
         .await
         .unwrap();
     assert_eq!(
@@ -256,16 +259,16 @@ async fn anonymous_host_can_only_call_join() {
         "1 heard /join from a peer without a certificate"
     );
     for path in ["/health", "/raft/v1/append"] {
-        let response = request_join(address, ours, get(path), SHORT_TIMEOUT)
+        let response = request_join(address, ca_fingerprint, get(path), SHORT_TIMEOUT)
             .await
             .unwrap();
         assert_eq!(response.status(), StatusCode::FORBIDDEN, "{path}");
     }
     // The joining host rejects a server whose CA does not have the expected fingerprint.
     let other = Authority::create(CLUSTER, now()).unwrap();
-    let theirs = fingerprint(&other.certificate_pem).unwrap();
+    let other_fingerprint = fingerprint(&other.certificate_pem).unwrap();
     assert!(
-        request_join(address, theirs, get(JOIN), SHORT_TIMEOUT)
+        request_join(address, other_fingerprint, get(JOIN), SHORT_TIMEOUT)
             .await
             .is_err()
     );
@@ -289,8 +292,11 @@ impl FaultInjector {
 
     /// Returns how many messages of this kind `from` has sent.
     pub fn sent(&self, from: u64, kind: MessageKind) -> usize {
-        let asked = self.sent.lock().unwrap();
-        asked.iter().filter(|sent| **sent == (from, kind)).count()
+        let messages = self.sent.lock().unwrap();
+        messages
+            .iter()
+            .filter(|sent| **sent == (from, kind))
+            .count()
     }
 }
 
@@ -317,14 +323,14 @@ pub async fn cluster_with_faults() -> (TestCluster, Arc<FaultInjector>, Vec<Host
 }
 
 /// Waits until member 2 or 3 is the leader and has a quorum, and returns it.
-async fn successor(hosts: &[Host]) -> &Host {
+async fn wait_for_successor(hosts: &[Host]) -> &Host {
     let others = &hosts[1..];
-    let leading = |host: &&Host| host.member.view().role == Role::Leader;
+    let is_leader = |host: &&Host| host.member.view().role == Role::Leader;
     eventually("member 2 or 3 is the leader", || {
-        others.iter().any(|host| leading(&host))
+        others.iter().any(|host| is_leader(&host))
     })
     .await;
-    let leader = others.iter().find(leading).unwrap();
+    let leader = others.iter().find(is_leader).unwrap();
     wait_until_leader(leader).await;
     leader
 }
@@ -339,13 +345,10 @@ async fn isolated_leader_is_replaced_and_rejoins_as_follower() {
             FaultAction::Pass
         }
     }));
-    let leader = successor(&hosts).await;
+    let leader = wait_for_successor(&hosts).await;
     put(leader, "a", "2").await.unwrap();
-    let refused = put(&hosts[0], "a", "lost").await;
-    assert_eq!(
-        refused,
-        Err(WriteError::NotWritten(Unavailable::QuorumLost))
-    );
+    let result = put(&hosts[0], "a", "lost").await;
+    assert_eq!(result, Err(WriteError::NotWritten(Unavailable::QuorumLost)));
     faults.set(None);
     eventually("the old leader is a follower", || {
         hosts[0].member.view().role == Role::Follower
@@ -370,7 +373,7 @@ async fn leader_that_can_send_but_not_receive_is_replaced() {
             FaultAction::Pass
         }
     }));
-    let leader = successor(&hosts).await;
+    let leader = wait_for_successor(&hosts).await;
     put(leader, "a", "2").await.unwrap();
     faults.set(None);
     assert_converged(&[leader, &hosts[0], &hosts[1], &hosts[2]]).await;
@@ -415,18 +418,18 @@ async fn dropped_request_times_out() {
             FaultAction::Pass
         }
     }));
-    let asked = tokio::time::Instant::now();
-    let within = Duration::from_millis(300);
-    let late = hosts[1]
+    let started = tokio::time::Instant::now();
+    let request_timeout = Duration::from_millis(300);
+    let result = hosts[1]
         .member
         .peer_client()
-        .request(1, get("/health"), within)
+        .request(1, get("/health"), request_timeout)
         .await;
     assert!(
-        matches!(late, Err(PeerError::NoResponse { to: 1, .. })),
-        "{late:?}"
+        matches!(result, Err(PeerError::NoResponse { to: 1, .. })),
+        "{result:?}"
     );
-    assert!(asked.elapsed() < within + Duration::from_millis(300));
+    assert!(started.elapsed() < request_timeout + Duration::from_millis(300));
 }
 
 /// If such a member became the leader, every request forwarded to it would be lost.
@@ -437,13 +440,13 @@ async fn member_without_inbound_connectivity_is_not_elected() {
     assert_converged(&[&hosts[0], &hosts[1], &hosts[2]]).await;
     // Give the others an address for member 2 that has no listener, as if member 2 had announced
     // it.
-    let nowhere = "127.0.0.1:1";
+    let dead_address = "127.0.0.1:1";
     for host in [&hosts[0], &hosts[2]] {
-        host.member.peer_client().set_address(2, nowhere);
+        host.member.peer_client().set_address(2, dead_address);
     }
     hosts[0].member.shutdown().await;
     let mut view = hosts[1].member.watch();
-    let elected = view.wait_for(|now| now.role == Role::Leader);
+    let elected = view.wait_for(|progress| progress.role == Role::Leader);
     let elected = tokio::time::timeout(SHORT_TIMEOUT, elected).await;
     assert!(
         elected.is_err(),
@@ -455,10 +458,10 @@ async fn member_without_inbound_connectivity_is_not_elected() {
         .peer_client()
         .set_address(2, &hosts[1].address);
     let mut view = hosts[1].member.watch();
-    let led = view.wait_for(|now| now.leader.is_some_and(|leader| leader != 1));
-    let led = tokio::time::timeout(LONG_TIMEOUT, led).await;
+    let new_leader = view.wait_for(|progress| progress.leader.is_some_and(|leader| leader != 1));
+    let new_leader = tokio::time::timeout(LONG_TIMEOUT, new_leader).await;
     assert!(
-        led.is_ok(),
+        new_leader.is_ok(),
         "no leader was elected after member 2 became reachable"
     );
 }
@@ -469,13 +472,13 @@ async fn a_members_name_with_another_key_is_refused() {
     let mut cluster = TestCluster::new();
     let hosts = cluster.form(2).await;
     // Record member 2's public key in the membership.
-    let known = Signing::create().unwrap();
+    let known_request = Signing::create().unwrap();
     let node_with_key = |key| support::node_with(2, &hosts[1].address, key);
-    let key = public_key_hash(&known.csr_pem).unwrap();
-    let set = hosts[0]
+    let key = public_key_hash(&known_request.csr_pem).unwrap();
+    let update = hosts[0]
         .member
         .set_node(2, node_with_key(Some(key)), LONG_TIMEOUT);
-    set.await.unwrap();
+    update.await.unwrap();
     let credentials = |request: &Signing| {
         let hosts = ["127.0.0.1".to_owned()];
         let issued = cluster
@@ -488,10 +491,10 @@ async fn a_members_name_with_another_key_is_refused() {
         }
     };
     // Both certificates are valid and name member 2, but only one has the recorded key.
-    let copied = credentials(&Signing::create().unwrap());
+    let impostor = credentials(&Signing::create().unwrap());
     for (credentials, status) in [
-        (copied, StatusCode::FORBIDDEN),
-        (credentials(&known), StatusCode::OK),
+        (impostor, StatusCode::FORBIDDEN),
+        (credentials(&known_request), StatusCode::OK),
     ] {
         let caller = outsider(2, CLUSTER, credentials, &hosts[0]).await;
         let response = get_from_member_1(&caller.member.peer_client(), "/health").await;

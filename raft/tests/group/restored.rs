@@ -47,17 +47,21 @@ async fn restore_and_start(cluster: &mut TestCluster, id: u64, backup: &TempDir)
     cluster.start(id).await
 }
 
-async fn wait_for_participation(host: &Host, wanted: Participation) {
+async fn wait_for_participation(host: &Host, expected: Participation) {
     let mut participation = host.member.participation();
-    let became = timeout(LONG_TIMEOUT, participation.wait_for(|now| *now == wanted)).await;
+    let result = timeout(
+        LONG_TIMEOUT,
+        participation.wait_for(|current| *current == expected),
+    )
+    .await;
     let id = host.member.id();
-    assert!(became.is_ok(), "member {id} is not {wanted:?}");
+    assert!(result.is_ok(), "member {id} is not {expected:?}");
 }
 
 /// Writes a value through whichever host is the leader, and retries until the write is
 /// acknowledged.
 async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
-    let written = async {
+    let retry_loop = async {
         loop {
             for host in hosts {
                 if put(host, key, value).await.is_ok() {
@@ -67,7 +71,7 @@ async fn put_via_leader(hosts: &[&Host], key: &str, value: &str) {
             sleep(std::time::Duration::from_millis(20)).await;
         }
     };
-    timeout(LONG_TIMEOUT, written)
+    timeout(LONG_TIMEOUT, retry_loop)
         .await
         .expect("a leader accepts the write");
 }
@@ -82,15 +86,15 @@ async fn shut_down(hosts: &[&Host]) {
 /// Restores member 3 from a copy that predates a write which member 2 missed. If member 3 could
 /// vote, the two could elect a leader without that write. `copy_while_running` is whether member 3
 /// runs while it is copied.
-async fn assert_restored_copy_is_outdated(running: bool) {
+async fn assert_restored_copy_is_outdated(copy_while_running: bool) {
     let mut cluster = TestCluster::new();
     let [first, second, mut third] = <[Host; 3]>::try_from(cluster.form(3).await).ok().unwrap();
     assert_converged(&[&first, &second, &third]).await;
-    if !running {
+    if !copy_while_running {
         third.member.shutdown().await;
     }
     let backup = copy_of(&cluster.store_dir(3));
-    if !running {
+    if !copy_while_running {
         third = cluster.start(3).await;
     }
     // Commit a write on members 1 and 3 only.
@@ -257,7 +261,7 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
     );
 
     // Members 1 and 2 return with the old incarnation.
-    let lost = [cluster.start(1).await, cluster.start(2).await];
+    let old_members = [cluster.start(1).await, cluster.start(2).await];
     cluster.incarnation = 2;
     let survivor = cluster.start(3).await;
     wait_until_leader(&survivor).await;
@@ -266,7 +270,8 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
     // Members 1 and 2 are a majority of the old membership and elect their own leader. This must
     // not affect the survivor.
     eventually("members 1 and 2 elect a leader", || {
-        lost.iter()
+        old_members
+            .iter()
             .any(|host| host.member.view().role == Role::Leader)
     })
     .await;
@@ -276,7 +281,7 @@ async fn recovery_from_one_survivor_excludes_the_old_members() {
     }
     let view = survivor.member.view();
     assert_eq!(view.nodes.into_keys().collect::<Vec<_>>(), [3]);
-    for host in &lost {
+    for host in &old_members {
         assert!(!host.app.rows().contains_key(&b"after"[..]));
     }
 }

@@ -34,9 +34,9 @@ fn store_opens_only_for_its_owner() {
             ..identity(1)
         },
     ] {
-        let refused = open(&dir, other.clone(), Presence::MustExist).err();
+        let error = open(&dir, other.clone(), Presence::MustExist).err();
         assert!(
-            matches!(&refused, Some(OpenError::Foreign { found, .. }) if *found == identity(1)),
+            matches!(&error, Some(OpenError::Foreign { found, .. }) if *found == identity(1)),
             "{other}"
         );
     }
@@ -45,8 +45,8 @@ fn store_opens_only_for_its_owner() {
 #[test]
 fn must_exist_rejects_an_empty_store() {
     let dir = TempDir::new().unwrap();
-    let refused = open(&dir, identity(1), Presence::MustExist).err();
-    assert!(matches!(refused, Some(OpenError::Empty { .. })));
+    let error = open(&dir, identity(1), Presence::MustExist).err();
+    assert!(matches!(error, Some(OpenError::Empty { .. })));
     assert_eq!(
         files_in(dir.path()),
         Vec::<String>::new(),
@@ -55,13 +55,13 @@ fn must_exist_rejects_an_empty_store() {
     // A store whose database was deleted is rejected too.
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     fs::remove_dir_all(dir.path().join("db")).unwrap();
-    let refused = open(&dir, identity(1), Presence::MustExist).err();
+    let error = open(&dir, identity(1), Presence::MustExist).err();
     assert!(
         matches!(
-            refused,
+            error,
             Some(OpenError::Empty { .. } | OpenError::Unreadable { .. })
         ),
-        "{refused:?}"
+        "{error:?}"
     );
 }
 
@@ -70,20 +70,20 @@ fn newer_store_format_is_rejected() {
     let dir = TempDir::new().unwrap();
     drop(open(&dir, identity(1), Presence::MayBeNew).unwrap());
     fs::write(dir.path().join("format"), "99\n").unwrap();
-    let refused = open(&dir, identity(1), Presence::MayBeNew).err().unwrap();
-    assert!(matches!(refused, OpenError::NewerFormat { found: 99, .. }));
+    let error = open(&dir, identity(1), Presence::MayBeNew).err().unwrap();
+    assert!(matches!(error, OpenError::NewerFormat { found: 99, .. }));
     assert!(
-        refused.to_string().contains("start the newer daemon"),
-        "{refused}"
+        error.to_string().contains("start the newer daemon"),
+        "{error}"
     );
 }
 
 #[test]
 fn two_processes_do_not_share_a_store() {
     let dir = TempDir::new().unwrap();
-    let _held = open(&dir, identity(1), Presence::MayBeNew).unwrap();
-    let refused = open(&dir, identity(1), Presence::MayBeNew).err();
-    assert!(matches!(refused, Some(OpenError::Unreadable { .. })));
+    let _open_store = open(&dir, identity(1), Presence::MayBeNew).unwrap();
+    let error = open(&dir, identity(1), Presence::MayBeNew).err();
+    assert!(matches!(error, Some(OpenError::Unreadable { .. })));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -139,6 +139,6 @@ async fn fatal_hook_runs_once_and_blocks_the_store() {
     fatal.trip("a second error");
     drop(store);
     assert_eq!(*reasons.lock().unwrap(), ["the disk is gone"]);
-    let refused = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal).err();
-    assert!(matches!(refused, Some(OpenError::Unreadable { .. })));
+    let error = Store::open(dir.path(), identity(1), Presence::MayBeNew, fatal).err();
+    assert!(matches!(error, Some(OpenError::Unreadable { .. })));
 }

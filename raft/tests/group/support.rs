@@ -64,10 +64,14 @@ impl Application for KvApplication {
             "the test requested a panic"
         );
         let mut kv = self.0.lock().unwrap();
-        if let Some(newest) = kv.last_applied.replace(entry.index) {
-            assert_eq!(entry.index, newest + 1, "applied twice, or with a gap");
+        if let Some(last_applied) = kv.last_applied.replace(entry.index) {
+            assert_eq!(
+                entry.index,
+                last_applied + 1,
+                "applied twice, or with a gap"
+            );
         }
-        let newest = Row {
+        let last_applied = Row {
             column: Column::Application,
             key: LAST_APPLIED_KEY.to_vec(),
             value: Some(entry.index.to_be_bytes().to_vec()),
@@ -76,29 +80,29 @@ impl Application for KvApplication {
         let EntryKind::Normal { .. } = entry.kind else {
             return Applied {
                 reply: Vec::new(),
-                rows: vec![newest],
+                rows: vec![last_applied],
                 ..Applied::default()
             };
         };
         let (key, value) = payload.split_at(payload.iter().position(|byte| *byte == b'=').unwrap());
-        let before = kv
+        let previous_value = kv
             .rows
             .insert(key.to_vec(), value.to_vec())
             .unwrap_or_default();
-        let state = Row {
+        let state_row = Row {
             column: Column::Application,
             key: key.to_vec(),
             value: Some(value.to_vec()),
         };
         let journal_key = entry.index.to_be_bytes().to_vec();
-        let fact = Row {
+        let journal_row = Row {
             column: Column::Journal,
             key: journal_key,
             value: Some(payload.to_vec()),
         };
         Applied {
-            reply: before,
-            rows: vec![state, fact, newest],
+            reply: previous_value,
+            rows: vec![state_row, journal_row, last_applied],
             ..Applied::default()
         }
     }
@@ -106,8 +110,8 @@ impl Application for KvApplication {
     fn restore(&mut self, rows: &mut dyn Iterator<Item = StoredRow>) -> Result<(), RestoreError> {
         let mut kv = self.0.lock().unwrap();
         kv.rows = rows.collect::<Result<_, _>>()?;
-        let newest = kv.rows.remove(LAST_APPLIED_KEY);
-        kv.last_applied = newest.map(|index| u64::from_be_bytes(index.try_into().unwrap()));
+        let stored_index = kv.rows.remove(LAST_APPLIED_KEY);
+        kv.last_applied = stored_index.map(|index| u64::from_be_bytes(index.try_into().unwrap()));
         kv.restores += 1;
         Ok(())
     }
@@ -157,27 +161,27 @@ impl TestCluster {
 
     /// Starts a member. A restarted member reuses its previous address.
     pub async fn start(&mut self, id: u64) -> Host {
-        let wanted = self
+        let bind_address = self
             .addresses
             .get(&id)
             .cloned()
             .unwrap_or_else(|| "127.0.0.1:0".to_owned());
-        let listener = bind(&wanted).await;
+        let listener = bind(&bind_address).await;
         let address = listener.local_addr().unwrap().to_string();
         self.addresses.insert(id, address.clone());
-        let failures: Arc<Mutex<Vec<String>>> = Arc::default();
-        let recorded = failures.clone();
+        let fatal_errors: Arc<Mutex<Vec<String>>> = Arc::default();
+        let recorded = fatal_errors.clone();
         let fatal = Fatal::new(move |reason| recorded.lock().unwrap().push(reason.to_owned()));
         let owner = Identity {
             incarnation: self.incarnation,
             ..identity(id)
         };
-        let group = owner.certificate_cluster_name();
+        let cluster_name = owner.certificate_cluster_name();
         let store = Store::open(&self.store_dir(id), owner, Presence::MayBeNew, fatal).unwrap();
         let app = KvApplication::default();
         let peers = PeerSettings {
             listener,
-            credentials: self.credentials(&group, id),
+            credentials: self.credentials(&cluster_name, id),
             handler: echo(id),
             join_filter: Arc::new(|_| false),
             anonymous_join: true,
@@ -196,7 +200,7 @@ impl TestCluster {
             member,
             app,
             address,
-            fatal_errors: failures,
+            fatal_errors,
         }
     }
 
@@ -307,12 +311,12 @@ pub async fn assert_converged(hosts: &[&Host]) {
 }
 
 /// Polls `check` until it is true, for conditions that have no notification. Panics on timeout.
-pub async fn eventually(what: &str, mut check: impl FnMut() -> bool) {
+pub async fn eventually(description: &str, mut check: impl FnMut() -> bool) {
     let deadline = tokio::time::Instant::now() + LONG_TIMEOUT;
     while !check() {
         assert!(
             tokio::time::Instant::now() < deadline,
-            "timed out after {LONG_TIMEOUT:?} waiting until {what}"
+            "timed out after {LONG_TIMEOUT:?} waiting until {description}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
     }

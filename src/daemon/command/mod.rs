@@ -54,7 +54,7 @@ pub async fn run(cli: Cli) -> Exit {
             isolated,
         } => match aegis_updates_server::daemon::data_helper::run(&config, &job, isolated).await {
             Ok(()) => Exit::Reached,
-            Err(why) => fail(Exit::Internal, why),
+            Err(message) => fail(Exit::Internal, message),
         },
         Verb::Adopt { config, port, name } => adopt(AdoptOptions { port, name, config }),
         Verb::Doctor { config } => doctor(&config).await,
@@ -63,8 +63,8 @@ pub async fn run(cli: Cli) -> Exit {
             ca_certificate,
             ca_key,
         })) => match ca_certificate.zip(ca_key).map(load_authority).transpose() {
-            Ok(given) => init_with_ca(&config, given, &globals),
-            Err(why) => fail(Exit::Configuration, why),
+            Ok(authority) => init_with_ca(&config, authority, &globals),
+            Err(message) => fail(Exit::Configuration, message),
         },
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Recover { config })) => {
             recover(&config, &globals)
@@ -83,22 +83,22 @@ fn adopt(options: AdoptOptions) -> Exit {
     let path = options.config.clone();
     let adopted = match adopt::adopt(&options) {
         Ok(adopted) => adopted,
-        Err(why) => return fail(Exit::Refused, why),
+        Err(message) => return fail(Exit::Refused, message),
     };
     adopted.summary.iter().for_each(|line| note!("{line}"));
     if path.exists() {
         term::data(adopted.config.trim_end());
-        let why = format!(
+        let message = format!(
             "{} already exists and was not overwritten; the generated configuration is printed above",
             path.display()
         );
-        return fail(Exit::Refused, why);
+        return fail(Exit::Refused, message);
     }
     if let Err(error) = adopted.write(&path) {
         return fail(Exit::Storage, format!("{error}: {}", error.source));
     }
-    let shown = path.display();
-    note!("Wrote {shown}. The database was not changed and is still running.");
+    let displayed_path = path.display();
+    note!("Wrote {displayed_path}. The database was not changed and is still running.");
     let config_flag = config_flag(&path);
     note!(
         "Next, run `aegis-updates doctor{config_flag}`. Then run `aegis-updates cluster init{config_flag}` on the \
@@ -110,9 +110,9 @@ fn adopt(options: AdoptOptions) -> Exit {
 /// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
 /// and otherwise `serve`.
 fn start_command(config: &Path, systemctl_verb: &str) -> String {
-    let is_unit = Path::new("/run/systemd/system").is_dir()
+    let has_systemd_unit = Path::new("/run/systemd/system").is_dir()
         && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
-    if is_unit && config == Path::new(DEFAULT_PATH) {
+    if has_systemd_unit && config == Path::new(DEFAULT_PATH) {
         format!("systemctl {systemctl_verb} aegis-updates")
     } else {
         format!("aegis-updates serve{}", config_flag(config))
@@ -134,10 +134,10 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
     let Ok(config) = read(path) else {
         return Exit::Configuration;
     };
-    let (node, data) = (&config.node.name, config.node.data_dir.display());
+    let (node, data_dir) = (&config.node.name, config.node.data_dir.display());
     if !globals.yes {
         note!(
-            "This deletes {data}, including this host's copy of the cluster state. First run \
+            "This deletes {data_dir}, including this host's copy of the cluster state. First run \
              `aegis-updates cluster remove {node}` on another member and stop the daemon on this \
              host. Then run this command again with `--yes`."
         );
@@ -157,7 +157,7 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
             }
             Exit::Reached
         }
-        Err(why) => fail(Exit::Refused, why),
+        Err(message) => fail(Exit::Refused, message),
     }
 }
 
@@ -229,16 +229,16 @@ pub async fn serve(args: ServeArgs) -> Exit {
 /// create three clusters, each of which restarts its database without regard for the others.
 fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
     if !config.listen.members.ip().is_loopback() {
-        let why = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
+        let message = "--dev runs a single-host cluster, so listen.members must be a loopback address; to \
                    create a multi-host cluster, run `aegis-updates cluster init`";
-        return Err(fail(Exit::Configuration, why));
+        return Err(fail(Exit::Configuration, message));
     }
     // `None`: generate a new CA.
     match bootstrap::init(config, None) {
-        Ok(formed) => {
-            let cluster = &formed.identity.cluster;
+        Ok(new_cluster) => {
+            let cluster = &new_cluster.identity.cluster;
             note!("Created single-host cluster {cluster}. Admin token (shown only once):");
-            term::data(formed.token.reveal());
+            term::data(new_cluster.token.reveal());
             Ok(())
         }
         Err(bootstrap::Error::Member { cluster, .. }) => {
@@ -265,12 +265,12 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
         };
     }
     let config_path = path.to_owned();
-    let read: supervisor::SettingsLoader = Arc::new(move || {
+    let load_settings: supervisor::SettingsLoader = Arc::new(move || {
         // Report only the first line of an error. The others quote the file, which can contain
         // secrets.
-        let first = |error: String| error.lines().next().unwrap_or_default().to_owned();
+        let first_line = |error: String| error.lines().next().unwrap_or_default().to_owned();
         let config =
-            load(&config_path, std::env::vars()).map_err(|error| first(error.to_string()))?;
+            load(&config_path, std::env::vars()).map_err(|error| first_line(error.to_string()))?;
         let settings = host::supervisor_settings(&config);
         let settings = settings.map_err(|error| error.to_string())?;
         Ok(supervisor::Settings {
@@ -278,11 +278,11 @@ async fn run_supervisor(path: &Path, detach: bool, foreground: bool) -> Exit {
             ..settings
         })
     });
-    let settings = match read() {
+    let settings = match load_settings() {
         Ok(settings) => settings,
         Err(error) => return fail(Exit::Configuration, error),
     };
-    match supervisor::run(settings, read).await {
+    match supervisor::run(settings, load_settings).await {
         Ok(()) => Exit::Reached,
         Err(error) => fail(Exit::Internal, error),
     }
@@ -294,8 +294,8 @@ fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, S
         let text = std::fs::read_to_string(path);
         text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
-    let given = Authority::import(&read(&certificate)?, &read(&key)?, bootstrap::wall_now());
-    given.map_err(|error| error.to_string())
+    let authority = Authority::import(&read(&certificate)?, &read(&key)?, bootstrap::wall_now());
+    authority.map_err(|error| error.to_string())
 }
 
 /// Runs `cluster recover`, which makes this host the cluster's only voter after a permanent loss of
@@ -306,38 +306,38 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     };
     let survivor = match Survivor::find(&config) {
         Ok(survivor) => survivor,
-        Err(why) => return fail(Exit::Refused, why),
+        Err(message) => return fail(Exit::Refused, message),
     };
-    let others = survivor.reachable_majority();
-    if !others.is_empty() {
-        let others = others.join(" and ");
-        let why = format!(
-            "recovery is not needed: this host can reach {others}, and together they form a majority. \
-             Run `aegis-updates status` on {others} and `aegis-updates doctor` here to check whether \
+    let reachable_nodes = survivor.reachable_majority();
+    if !reachable_nodes.is_empty() {
+        let reachable_nodes = reachable_nodes.join(" and ");
+        let message = format!(
+            "recovery is not needed: this host can reach {reachable_nodes}, and together they form a majority. \
+             Run `aegis-updates status` on {reachable_nodes} and `aegis-updates doctor` here to check whether \
              this host was removed or its clock is wrong. To recover from this host anyway, stop \
              the other daemons first"
         );
-        return fail(Exit::Refused, why);
+        return fail(Exit::Refused, message);
     }
-    let newest = survivor.last_entry().map_or_else(
+    let log_position = survivor.last_entry().map_or_else(
         || "An earlier recovery was interrupted. This run completes it.".to_owned(),
         |(term, index)| format!("This host's last log entry is {index}, in term {term}."),
     );
-    let what = format!(
-        "{newest}\n\
+    let warning = format!(
+        "{log_position}\n\
          Recovery makes this host the only voter and cannot be undone. Changes that had not reached \
          this host are lost, and every other member must join again.\n\
          If several hosts survive, compare them and recover only the one with the highest term, \
          then the highest entry."
     );
     // Unless `--yes` is given, the operator must confirm by typing the cluster's name.
-    if let Err(failure) = cli::typed(globals.yes, &what, survivor.cluster()) {
+    if let Err(failure) = cli::typed(globals.yes, &warning, survivor.cluster()) {
         return fail(Exit::Refused, failure);
     }
-    if let Err(why) = survivor.recover() {
+    if let Err(message) = survivor.recover() {
         return fail(
             Exit::Storage,
-            format!("recovery did not finish: {why}; it is safe to run this command again"),
+            format!("recovery did not finish: {message}; it is safe to run this command again"),
         );
     }
     let start = start_command(path, "start");
@@ -355,19 +355,19 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
 
 /// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
 /// cluster when it starts.
-fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exit {
+fn init_with_ca(path: &Path, authority: Option<Authority>, globals: &Globals) -> Exit {
     let Some(config) = read_valid_config(path) else {
         return Exit::Configuration;
     };
-    match bootstrap::init(&config, given) {
-        Ok(formed) => {
-            let cluster = &formed.identity.cluster;
-            let fingerprint = formed.ca_fingerprint;
+    match bootstrap::init(&config, authority) {
+        Ok(new_cluster) => {
+            let cluster = &new_cluster.identity.cluster;
+            let fingerprint = new_cluster.ca_fingerprint;
             match globals.output {
                 Format::Json | Format::Yaml => print_json(&json!({
                     "cluster": cluster,
-                    "node": formed.identity.node,
-                    "token": formed.token.reveal(),
+                    "node": new_cluster.identity.node,
+                    "token": new_cluster.token.reveal(),
                     "ca_fingerprint": fingerprint,
                 })),
                 Format::Table | Format::Name => {
@@ -379,7 +379,7 @@ fn init_with_ca(path: &Path, given: Option<Authority>, globals: &Globals) -> Exi
                     note!(
                         "The admin token is written to standard output. It cannot be shown again."
                     );
-                    term::data(formed.token.reveal());
+                    term::data(new_cluster.token.reveal());
                 }
             }
             Exit::Reached
@@ -470,16 +470,16 @@ fn validate_config(config: &Config) -> bool {
 /// Reads a join token from a file. Prints the error if that fails.
 fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
     let text = std::fs::read_to_string(path).map_err(|error| {
-        let why = format!("failed to read {}: {error}", path.display());
-        fail(Exit::Usage, why)
+        let message = format!("failed to read {}: {error}", path.display());
+        fail(Exit::Usage, message)
     })?;
     text.parse().map_err(|_| {
-        let why = format!(
+        let message = format!(
             "{} does not contain a valid join token; create one with \
              `aegis-updates cluster join-token`",
             path.display()
         );
-        fail(Exit::Usage, why)
+        fail(Exit::Usage, message)
     })
 }
 
@@ -495,14 +495,14 @@ fn init_logging(config: &Config) -> Result<(), String> {
     );
     let filter =
         EnvFilter::try_new(filter).map_err(|error| format!("invalid log.filter: {error}"))?;
-    let lines = tracing_subscriber::fmt()
+    let subscriber = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
-    let terminal = std::io::stderr().is_terminal();
+    let is_terminal = std::io::stderr().is_terminal();
     let initialized = match config.log.format {
-        LogFormat::Auto if terminal => lines.try_init(),
-        LogFormat::Text => lines.with_ansi(terminal).try_init(),
-        LogFormat::Auto | LogFormat::Json => lines.json().try_init(),
+        LogFormat::Auto if is_terminal => subscriber.try_init(),
+        LogFormat::Text => subscriber.with_ansi(is_terminal).try_init(),
+        LogFormat::Auto | LogFormat::Json => subscriber.json().try_init(),
     };
     initialized.map_err(|error| format!("failed to initialize logging: {error}"))
 }
@@ -512,7 +512,7 @@ fn print_json(value: &serde_json::Value) {
 }
 
 /// Prints the error and returns `exit`.
-fn fail(exit: Exit, why: impl Display) -> Exit {
-    note!("error: {why}");
+fn fail(exit: Exit, message: impl Display) -> Exit {
+    note!("error: {message}");
     exit
 }

@@ -22,7 +22,7 @@ const RESPONSE_DELAY: Duration = Duration::from_millis(400);
 
 /// Posts to a stub that responds with these error codes in order, repeating the last, and returns
 /// the client's error.
-async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
+async fn post_to_failing_stub(codes: &'static [&'static str], timeout: Duration) -> Error {
     let attempts = Arc::new(AtomicUsize::new(0));
     let handler = move || {
         let number = attempts
@@ -30,14 +30,14 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
             .min(codes.len() - 1);
         async move {
             sleep(RESPONSE_DELAY).await;
-            let response = Problem {
+            let problem = Problem {
                 success: false,
                 error: "error from the stub server".to_owned(),
                 code: codes[number].to_owned(),
                 details: json!({}),
                 remedy: String::new(),
             };
-            (StatusCode::SERVICE_UNAVAILABLE, Json(response))
+            (StatusCode::SERVICE_UNAVAILABLE, Json(problem))
         }
     };
     let listener = TcpListener::bind("127.0.0.1:0")
@@ -47,8 +47,8 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
         .local_addr()
         .expect("failed to read the local address");
     let stop = CancellationToken::new();
-    let member = Router::new().fallback(handler);
-    let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
+    let router = Router::new().fallback(handler);
+    let server_task = tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
     let client = Client::new(Settings {
         endpoints: vec![Endpoint::Url(format!("http://{address}"))],
         timeout,
@@ -59,11 +59,11 @@ async fn response(codes: &'static [&'static str], timeout: Duration) -> Error {
         .post::<WriteOutcome>("/plans/p-1/pause", &EmptyBody {})
         .await;
     stop.cancel();
-    serving.await.expect("the server task stops");
+    server_task.await.expect("the server task stops");
     outcome.expect_err("the stub only returns errors")
 }
 
-fn code(error: &Error) -> &str {
+fn error_code(error: &Error) -> &str {
     match error {
         Error::Refused(refused) => &refused.body.code,
         _ => "",
@@ -75,8 +75,8 @@ fn code(error: &Error) -> &str {
 #[tokio::test]
 async fn timeout_during_retry_reports_server_error() {
     // The timeout expires while a retry is in flight.
-    let error = response(&["no_leader"], RESPONSE_DELAY * 9 / 4).await;
-    assert_eq!(code(&error), "no_leader", "{error}");
+    let error = post_to_failing_stub(&["no_leader"], RESPONSE_DELAY * 9 / 4).await;
+    assert_eq!(error_code(&error), "no_leader", "{error}");
     assert!(error.to_string().contains("error from the stub server"));
 }
 
@@ -84,12 +84,12 @@ async fn timeout_during_retry_reports_server_error() {
 /// out.
 #[tokio::test]
 async fn unknown_outcome_survives_later_errors() {
-    for later in [
+    for codes in [
         &["outcome_unknown", "no_leader"],
         &["outcome_unknown", "quorum_lost"],
     ] {
-        let error = response(later, RESPONSE_DELAY * 5).await;
-        assert_eq!(code(&error), "outcome_unknown", "{error}");
+        let error = post_to_failing_stub(codes, RESPONSE_DELAY * 5).await;
+        assert_eq!(error_code(&error), "outcome_unknown", "{error}");
     }
 }
 
@@ -114,14 +114,14 @@ async fn frozen_endpoint_leaves_time_for_the_others() {
         ..Settings::default()
     });
     let stop = CancellationToken::new();
-    let member = Router::new().fallback(async || Json(json!({ "changed": true })));
-    let serving = tokio::spawn(serve_tcp(listener, None, member, stop.clone()));
-    let response: WriteOutcome = client
+    let router = Router::new().fallback(async || Json(json!({ "changed": true })));
+    let server_task = tokio::spawn(serve_tcp(listener, None, router, stop.clone()));
+    let outcome: WriteOutcome = client
         .expect("failed to create the client")
         .get_plain("/whoami")
         .await
         .expect("the second endpoint responds");
-    assert!(response.changed);
+    assert!(outcome.changed);
     stop.cancel();
-    serving.await.expect("the server task stops");
+    server_task.await.expect("the server task stops");
 }

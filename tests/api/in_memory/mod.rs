@@ -53,9 +53,9 @@ impl TestServer {
     }
 
     fn with_rate_limit(rate: u64, burst: u64) -> Self {
-        let core = InMemoryService::formed();
-        let api = ApiState::with_limiter(core.clone(), Limiter::new(rate, burst));
-        Self { service: core, api }
+        let service = InMemoryService::formed();
+        let api = ApiState::with_limiter(service.clone(), Limiter::new(rate, burst));
+        Self { service, api }
     }
 
     /// Fetches the OpenAPI document without a token.
@@ -148,25 +148,25 @@ async fn every_route_enforces_its_role() {
             let server = TestServer::new();
             let before = server.service.journal_length();
             let response = server.send(role, route.method.as_str(), &path, "").await;
-            let what = format!(
+            let context = format!(
                 "{} {} as {role:?}: {}",
                 route.method, route.path, response.status
             );
             match role {
-                None => assert_eq!(response.status, StatusCode::UNAUTHORIZED, "{what}"),
+                None => assert_eq!(response.status, StatusCode::UNAUTHORIZED, "{context}"),
                 Some(role) if !role.includes(route.role) => {
-                    assert_eq!(response.status, StatusCode::FORBIDDEN, "{what}");
+                    assert_eq!(response.status, StatusCode::FORBIDDEN, "{context}");
                 }
                 Some(_) => {
                     let denied = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN];
-                    assert!(!denied.contains(&response.status), "{what}");
-                    assert!(!response.status.is_server_error(), "{what}");
+                    assert!(!denied.contains(&response.status), "{context}");
+                    assert!(!response.status.is_server_error(), "{context}");
                     continue;
                 }
             }
-            assert_eq!(response.body["success"], json!(false), "{what}");
+            assert_eq!(response.body["success"], json!(false), "{context}");
             // A denied request adds nothing to the journal (the audit log).
-            assert_eq!(server.service.journal_length(), before, "{what}");
+            assert_eq!(server.service.journal_length(), before, "{context}");
         }
     }
 }
@@ -192,9 +192,9 @@ async fn orchestrator_api_response_shapes() {
     ] {
         assert!(!plan[field].is_null(), "{field}");
     }
-    let shown = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
+    let response = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
     assert_eq!(
-        (&shown.body["plan"]["id"], &shown.headers["etag"]),
+        (&response.body["plan"]["id"], &response.headers["etag"]),
         (&json!("p-1"), &"\"1\"".parse().expect("a value"))
     );
     let history = server.send_as_admin("GET", "/history", &json!({})).await;
@@ -236,8 +236,8 @@ async fn plan_suggests_only_valid_next_commands() {
     let server = TestServer::new();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
     let suggested_commands = async || {
-        let shown = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
-        shown.body["plan"]["next"].clone()
+        let response = server.send_as_admin("GET", "/status/p-1", &json!({})).await;
+        response.body["plan"]["next"].clone()
     };
     assert_eq!(
         suggested_commands().await,
@@ -459,15 +459,15 @@ async fn token_expires_without_new_log_entries() {
 #[tokio::test]
 async fn unlisted_routes_return_404_or_405() {
     let methods = ["GET", "POST", "PUT", "PATCH", "DELETE"];
-    let listed = |path: &str, method: &str| {
-        let same = |route: &&Route| route.path == path && route.method.as_str() == method;
-        ROUTES.iter().any(|route| same(&route))
+    let is_listed = |path: &str, method: &str| {
+        let is_same_route = |route: &&Route| route.path == path && route.method.as_str() == method;
+        ROUTES.iter().any(|route| is_same_route(&route))
     };
     let server = TestServer::new();
     for route in ROUTES.iter() {
         let path = sample_path(route.path);
         for method in methods {
-            if !listed(route.path, method) {
+            if !is_listed(route.path, method) {
                 let response = server.send(Some(Role::Admin), method, &path, "").await;
                 assert_eq!(
                     response.status,
@@ -478,11 +478,11 @@ async fn unlisted_routes_return_404_or_405() {
         }
         // A longer path is unknown, unless it happens to match another route.
         for path in [format!("{path}/"), format!("{path}/x")] {
-            let known = ROUTES.iter().any(|other| sample_path(other.path) == path);
-            let parameter = ROUTES
+            let is_sample_path = ROUTES.iter().any(|other| sample_path(other.path) == path);
+            let matches_route = ROUTES
                 .iter()
                 .any(|other| matches_pattern(other.path, &path));
-            if !known && !parameter {
+            if !is_sample_path && !matches_route {
                 let response = server.send(Some(Role::Admin), "GET", &path, "").await;
                 assert_eq!(response.status, StatusCode::NOT_FOUND, "{path}");
             }
@@ -501,21 +501,22 @@ fn sample_path(path: &str) -> String {
 fn matches_pattern(pattern: &str, path: &str) -> bool {
     let (pattern, path): (Vec<_>, Vec<_>) =
         (pattern.split('/').collect(), path.split('/').collect());
-    let matches_pattern =
-        |(one, other): (&&str, &&str)| one == other || (one.starts_with('{') && !other.is_empty());
-    pattern.len() == path.len() && pattern.iter().zip(&path).all(matches_pattern)
+    let segment_matches = |(expected, actual): (&&str, &&str)| {
+        expected == actual || (expected.starts_with('{') && !actual.is_empty())
+    };
+    pattern.len() == path.len() && pattern.iter().zip(&path).all(segment_matches)
 }
 
 #[test]
 fn routes_are_unique_and_require_a_client_role() {
-    let mut seen: Vec<(&Method, &str)> = ROUTES
+    let mut unique_routes: Vec<(&Method, &str)> = ROUTES
         .iter()
         .map(|route| (&route.method, route.path))
         .collect();
-    let all = seen.len();
-    seen.sort_by_key(|(method, path)| (method.as_str(), *path));
-    seen.dedup();
-    assert_eq!(seen.len(), all);
+    let route_count = unique_routes.len();
+    unique_routes.sort_by_key(|(method, path)| (method.as_str(), *path));
+    unique_routes.dedup();
+    assert_eq!(unique_routes.len(), route_count);
     assert!(ROUTES.iter().all(|route| route.role != Role::Node));
 }
 

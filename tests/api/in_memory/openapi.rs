@@ -19,11 +19,11 @@ async fn document() -> Value {
 #[tokio::test]
 async fn document_lists_exactly_the_routes() {
     let document = document().await;
-    let mut described = BTreeSet::new();
+    let mut documented_routes = BTreeSet::new();
     let paths = document["paths"].as_object().expect("paths");
     for (path, item) in paths {
         for (method, operation) in item.as_object().expect("methods") {
-            described.insert((method.to_ascii_uppercase(), path.clone()));
+            documented_routes.insert((method.to_ascii_uppercase(), path.clone()));
             let responses = operation["responses"].as_object().expect("responses");
             assert!(responses.keys().any(|status| status.starts_with('2')));
             for status in ["400", "401", "403", "429", "503"] {
@@ -44,7 +44,7 @@ async fn document_lists_exactly_the_routes() {
         let path = format!("{PREFIX}{}", route.path);
         (route.method.to_string(), path)
     });
-    assert_eq!(described, routes.collect());
+    assert_eq!(documented_routes, routes.collect());
 }
 
 #[tokio::test]
@@ -87,19 +87,19 @@ async fn document_omits_product_version() {
 #[tokio::test]
 async fn schema_enums_match_rust_types() {
     let document = document().await;
-    let listed = |name: &str| -> BTreeSet<String> {
+    let enum_values = |name: &str| -> BTreeSet<String> {
         let choices = &document["components"]["schemas"][name]["enum"];
         serde_json::from_value(choices.clone()).expect("a list")
     };
     let classes = Class::ALL.map(|class| class.code().to_owned());
-    assert_eq!(listed("FailureClass"), classes.into());
+    assert_eq!(enum_values("FailureClass"), classes.into());
     let steps = Step::UPDATE_STEPS.into_iter().chain([Step::Drained]);
     let steps: BTreeSet<String> = steps.map(|step| step.name().to_owned()).collect();
-    assert_eq!(listed("Step"), steps);
+    assert_eq!(enum_values("Step"), steps);
     // Every plan status appears in the table of allowed status transitions.
     let edges = aegis_updates_core::plans::plan::EDGES.iter();
     let statuses = edges.flat_map(|(from, _, to)| [from.to_string(), to.to_string()]);
-    assert_eq!(listed("PlanStatus"), statuses.collect());
+    assert_eq!(enum_values("PlanStatus"), statuses.collect());
 }
 
 /// Only two files may register routes: `router.rs` (the route table, the OpenAPI document and the

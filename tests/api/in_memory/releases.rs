@@ -143,23 +143,25 @@ async fn quarantine_accepts_version_or_digest() {
     let (_, body) = create_plan(&server, json!({ "version": "1.2.0", "binary_url": URL })).await;
     let sha256 = body["plan"]["sha256"].as_str().unwrap().to_owned();
     let send_with_reason = async |method: &str, path: &str| {
-        let why = Some(("x-reason", "suspected data loss"));
+        let reason_header = Some(("x-reason", "suspected data loss"));
         let role = Some(Role::Operator);
-        server.send_with_header(role, method, path, "", why).await
+        server
+            .send_with_header(role, method, path, "", reason_header)
+            .await
     };
     let without_reason = server
         .send_as_admin("POST", "/quarantine/v1.2.0", &json!({}))
         .await;
     assert_eq!(without_reason.body["code"], "reason_required");
-    let put = send_with_reason("POST", "/quarantine/v1.2.0").await;
-    assert_eq!(put.status, 200, "{}", put.body);
+    let quarantined = send_with_reason("POST", "/quarantine/v1.2.0").await;
+    assert_eq!(quarantined.status, 200, "{}", quarantined.body);
     let listed = server
         .send(Some(Role::Viewer), "GET", "/quarantine", "")
         .await
         .body;
     assert_eq!(listed["releases"][0]["sha256"], json!(sha256));
-    let response = listed["releases"][0]["why"].as_str().unwrap();
-    assert!(response.ends_with("suspected data loss"), "{response}");
+    let reason = listed["releases"][0]["why"].as_str().unwrap();
+    assert!(reason.ends_with("suspected data loss"), "{reason}");
     let path = format!("/quarantine/{sha256}");
     let lifted = send_with_reason("DELETE", &path).await;
     assert_eq!(lifted.status, 200, "{}", lifted.body);
@@ -170,20 +172,20 @@ async fn quarantine_accepts_version_or_digest() {
 #[tokio::test]
 async fn upload_checks_digest_and_role() {
     let server = TestServer::new();
-    let program = "a program".repeat(100_000);
+    let binary = "a program".repeat(100_000);
     let put = async |role, digest: Digest| {
         let path = format!("/artifacts/{digest}");
-        server.send(Some(role), "PUT", &path, &program).await
+        server.send(Some(role), "PUT", &path, &binary).await
     };
-    let digest = Digest::of(program.as_bytes());
+    let digest = Digest::of(binary.as_bytes());
     let uploaded = put(Role::Operator, digest).await;
     assert_eq!(
         (uploaded.status.as_u16(), &uploaded.body["binary_url"]),
         (200, &json!("upload://node-1"))
     );
-    let other = put(Role::Operator, Digest::of(b"other")).await;
+    let wrong_digest = put(Role::Operator, Digest::of(b"other")).await;
     assert_eq!(
-        (other.status.as_u16(), &other.body["code"]),
+        (wrong_digest.status.as_u16(), &wrong_digest.body["code"]),
         (422, &json!("artifact_refused"))
     );
     assert_eq!(put(Role::Viewer, digest).await.status.as_u16(), 403);
@@ -192,11 +194,11 @@ async fn upload_checks_digest_and_role() {
 #[tokio::test]
 async fn version_resolves_to_latest_upload_or_plan() {
     let server = TestServer::new();
-    let upload = async |program: &str| {
-        let digest = Digest::of(program.as_bytes());
+    let upload = async |binary: &str| {
+        let digest = Digest::of(binary.as_bytes());
         let path = format!("/artifacts/{digest}?version=v1.1.0");
         let uploaded = server
-            .send(Some(Role::Operator), "PUT", &path, program)
+            .send(Some(Role::Operator), "PUT", &path, binary)
             .await;
         assert_eq!(uploaded.status, 200, "{}", uploaded.body);
         json!(digest)

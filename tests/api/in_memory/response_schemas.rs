@@ -47,11 +47,11 @@ async fn responses_match_their_schemas() {
     let document = server.get_document().await;
     let plan = plan_body().to_string();
     // These requests run first, because the others need plan `p-1`.
-    let first = [
+    let setup_requests = [
         ("POST", "/plans/preview", "/plans/preview", plan.as_str()),
         ("POST", "/plan", "/plan", plan.as_str()),
     ];
-    for (method, path, uri, body) in first.iter().chain(REQUESTS) {
+    for (method, path, uri, body) in setup_requests.iter().chain(REQUESTS) {
         let response = server.send(Some(Role::Admin), method, uri, body).await;
         let operation = &document["paths"][format!("{PREFIX}{path}")][method.to_lowercase()];
         let response_spec = &operation["responses"][response.status.as_str()];
@@ -61,8 +61,8 @@ async fn responses_match_their_schemas() {
         let validator = SchemaValidator {
             document: &document,
         };
-        if let Err(why) = validator.validate(schema, &response.body, &location) {
-            panic!("{why}\n{}", response.body);
+        if let Err(error) = validator.validate(schema, &response.body, &location) {
+            panic!("{error}\n{}", response.body);
         }
     }
 }
@@ -86,16 +86,19 @@ async fn plan_matches_schema_for_every_node_status() {
     for status in node_statuses() {
         server.service.set_node_statuses(&status);
         let response = server.send_as_admin("GET", "/plans/p-1", &json!({})).await;
-        if let Err(why) = validator.validate(schema, &response.body, "p-1") {
-            panic!("{status:?}: {why}");
+        if let Err(error) = validator.validate(schema, &response.body, "p-1") {
+            panic!("{status:?}: {error}");
         }
-        let shown = &response.body["plan"]["nodes"][0]["status"];
-        assert_eq!(&response.body["plan"]["node_statuses"]["node-1"], shown);
-        seen.insert(shown.as_str().expect("a string").to_owned());
+        let node_status = &response.body["plan"]["nodes"][0]["status"];
+        assert_eq!(
+            &response.body["plan"]["node_statuses"]["node-1"],
+            node_status
+        );
+        seen.insert(node_status.as_str().expect("a string").to_owned());
     }
-    let listed = &document["components"]["schemas"]["NodeStatus"]["enum"];
-    let listed: BTreeSet<String> = serde_json::from_value(listed.clone()).expect("a list");
-    assert_eq!(seen, listed);
+    let documented = &document["components"]["schemas"]["NodeStatus"]["enum"];
+    let documented: BTreeSet<String> = serde_json::from_value(documented.clone()).expect("a list");
+    assert_eq!(seen, documented);
 }
 
 /// Returns every status that a node can have in a plan.

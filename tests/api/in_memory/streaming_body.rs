@@ -32,9 +32,9 @@ impl RequestBody for StreamingBody {
 }
 
 /// A handler that reads one chunk of the body. It uses `changed` to report that a chunk arrived.
-async fn read_first_chunk(_: Call, parts: StreamingBody) -> Result<WriteOutcome, Problem> {
-    let first = parts.0.into_data_stream().next().await;
-    let changed = first.is_some_and(|first| first.is_ok());
+async fn read_first_chunk(_: Call, body: StreamingBody) -> Result<WriteOutcome, Problem> {
+    let chunk = body.0.into_data_stream().next().await;
+    let changed = chunk.is_some_and(|chunk| chunk.is_ok());
     Ok(WriteOutcome { changed })
 }
 
@@ -65,9 +65,9 @@ async fn route_can_respond_before_body_ends() {
         idempotency_key: None,
     };
     // The body yields one chunk and then never ends.
-    let first = Ok::<_, Infallible>(Bytes::from_static(b"first"));
-    let endless = stream::iter([first]).chain(stream::pending());
-    let response = (route.handle)(call, Body::from_stream(endless));
+    let first_chunk = Ok::<_, Infallible>(Bytes::from_static(b"first"));
+    let endless_body = stream::iter([first_chunk]).chain(stream::pending());
+    let response = (route.handle)(call, Body::from_stream(endless_body));
     let response = timeout(Duration::from_secs(10), response).await;
     let response = response.expect("the handler does not wait for the rest of the body");
     assert_eq!(response.expect("a success").status(), 200);

@@ -29,7 +29,12 @@ const PAGE_HEADER: Header = ("x-aegis-updates", "page");
 impl TestServer {
     /// Sends a request with these headers. `/` is the web page, and any other path is relative to
     /// the API prefix.
-    async fn browse(&self, method: &str, path: &str, headers: &[Header<'_>]) -> Response<Body> {
+    async fn send_as_browser(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[Header<'_>],
+    ) -> Response<Body> {
         let prefix = if path == "/" { "" } else { PREFIX };
         let mut request = Request::builder()
             .method(method)
@@ -42,14 +47,17 @@ impl TestServer {
     }
 
     async fn status(&self, method: &str, path: &str, headers: &[Header<'_>]) -> u16 {
-        self.browse(method, path, headers).await.status().as_u16()
+        self.send_as_browser(method, path, headers)
+            .await
+            .status()
+            .as_u16()
     }
 
     /// Signs in as an operator, and returns the cookie's `name=value` pair and its attributes.
     async fn sign_in(&self, origin: Header<'_>) -> (String, String) {
         let token = format!("Bearer {}", secret_of(Role::Operator));
         let headers = [HOST, origin, ("authorization", &token)];
-        let response = self.browse("POST", "/session", &headers).await;
+        let response = self.send_as_browser("POST", "/session", &headers).await;
         let set_cookie = response.headers()[header::SET_COOKIE].to_str().unwrap();
         let (cookie, attributes) = set_cookie.split_once(';').unwrap();
         (cookie.to_owned(), attributes.to_owned())
@@ -79,25 +87,25 @@ async fn cookie_writes_require_same_origin() {
         attributes.ends_with("; HttpOnly; SameSite=Strict"),
         "{attributes}"
     );
-    let (_, over_tls) = server.sign_in(("origin", "https://localhost:7460")).await;
-    assert!(over_tls.ends_with("; Secure"), "{over_tls}");
+    let (_, tls_attributes) = server.sign_in(("origin", "https://localhost:7460")).await;
+    assert!(tls_attributes.ends_with("; Secure"), "{tls_attributes}");
 
     // The cookie alone is enough for a read.
     let cookie = ("cookie", cookie.as_str());
     assert_eq!(server.status("GET", "/whoami", &[HOST, cookie]).await, 200);
     assert_eq!(server.status("GET", "/whoami", &[HOST]).await, 401);
     // A write needs both the custom header and a matching `Origin`.
-    let elsewhere = ("origin", "https://elsewhere.example");
+    let foreign_origin = ("origin", "https://elsewhere.example");
     let opaque_origin = ("origin", "null");
-    for others in [
+    for extra_headers in [
         &[SAME_ORIGIN][..],
         &[PAGE_HEADER],
-        &[PAGE_HEADER, elsewhere],
+        &[PAGE_HEADER, foreign_origin],
         &[PAGE_HEADER, opaque_origin],
     ] {
-        let headers = [&[HOST, cookie], others].concat();
-        let refused = server.status("POST", "/plans/p-1/cancel", &headers).await;
-        assert_eq!(refused, 403, "{others:?}");
+        let headers = [&[HOST, cookie], extra_headers].concat();
+        let status_code = server.status("POST", "/plans/p-1/cancel", &headers).await;
+        assert_eq!(status_code, 403, "{extra_headers:?}");
     }
     let headers = [HOST, cookie, PAGE_HEADER, SAME_ORIGIN];
     assert_eq!(
@@ -122,7 +130,9 @@ async fn cookie_is_not_a_token_and_can_be_revoked() {
     // Signing out ends the first session and closes its event stream.
     let first = [HOST, SAME_ORIGIN, PAGE_HEADER, ("cookie", &first)];
     let second = [HOST, ("cookie", &second)];
-    let mut stream = server.browse("GET", "/journal/events", &first).await;
+    let mut stream = server
+        .send_as_browser("GET", "/journal/events", &first)
+        .await;
     assert_eq!(stream.status(), StatusCode::OK);
     assert_eq!(server.status("DELETE", "/session", &first).await, 200);
     assert_eq!(server.status("GET", "/whoami", &first).await, 401);
@@ -136,14 +146,16 @@ async fn cookie_is_not_a_token_and_can_be_revoked() {
     let whoami = server
         .send(Some(Role::Operator), "GET", "/whoami", "")
         .await;
-    let token = format!(
+    let token_path = format!(
         "/tokens/{}",
         whoami.body["principal"]
             .as_str()
             .unwrap()
             .trim_start_matches("token ")
     );
-    server.send_as_admin("DELETE", &token, &json!({})).await;
+    server
+        .send_as_admin("DELETE", &token_path, &json!({}))
+        .await;
     assert_eq!(server.status("GET", "/whoami", &second).await, 401);
 }
 
@@ -193,27 +205,27 @@ async fn host_header_is_checked_only_for_browsers() {
 async fn response_cache_is_opt_in_authenticated_and_expires() {
     let server = TestServer::new();
     // Returns the number of plans in the response, or `None` if the request fails.
-    let plans = async |role, header| {
+    let count_plans = async |role, header| {
         let response = server
             .send_with_header(role, "GET", "/plans", "", header)
             .await;
         response.body["plans"].as_array().map(Vec::len)
     };
-    let (viewer, page) = (Some(Role::Viewer), Some(("cache-control", "max-age=1")));
-    let (second, started) = (Duration::from_secs(1), Instant::now());
+    let (viewer, cache_header) = (Some(Role::Viewer), Some(("cache-control", "max-age=1")));
+    let (max_age, started) = (Duration::from_secs(1), Instant::now());
     // Cache the empty list, and then create a plan.
-    assert_eq!(plans(viewer, page).await, Some(0));
+    assert_eq!(count_plans(viewer, cache_header).await, Some(0));
     let cached_at = Instant::now();
     server.send_as_admin("POST", "/plan", &plan_body()).await;
     // Another role gets the cached response, unless the test was so slow that it has expired.
-    let shared = plans(Some(Role::Operator), page).await;
+    let operator_count = count_plans(Some(Role::Operator), cache_header).await;
     assert!(
-        shared == Some(0) || started.elapsed() >= second,
-        "{shared:?}"
+        operator_count == Some(0) || started.elapsed() >= max_age,
+        "{operator_count:?}"
     );
     // The cache serves neither an unauthenticated caller nor a request without the header.
-    assert_eq!(plans(None, page).await, None);
-    assert_eq!(plans(viewer, None).await, Some(1));
-    sleep_until(cached_at + second).await;
-    assert_eq!(plans(viewer, page).await, Some(1));
+    assert_eq!(count_plans(None, cache_header).await, None);
+    assert_eq!(count_plans(viewer, None).await, Some(1));
+    sleep_until(cached_at + max_age).await;
+    assert_eq!(count_plans(viewer, cache_header).await, Some(1));
 }

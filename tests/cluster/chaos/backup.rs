@@ -44,14 +44,15 @@ impl Backup {
 /// Waits until RocksDB has released its lock file. A kill stops the member's tasks but not the
 /// store's threads, which may still write and delete files.
 pub async fn wait_until_store_closed(dir: &Path) {
-    let (lock, end) = (dir.join("raft/db/LOCK"), Instant::now() + WAIT_TIMEOUT);
-    let is_lock = |open: fs::DirEntry| fs::read_link(open.path()).is_ok_and(|file| file == lock);
+    let (lock, deadline) = (dir.join("raft/db/LOCK"), Instant::now() + WAIT_TIMEOUT);
+    let is_lock =
+        |descriptor: fs::DirEntry| fs::read_link(descriptor.path()).is_ok_and(|file| file == lock);
     while fs::read_dir("/proc/self/fd")
         .unwrap()
         .flatten()
         .any(is_lock)
     {
-        assert!(Instant::now() < end, "{} stays open", lock.display());
+        assert!(Instant::now() < deadline, "{} stays open", lock.display());
         sleep(Duration::from_millis(20)).await;
     }
 }

@@ -51,18 +51,18 @@ impl ChaosCluster {
             .start_member(name.clone(), id, address, credentials, authority)
             .await;
         // Initialize a Raft group of one member, and then commit `FormCluster`.
-        let entry = RaftNode {
+        let raft_node = RaftNode {
             name: name.to_string(),
             peer_addr: address.to_string(),
             key: None,
         };
         self.call_with_timeout(WAIT_TIMEOUT, &name, async move |member_service| {
             let replica = member_service.replica();
-            replica.member().init(entry).await.unwrap();
-            let form = replica.member_request(Command::FormCluster(form_command));
+            replica.member().init(raft_node).await.unwrap();
+            let form_request = replica.member_request(Command::FormCluster(form_command));
             while replica.state().head.cluster.is_none() {
                 // This fails until the member has elected itself.
-                let _ = replica.submit(form.clone()).await;
+                let _ = replica.submit(form_request.clone()).await;
             }
         })
         .await
@@ -120,19 +120,19 @@ impl ChaosCluster {
             supports: Some(Supported::THIS_BUILD),
         };
         // Each attempt creates the token and then sends the request, because either can fail.
-        let began = Instant::now();
+        let started_at = Instant::now();
         let admitted = loop {
             assert!(
-                began.elapsed() < SETTLE_TIMEOUT,
+                started_at.elapsed() < SETTLE_TIMEOUT,
                 "no member admitted {name}"
             );
             let contact = self.pick_member();
             let call = admin_call(token.clone());
             // Ignore the result, because the command is rejected if the token already exists.
-            let put = async move |member_service: Arc<MemberService>| {
+            let create_join_token = async move |member_service: Arc<MemberService>| {
                 drop(member_service.submit(call).await)
             };
-            self.call(&contact, put).await;
+            self.call(&contact, create_join_token).await;
             match self.request_join(&contact, &join_request).await {
                 Some(admitted) => break admitted,
                 None => sleep(Duration::from_millis(200)).await,
@@ -176,8 +176,8 @@ impl ChaosCluster {
         let number = self.next_number();
         let name: NodeName = format!("node-{number}").parse().unwrap();
         let address = free_address(number).await;
-        let place = usize::try_from(number).unwrap();
-        self.fleet.with(|hosts| hosts.add(&name, place));
+        let host_number = usize::try_from(number).unwrap();
+        self.fleet.with(|hosts| hosts.add(&name, host_number));
         (name, address)
     }
 
@@ -190,7 +190,7 @@ impl ChaosCluster {
         credentials: Credentials,
         authority: Option<Authority>,
     ) {
-        let place = Arc::new(MemberHost {
+        let member_host = Arc::new(MemberHost {
             name: name.clone(),
             id,
             address,
@@ -198,10 +198,10 @@ impl ChaosCluster {
             credentials,
             authority,
         });
-        let life = Life::begin(place.clone(), self.clone()).await;
+        let running_daemon = Life::begin(member_host.clone(), self.clone()).await;
         let entry = MemberEntry {
-            host: place,
-            daemon: Some(life),
+            host: member_host,
+            daemon: Some(running_daemon),
             has_fault: false,
         };
         self.members.lock().unwrap().insert(name, entry);

@@ -120,8 +120,8 @@ impl LogChecker {
         }
     }
 
-    pub fn report_violation(&self, what: String) {
-        self.state.lock().unwrap().violations.push(what);
+    pub fn report_violation(&self, violation: String) {
+        self.state.lock().unwrap().violations.push(violation);
     }
 
     pub fn take_violations(&self) -> Vec<String> {
@@ -133,12 +133,12 @@ impl LogChecker {
     pub fn trace(&self, history: &History) -> Digest {
         let applied = self.trace.lock().unwrap();
         let checker_state = self.state.lock().unwrap();
-        let all = format!(
+        let trace_text = format!(
             "{applied:?} {:?} {}",
             checker_state.digests,
             history.trace()
         );
-        Digest::of(all.as_bytes())
+        Digest::of(trace_text.as_bytes())
     }
 
     fn record_applied(&self, me: MemberId, index: u64, state: &State, facts: &[Record]) {
@@ -231,9 +231,11 @@ impl LogChecker {
             Err(error) => return self.report_violation(format!("I14: member {member}: {error}")),
         };
         let mut checker_state = self.state.lock().unwrap();
-        let first = *checker_state.digests.entry(index).or_insert(digest);
+        let first_digest = *checker_state.digests.entry(index).or_insert(digest);
         let position = usize::try_from(index).unwrap_or(usize::MAX);
-        if let Err(detail) = state_digest::check_digests_match(member, position, first, digest) {
+        if let Err(detail) =
+            state_digest::check_digests_match(member, position, first_digest, digest)
+        {
             checker_state.violations.push(format!("I14: {detail}"));
         }
     }

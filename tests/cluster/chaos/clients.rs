@@ -44,27 +44,27 @@ pub struct Client {
 
 impl Client {
     pub async fn run(mut self, stop: watch::Receiver<bool>) {
-        let mut known = None;
+        let mut last_state = None;
         while !*stop.borrow() {
             let (min_ms, max_ms) = self.pause_ms;
             let pause = self.random.between(min_ms, max_ms);
             sleep(Duration::from_millis(pause)).await;
             let percentile = self.random.between(0, 99);
-            match &known {
+            match &last_state {
                 Some(state) if percentile < self.plan_command_percent => {
                     self.send_plan_command(&Arc::clone(state)).await
                 }
                 // A further 15% of the requests write a token, and the rest are reads.
                 _ if percentile < self.plan_command_percent + 15 => self.write_token().await,
-                _ => known = self.read().await.or(known),
+                _ => last_state = self.read().await.or(last_state),
             }
         }
     }
 
     async fn read(&self) -> Option<Arc<State>> {
         let began_ns = self.cluster.history.now_ns();
-        let asked = self.cluster.pick_member();
-        let read = self.cluster.call(&asked, async move |member_service| {
+        let target = self.cluster.pick_member();
+        let read = self.cluster.call(&target, async move |member_service| {
             member_service.read(Consistency::Linearizable).await
         });
         let state = read.await?.ok()?.state;
@@ -84,9 +84,9 @@ impl Client {
         if let Some(plan) = state.active_plan() {
             let chosen = match plan.status {
                 Status::Paused {
-                    direction: of,
+                    direction: paused_direction,
                     quorum_lost,
-                } => self.command_for_paused(plan, of, quorum_lost, percentile),
+                } => self.command_for_paused(plan, paused_direction, quorum_lost, percentile),
                 _ => self.command_for_running(plan, percentile),
             };
             if let Some((event, command)) = chosen {
@@ -152,20 +152,22 @@ impl Client {
     fn command_for_paused(
         &mut self,
         plan: &Plan,
-        of: Direction,
+        paused_direction: Direction,
         quorum_lost: bool,
         percentile: u64,
     ) -> Option<(&'static str, Command)> {
         match percentile {
             // Resume, and always name a direction after a quorum loss.
             0..=49 => {
-                let back = of == Direction::Back || self.random.percent(20);
-                let asked = if back {
+                let should_roll_back =
+                    paused_direction == Direction::Back || self.random.percent(20);
+                let resume_direction = if should_roll_back {
                     Direction::Back
                 } else {
                     Direction::Forward
                 };
-                let direction = (quorum_lost || self.random.percent(50)).then_some(asked);
+                let direction =
+                    (quorum_lost || self.random.percent(50)).then_some(resume_direction);
                 let plan = plan.id;
                 Some((
                     "resume",
@@ -211,14 +213,14 @@ impl Client {
 
     /// Builds a command that skips a random node, or a random failed node if `failed_only` is set.
     fn skip(&mut self, plan: &Plan, failed_only: bool) -> Option<(&'static str, Command)> {
-        let failed = |status: &progress::Status| {
+        let is_failed = |status: &progress::Status| {
             matches!(
                 status,
                 progress::Status::Failed { .. } | progress::Status::NeedsOperator { .. }
             )
         };
         let names = plan.nodes.iter();
-        let names = names.filter(|(_, node)| !failed_only || failed(&node.status));
+        let names = names.filter(|(_, node)| !failed_only || is_failed(&node.status));
         let names: Vec<NodeName> = names.map(|(name, _)| name.clone()).collect();
         let (plan, node) = (plan.id, self.random.pick(&names)?.clone());
         Some(("skip", Command::SkipNode(SkipNode { plan, node })))
@@ -283,14 +285,14 @@ fn history_event(event: &'static str) -> &'static str {
 
 /// Builds a command that retries the first failed or skipped node, if there is one.
 fn retry(plan: &Plan) -> Option<(&'static str, Command)> {
-    let stuck = |status: &progress::Status| {
+    let is_retryable = |status: &progress::Status| {
         matches!(
             status,
             progress::Status::Failed { .. } | progress::Status::Skipped { .. }
         )
     };
     let mut nodes = plan.nodes.iter();
-    let (node, _) = nodes.find(|(_, node)| stuck(&node.status))?;
+    let (node, _) = nodes.find(|(_, node)| is_retryable(&node.status))?;
     let (plan, node) = (plan.id, node.clone());
     Some(("retry", Command::RetryNode(RetryNode { plan, node })))
 }

@@ -61,22 +61,26 @@ impl ChaosCluster {
     pub async fn form(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Arc<Self> {
         let mut random = Random::new(seed);
         // Every model database starts on a healthy release, 1.0.0.
-        let old = Digest::of(b"1.0.0");
+        let initial_digest = Digest::of(b"1.0.0");
         let release = Release {
             binary: aegis_updates_core::plans::spec::Binary {
                 version: "1.0.0".to_owned(),
-                digest: old,
+                digest: initial_digest,
             },
             data_format: 0,
             default_behaviour: Behaviour::Good,
             overrides: BTreeMap::new(),
         };
-        let allowed = config.strategy.max_unavailable as usize;
-        let fleet = Arc::new(Fleet::new(Catalog::from([(old, release)]), old, allowed));
-        let watch = LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
+        let max_unavailable_nodes = config.strategy.max_unavailable as usize;
+        let fleet = Arc::new(Fleet::new(
+            Catalog::from([(initial_digest, release)]),
+            initial_digest,
+            max_unavailable_nodes,
+        ));
+        let log_checker = LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
         let cluster = Arc::new(Self {
             network: Arc::new(FaultyNetwork::new(random.split(), coverage.clone())),
-            checker: Arc::new(watch),
+            checker: Arc::new(log_checker),
             fleet,
             coverage,
             history: History::default(),
@@ -98,8 +102,8 @@ impl ChaosCluster {
                 .values()
                 .filter_map(|entry| entry.daemon.as_ref())
                 .all(|daemon| {
-                    let seen = daemon.member_service.consensus();
-                    seen.voters.len() == members && !seen.changing
+                    let view = daemon.member_service.consensus();
+                    view.voters.len() == members && !view.changing
                 })
         })
         .await;
@@ -147,7 +151,7 @@ impl ChaosCluster {
 
     pub async fn call_with_timeout<T: Send + 'static, F>(
         &self,
-        within: Duration,
+        time_limit: Duration,
         name: &NodeName,
         request: impl FnOnce(Arc<MemberService>) -> F,
     ) -> Option<T>
@@ -161,17 +165,17 @@ impl ChaosCluster {
                 .handle()
                 .spawn(request(daemon.member_service.clone()))
         };
-        timeout(within, task).await.ok()?.ok()
+        timeout(time_limit, task).await.ok()?.ok()
     }
 
     /// Returns the applied state of every running member.
     pub fn states(&self) -> Vec<(MemberId, Arc<State>)> {
         let entries = self.members.lock().unwrap();
-        let lives = entries.values().filter_map(|entry| {
+        let member_states = entries.values().filter_map(|entry| {
             let daemon = entry.daemon.as_ref()?;
             Some((entry.host.id, daemon.published.state()))
         });
-        lives.collect()
+        member_states.collect()
     }
 
     /// Formats each member's view of the Raft group for a failure message.
@@ -188,14 +192,14 @@ impl ChaosCluster {
     pub fn probe(&self) -> Probe {
         let fleet = self.fleet.clone();
         Arc::new(move |address| {
-            let serves = fleet.with(|hosts| {
+            let is_serving = fleet.with(|hosts| {
                 let now = aegis_updates_host::boot_clock::now_ms();
-                let mut all = hosts.all.iter();
-                all.any(|(name, tracked)| {
+                let mut tracked_hosts = hosts.all.iter();
+                tracked_hosts.any(|(name, tracked)| {
                     address == format!("http://{name}:1") && tracked.host.is_healthy(now)
                 })
             });
-            Box::pin(async move { serves })
+            Box::pin(async move { is_serving })
         })
     }
 }

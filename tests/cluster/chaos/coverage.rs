@@ -12,32 +12,32 @@ use super::platform::FAULTS;
 pub struct Coverage(Mutex<BTreeMap<String, u64>>);
 
 impl Coverage {
-    pub fn count(&self, what: &str) {
-        *self.0.lock().unwrap().entry(what.to_owned()).or_default() += 1;
+    pub fn count(&self, name: &str) {
+        *self.0.lock().unwrap().entry(name.to_owned()).or_default() += 1;
     }
 
-    pub fn get(&self, what: &str) -> u64 {
-        self.0.lock().unwrap().get(what).copied().unwrap_or(0)
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.lock().unwrap().get(name).copied().unwrap_or(0)
     }
 
     /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
     /// suites`.
     #[cfg(not(feature = "replay"))]
     pub fn format_minimums(rounds: u64) -> String {
-        let each = FAULTS
+        let minimums = FAULTS
             .iter()
-            .map(|(what, minimum)| format!("{what}={}", minimum * rounds / 100));
-        format!("at least: {}", each.collect::<Vec<_>>().join(" "))
+            .map(|(name, minimum)| format!("{name}={}", minimum * rounds / 100));
+        format!("at least: {}", minimums.collect::<Vec<_>>().join(" "))
     }
 
     /// Returns the kinds of fault that occurred too rarely for this many rounds.
     pub fn shortfalls(&self, rounds: u64) -> Vec<String> {
-        let short = FAULTS
+        let below_minimum = FAULTS
             .iter()
-            .map(|(what, minimum)| (*what, self.get(what), minimum * rounds / 100))
+            .map(|(name, minimum)| (*name, self.get(name), minimum * rounds / 100))
             .filter(|(_, observed, minimum)| observed < minimum);
-        short
-            .map(|(what, observed, minimum)| format!("{what}: {observed}, at least {minimum}"))
+        below_minimum
+            .map(|(name, observed, minimum)| format!("{name}: {observed}, at least {minimum}"))
             .collect()
     }
 }
@@ -45,16 +45,16 @@ impl Coverage {
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("faults:")?;
-        for (what, _) in FAULTS {
-            write!(f, " {what}={}", self.get(what))?;
+        for (name, _) in FAULTS {
+            write!(f, " {name}={}", self.get(name))?;
         }
         f.write_str(" covered:")?;
-        let observed = self.0.lock().unwrap();
-        let others = observed
+        let counts = self.0.lock().unwrap();
+        let others = counts
             .iter()
-            .filter(|(what, _)| FAULTS.iter().all(|(fault, _)| fault != what));
-        for (what, times) in others {
-            write!(f, " {what}={times}")?;
+            .filter(|(name, _)| FAULTS.iter().all(|(fault, _)| fault != name));
+        for (name, times) in others {
+            write!(f, " {name}={times}")?;
         }
         Ok(())
     }
@@ -62,13 +62,13 @@ impl fmt::Display for Coverage {
 
 #[test]
 fn reports_uncovered_fault_kinds() {
-    let observed = Coverage::default();
+    let coverage = Coverage::default();
     for _ in 0..50 {
-        observed.count("kill");
+        coverage.count("kill");
     }
-    let shortfalls = observed.shortfalls(100);
+    let shortfalls = coverage.shortfalls(100);
     assert_eq!(shortfalls.len(), FAULTS.len() - 1, "{shortfalls:?}");
-    let second = FAULTS[1].0;
-    let prefix = format!("faults: kill=50 {second}=0 ");
-    assert!(observed.to_string().starts_with(&prefix));
+    let second_fault = FAULTS[1].0;
+    let prefix = format!("faults: kill=50 {second_fault}=0 ");
+    assert!(coverage.to_string().starts_with(&prefix));
 }

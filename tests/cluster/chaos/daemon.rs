@@ -136,9 +136,9 @@ pub async fn open(
     ));
     let driver = driver(&member_host, &world, member_service.clone());
     tokio::spawn(async move {
-        let ended = driver.run(stopped).await;
+        let result = driver.run(stopped).await;
         drop(stop);
-        ended.expect("the ledger can be written");
+        result.expect("the ledger can be written");
     });
     (member_service, published)
 }
@@ -159,7 +159,7 @@ async fn start_member(
     let store = open_store(member_host, owner, &fatal).await;
     let listener = platform::listen(member_host.address).await;
     let (machine, published) = StateMachine::new(fatal);
-    let watched = CheckedMachine {
+    let checked_machine = CheckedMachine {
         inner: machine,
         published: published.clone(),
         me: member_host.id,
@@ -180,7 +180,7 @@ async fn start_member(
         timing: TIMING,
         snapshots: SNAPSHOT_POLICY,
     };
-    let member = Member::start(settings, store, watched, peers)
+    let member = Member::start(settings, store, checked_machine, peers)
         .await
         .unwrap();
     (member, published)
@@ -192,14 +192,14 @@ fn driver(
     cluster: &ChaosCluster,
     member_service: Arc<MemberService>,
 ) -> Driver {
-    let (ledgers, supervisor) = (
+    let (ledger_dir, supervisor_dir) = (
         member_host.dir.path().join("ledger"),
         member_host.dir.path().join("supervisor"),
     );
-    for dir in [&ledgers, &supervisor] {
+    for dir in [&ledger_dir, &supervisor_dir] {
         std::fs::create_dir_all(dir).unwrap();
     }
-    let file = LedgerFile::new(&ledgers, &supervisor);
+    let file = LedgerFile::new(&ledger_dir, &supervisor_dir);
     let ledger = file.load(&member_host.name).unwrap();
     // The switch is the readiness that a load balancer would see. It starts as the ledger recorded
     // it.
@@ -211,7 +211,7 @@ fn driver(
     cluster
         .fleet
         .with(|hosts| hosts.attach(&member_host.name, switch.clone()));
-    let hands = ModelEffects {
+    let model_effects = ModelEffects {
         name: member_host.name.clone(),
         fleet: cluster.fleet.clone(),
         file,
@@ -220,20 +220,20 @@ fn driver(
     };
     Driver {
         host: Host::new(ledger),
-        effects: Arc::new(hands),
+        effects: Arc::new(model_effects),
         link: Arc::new(AgentLink {
             member_service,
             node: member_host.name.clone(),
         }),
-        switch,
-        boot: BootClock::read().unwrap(),
+        readiness: switch,
+        clock: BootClock::read().unwrap(),
     }
 }
 
 /// Opens the store, retrying until the previous daemon has released it.
 async fn open_store(member_host: &MemberHost, owner: store::Identity, fatal: &Fatal) -> Store {
     let dir = member_host.dir.path().join("raft");
-    let end = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let (owner, fatal, clock) = (
             owner.clone(),
@@ -242,7 +242,10 @@ async fn open_store(member_host: &MemberHost, owner: store::Identity, fatal: &Fa
         );
         match Store::open_with_clock(&dir, owner, Presence::MayBeNew, fatal, clock) {
             Ok(store) => return store,
-            Err(error) => assert!(Instant::now() < end, "the store is still in use: {error}"),
+            Err(error) => assert!(
+                Instant::now() < deadline,
+                "the store is still in use: {error}"
+            ),
         }
         sleep(REOPEN_DELAY).await;
     }

@@ -53,7 +53,7 @@ impl FaultInjector {
                 22..=37 => self.freeze().await,
                 38..=60 => self.partition().await,
                 61..=76 => self.degrade_network().await,
-                77..=84 => self.transfer().await,
+                77..=84 => self.transfer_leadership().await,
                 85..=88 => self.make_database_unhealthy(),
                 89..=92 => self.crash_database(),
                 93..=94 => self.take_origin_down(),
@@ -131,10 +131,10 @@ impl FaultInjector {
         self.release_member(&name);
     }
 
-    fn with_daemon(&self, name: &NodeName, act: impl FnOnce(&Life)) {
+    fn with_daemon(&self, name: &NodeName, action: impl FnOnce(&Life)) {
         let members = self.cluster.members.lock().unwrap();
         if let Some(daemon) = members.get(name).and_then(|entry| entry.daemon.as_ref()) {
-            act(daemon);
+            action(daemon);
         }
     }
 
@@ -153,7 +153,7 @@ impl FaultInjector {
         };
         // Choose the blocked `(from, to)` directions: all inbound, all outbound, the link to one
         // other member, or everything.
-        let (what, directions): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
+        let (fault_name, directions): (_, BTreeSet<(u64, u64)>) = match self.random.between(0, 3) {
             0 => (
                 "cut_one_way",
                 others.iter().map(|id| (*id, victim)).collect(),
@@ -169,7 +169,7 @@ impl FaultInjector {
                 ("cut_two_ways", inbound.chain(outbound).collect())
             }
         };
-        self.cluster.coverage.count(what);
+        self.cluster.coverage.count(fault_name);
         // In 30% of partitions, messages fail immediately instead of being dropped.
         self.cluster
             .network
@@ -185,30 +185,32 @@ impl FaultInjector {
 
     /// Drops, delays, duplicates and reorders a random percentage of messages for a while.
     async fn degrade_network(&mut self) {
-        let upto = |random: &mut Random, max| random.between(0, max);
+        let random_rate = |random: &mut Random, max| random.between(0, max);
         self.cluster.network.set_rates(FaultRates {
-            dropped: upto(&mut self.random, 20),
-            delayed: upto(&mut self.random, 30),
-            duplicated: upto(&mut self.random, 30),
-            reordered: upto(&mut self.random, 10),
+            dropped: random_rate(&mut self.random, 20),
+            delayed: random_rate(&mut self.random, 30),
+            duplicated: random_rate(&mut self.random, 30),
+            reordered: random_rate(&mut self.random, 10),
         });
         self.sleep_random(500, 3_000).await;
         self.cluster.network.set_rates(FaultRates::default());
     }
 
     /// Asks a random member to transfer leadership to another random member.
-    async fn transfer(&mut self) {
-        let to = self.cluster.pick_member();
+    async fn transfer_leadership(&mut self) {
+        let new_leader = self.cluster.pick_member();
         // The command is never sent. It only provides an administrator's identity.
         let actor = admin_call(Command::PausePlan(PausePlan {
             plan: aegis_updates_core::base::ids::PlanId(0),
         }))
         .actor;
-        let target = self.cluster.pick_member();
-        let moved = self.cluster.call(&target, async move |member_service| {
-            member_service.transfer_leader(actor, None, to).await
+        let contact = self.cluster.pick_member();
+        let response = self.cluster.call(&contact, async move |member_service| {
+            member_service
+                .transfer_leader(actor, None, new_leader)
+                .await
         });
-        if moved.await == Some(Ok(Reply::Done)) {
+        if response.await == Some(Ok(Reply::Done)) {
             self.cluster.coverage.count("transfer");
         }
     }
@@ -261,12 +263,12 @@ pub async fn restart(
     name: &NodeName,
     downtime: impl Future<Output = ()>,
 ) {
-    let taken = {
+    let host_and_daemon = {
         let mut members = cluster.members.lock().unwrap();
         let entry = members.get_mut(name);
         entry.and_then(|entry| Some((entry.host.clone(), entry.daemon.take()?)))
     };
-    let Some((member_host, daemon)) = taken else {
+    let Some((member_host, daemon)) = host_and_daemon else {
         return;
     };
     daemon.kill().await;

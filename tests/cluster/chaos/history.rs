@@ -55,7 +55,7 @@ impl History {
         let mut records = self.records.lock().unwrap();
         records.reads.push((began_ns, ended_ns, plans.collect()));
         records.requests.push(IndexedRequest {
-            what: "a read".to_owned(),
+            description: "a read".to_owned(),
             began_ns,
             ended_ns,
             index: state.head.applied,
@@ -64,10 +64,10 @@ impl History {
     }
 
     /// Records an acknowledged write and its log index, for the real-time order check.
-    pub fn record_index(&self, what: &str, began_ns: u64, index: u64) {
+    pub fn record_index(&self, request_name: &str, began_ns: u64, index: u64) {
         let ended_ns = self.now_ns();
         self.records.lock().unwrap().requests.push(IndexedRequest {
-            what: what.to_owned(),
+            description: request_name.to_owned(),
             began_ns,
             ended_ns,
             index,
@@ -95,22 +95,22 @@ impl History {
     pub fn check(&self, state: &State) -> Vec<String> {
         let records = self.records.lock().unwrap();
         let mut violations = Vec::new();
-        let mut check_result = |invariant: &str, check_result: Result<(), String>| {
-            if let Err(detail) = check_result {
+        let mut record_result = |invariant: &str, record_result: Result<(), String>| {
+            if let Err(detail) = record_result {
                 violations.push(format!("{invariant}: {detail}"));
             }
         };
         let present = state.tokens.keys().cloned().collect();
-        check_result("I12", durability::check(&records.tokens, &present));
-        check_result(
+        record_result("I12", durability::check(&records.tokens, &present));
+        record_result(
             "I13 (real-time order)",
             real_time_order::check(&records.requests),
         );
         for plan in records.plans() {
-            let found = linearizability::check(&records.history_of(plan));
-            check_result("I13", found.map_err(|detail| format!("{plan}: {detail}")));
+            let result = linearizability::check(&records.history_of(plan));
+            record_result("I13", result.map_err(|detail| format!("{plan}: {detail}")));
             if !state.plans.contains_key(&plan) {
-                check_result(
+                record_result(
                     "I12",
                     Err(format!(
                         "{plan} was observed, but is missing from the final state"
@@ -138,10 +138,12 @@ impl History {
 impl Records {
     /// Returns every plan that a read or an acknowledged write has shown to exist.
     fn plans(&self) -> BTreeSet<PlanId> {
-        let read = self.reads.iter().flat_map(|(_, _, plans)| plans.keys());
-        let known = |(plan, op): &(PlanId, Op)| (op.ended_ns < u64::MAX).then_some(*plan);
-        read.copied()
-            .chain(self.writes.iter().filter_map(known))
+        let read_plans = self.reads.iter().flat_map(|(_, _, plans)| plans.keys());
+        let acknowledged_plan =
+            |(plan, op): &(PlanId, Op)| (op.ended_ns < u64::MAX).then_some(*plan);
+        read_plans
+            .copied()
+            .chain(self.writes.iter().filter_map(acknowledged_plan))
             .collect()
     }
 
@@ -157,14 +159,14 @@ impl Records {
         let first_seen_ns = reads_with_plan.map(|(_, ended_ns, _)| *ended_ns);
         let first_seen_ns = first_seen_ns.chain(ops.iter().map(|op| op.ended_ns)).min();
         for (began_ns, ended_ns, plans) in &self.reads {
-            let seen: ObservedPlan = plans.get(&plan).copied();
-            if seen.is_some()
+            let observed_plan: ObservedPlan = plans.get(&plan).copied();
+            if observed_plan.is_some()
                 || first_seen_ns.is_some_and(|first_seen_ns| *began_ns > first_seen_ns)
             {
                 ops.push(Op {
                     began_ns: *began_ns,
                     ended_ns: *ended_ns,
-                    kind: OpKind::Read(seen),
+                    kind: OpKind::Read(observed_plan),
                 });
             }
         }

@@ -17,7 +17,7 @@ pub struct Life {
     pub member_service: Arc<MemberService>,
     pub published: Arc<PublishedState>,
     runtime: Runtime,
-    gate: Arc<FreezeLatch>,
+    freeze_latch: Arc<FreezeLatch>,
     /// Set before a kill, so that the daemon ignores the fatal errors that the kill causes.
     dying: Arc<AtomicBool>,
 }
@@ -31,21 +31,21 @@ struct FreezeLatch {
 
 impl Life {
     /// Starts the daemon, and returns once its service is available.
-    pub async fn begin(place: Arc<MemberHost>, world: Arc<ChaosCluster>) -> Self {
+    pub async fn begin(host: Arc<MemberHost>, cluster: Arc<ChaosCluster>) -> Self {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
-            .thread_name(format!("member-{}", place.id))
+            .thread_name(format!("member-{}", host.id))
             .enable_all()
             .build()
             .unwrap();
         let dying = Arc::new(AtomicBool::new(false));
-        let began = runtime.spawn(open(place, world, dying.clone()));
-        let (member_service, published) = began.await.unwrap();
+        let startup = runtime.spawn(open(host, cluster, dying.clone()));
+        let (member_service, published) = startup.await.unwrap();
         Self {
             member_service,
             published,
             runtime,
-            gate: Arc::default(),
+            freeze_latch: Arc::default(),
             dying,
         }
     }
@@ -56,14 +56,15 @@ impl Life {
 
     /// Suspends all of the daemon's tasks. Work in the kernel or on the disk continues.
     pub fn freeze(&self) {
-        *self.gate.frozen.lock().unwrap() = true;
-        let gate = self.gate.clone();
-        self.runtime.spawn(async move { gate.block_while_frozen() });
+        *self.freeze_latch.frozen.lock().unwrap() = true;
+        let latch = self.freeze_latch.clone();
+        self.runtime
+            .spawn(async move { latch.block_while_frozen() });
     }
 
     pub fn thaw(&self) {
-        *self.gate.frozen.lock().unwrap() = false;
-        self.gate.thawed.notify_all();
+        *self.freeze_latch.frozen.lock().unwrap() = false;
+        self.freeze_latch.thawed.notify_all();
     }
 
     /// Stops the daemon at the end of the round.
@@ -83,16 +84,16 @@ impl Life {
             ..
         } = self;
         drop((member_service, published));
-        let ended = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(WAIT_TIMEOUT));
-        ended.await.unwrap();
+        let shutdown = tokio::task::spawn_blocking(move || runtime.shutdown_timeout(WAIT_TIMEOUT));
+        shutdown.await.unwrap();
     }
 }
 
 impl FreezeLatch {
     fn block_while_frozen(&self) {
-        let mut shut = self.frozen.lock().unwrap();
-        while *shut {
-            shut = self.thawed.wait(shut).unwrap();
+        let mut is_frozen = self.frozen.lock().unwrap();
+        while *is_frozen {
+            is_frozen = self.thawed.wait(is_frozen).unwrap();
         }
     }
 }

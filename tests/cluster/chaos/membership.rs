@@ -59,25 +59,25 @@ impl FaultInjector {
         while outdated || !self.is_over() {
             // The command is never sent. It only provides an administrator's identity.
             let actor = admin_call(Command::CloseMembership(CloseMembership { done: true })).actor;
-            let (target, named) = (self.cluster.pick_member(), leaving.clone());
-            let removed = self.cluster.call(&target, async move |member_service| {
+            let (target, node_to_remove) = (self.cluster.pick_member(), leaving.clone());
+            let removal = self.cluster.call(&target, async move |member_service| {
                 let action = MembershipAction::Remove;
                 member_service
-                    .change_member(actor, None, named, action)
+                    .change_member(actor, None, node_to_remove, action)
                     .await
             });
-            let removed = removed.await;
-            if removed == Some(Ok(Reply::Done)) || self.has_left(&leaving) {
+            let removal = removal.await;
+            if removal == Some(Ok(Reply::Done)) || self.has_left(&leaving) {
                 self.cluster.coverage.count("remove");
                 return;
             }
-            tracing::warn!(%leaving, ?removed, "not removed yet");
+            tracing::warn!(%leaving, ?removal, "not removed yet");
             // After the fault phase, act as an operator to unblock the removal, up to a deadline.
             if self.is_over() {
                 let fault_phase_end = fault_phase_end.get_or_insert_with(Instant::now);
                 if fault_phase_end.elapsed() > SETTLE_TIMEOUT {
-                    let why = format!("{leaving} was never removed: {removed:?}");
-                    return self.cluster.checker.report_violation(why);
+                    let violation = format!("{leaving} was never removed: {removal:?}");
+                    return self.cluster.checker.report_violation(violation);
                 }
                 self.roll_back_blocking_plans(&leaving).await;
             }
@@ -125,10 +125,10 @@ impl FaultInjector {
         // An earlier plan may also have installed a bad release, so try each. Only one rollback can
         // start.
         // `permitted` means that the plan was allowed to take the node out of rotation.
-        let changed = |plan: &&Plan| {
+        let needs_rollback = |plan: &&Plan| {
             plan.status.is_active() || plan.nodes.values().any(|node| node.permitted)
         };
-        for plan in state.plans.values().rev().filter(changed) {
+        for plan in state.plans.values().rev().filter(needs_rollback) {
             let (plan, nodes) = (plan.id, None);
             let command = Command::RollBackPlan(RollBackPlan {
                 plan,
@@ -158,11 +158,11 @@ impl FaultInjector {
     /// other members have seen it acknowledge more than its store holds.
     async fn restore_member(&mut self, name: &NodeName, backup: Backup) -> bool {
         let fleet = self.cluster.fleet.clone();
-        let put_back = self.while_dead(name, |dir| {
+        let restoration = self.while_dead(name, |dir| {
             backup.restore(dir);
             fleet.with(|hosts| hosts.record_restore(name));
         });
-        if put_back.await.is_none() {
+        if restoration.await.is_none() {
             return false;
         }
         self.cluster.coverage.count("put_back");
@@ -176,9 +176,9 @@ impl FaultInjector {
         let Some(mut participation) = participation else {
             return false;
         };
-        let is_decided = |now: &Participation| *now != Participation::Verifying;
-        let known = timeout(REQUEST_TIMEOUT, participation.wait_for(is_decided)).await;
-        let is_outdated = !matches!(known, Ok(Ok(now)) if *now == Participation::Full);
+        let is_decided = |current: &Participation| *current != Participation::Verifying;
+        let decision = timeout(REQUEST_TIMEOUT, participation.wait_for(is_decided)).await;
+        let is_outdated = !matches!(decision, Ok(Ok(current)) if *current == Participation::Full);
         if is_outdated {
             self.cluster.fleet.with(|hosts| hosts.mark_outdated(name));
         }
@@ -194,13 +194,13 @@ impl FaultInjector {
             entry.has_fault = true;
             entry.host.clone()
         };
-        let mut done = None;
+        let mut output = None;
         let downtime = async {
             wait_until_store_closed(member_host.dir.path()).await;
-            done = Some(action(member_host.dir.path()));
+            output = Some(action(member_host.dir.path()));
         };
         restart(&self.cluster, name, downtime).await;
         self.release_member(name);
-        done
+        output
     }
 }

@@ -57,10 +57,10 @@ impl HostEffects for ModelEffects {
     fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
         let (file, ledger) = (self.file.clone(), ledger.clone());
         Box::pin(async move {
-            let kept = ledger.clone();
+            let saved_ledger = ledger.clone();
             files::run_blocking(move || file.save(&ledger)).await?;
             self.fleet
-                .with(|hosts| hosts.record_ledger(&self.name, &kept));
+                .with(|hosts| hosts.record_ledger(&self.name, &saved_ledger));
             Ok(())
         })
     }
@@ -148,8 +148,8 @@ impl ModelEffects {
         self.sleep_random(5, 120).await;
         self.fleet.with(|hosts| {
             if now_ms() < hosts.origin_down_until_ms {
-                let why = "the origin does not answer";
-                return Err(Failure::new(FailureKind::Transient, why));
+                let message = "the origin does not answer";
+                return Err(Failure::new(FailureKind::Transient, message));
             }
             hosts.host_mut(&self.name).host.staged.insert(digest);
             Ok(EffectOutput::Nothing)
@@ -171,12 +171,12 @@ impl ModelEffects {
                 hosts.record_down_by_action(&self.name);
             }
         });
-        let end = now_ms() + timeout.0;
+        let deadline_ms = now_ms() + timeout.0;
         while self
             .fleet
             .with(|hosts| hosts.host_mut(&self.name).host.process.is_some())
         {
-            if now_ms() > end {
+            if now_ms() > deadline_ms {
                 return Err(Failure::new(
                     FailureKind::TimedOut,
                     "the database did not stop in time",
@@ -215,8 +215,8 @@ fn apply_effect(
         Effect::WaitDrained { .. } | Effect::Flush { .. } => Ok(EffectOutput::Nothing),
         Effect::BackUp { digest, .. } => {
             let process = host.process.as_ref();
-            let runs = process.is_some_and(|process| process.digest == *digest);
-            if runs || host.installed == Some(*digest) {
+            let is_running = process.is_some_and(|process| process.digest == *digest);
+            if is_running || host.installed == Some(*digest) {
                 host.backups.insert(*digest);
             }
             require(host.backups.contains(digest), "nothing to back up from")
@@ -224,9 +224,9 @@ fn apply_effect(
         // Preparing copies a binary next to the install path, ready for the swap.
         Effect::Prepare { digest, from, .. } => {
             let process = host.process.as_ref();
-            let kept = host.staged.contains(digest) || host.backups.contains(digest);
+            let is_stored = host.staged.contains(digest) || host.backups.contains(digest);
             let available = match from {
-                BinarySource::Staged | BinarySource::Backup => kept,
+                BinarySource::Staged | BinarySource::Backup => is_stored,
                 BinarySource::Running => process.is_some_and(|process| process.digest == *digest),
             };
             if available {
@@ -265,10 +265,10 @@ fn swap(
         return Ok(EffectOutput::Nothing);
     }
     if host.prepared != Some(digest) {
-        let why = "no verified binary is next to the install path";
-        return Err(Failure::new(FailureKind::Transient, why));
+        let message = "no verified binary is next to the install path";
+        return Err(Failure::new(FailureKind::Transient, message));
     }
-    if not_after_ms.is_some_and(|end| now_ms() > end) {
+    if not_after_ms.is_some_and(|deadline_ms| now_ms() > deadline_ms) {
         return Err(Failure::new(
             FailureKind::LeaseExpired,
             "the permit's lease ended",
@@ -284,8 +284,8 @@ fn swap(
 fn start(hosts: &mut Hosts, name: &NodeName, digest: Digest) -> Result<EffectOutput, Failure> {
     if hosts.host_mut(name).host.process.is_none() {
         if hosts.host_mut(name).host.installed != Some(digest) {
-            let why = "another file is installed";
-            return Err(Failure::new(FailureKind::Permanent, why));
+            let message = "another file is installed";
+            return Err(Failure::new(FailureKind::Permanent, message));
         }
         hosts.start(name);
     }

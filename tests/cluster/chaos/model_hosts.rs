@@ -85,12 +85,12 @@ pub struct TrackedHost {
 }
 
 impl Fleet {
-    pub fn new(catalog: Catalog, old: Digest, allowed: usize) -> Self {
+    pub fn new(catalog: Catalog, initial: Digest, unavailable_limit: usize) -> Self {
         Self(Mutex::new(Hosts {
             releases: catalog,
-            initial_digest: old,
+            initial_digest: initial,
             all: BTreeMap::new(),
-            max_unavailable: allowed,
+            max_unavailable: unavailable_limit,
             origin_down_until_ms: 0,
             violations: Vec::new(),
         }))
@@ -207,21 +207,21 @@ impl Hosts {
             }
         }
         for name in newly_drained {
-            let served = self.host_mut(&name).healthy_at_last_probe;
-            self.record_down(&name, served);
+            let was_serving = self.host_mut(&name).healthy_at_last_probe;
+            self.record_down(&name, was_serving);
         }
     }
 
     /// Records that the daemon's current action takes the database out of rotation.
     pub fn record_down_by_action(&mut self, name: &NodeName) {
-        let served = self.host_mut(name).healthy_before_action;
-        self.record_down(name, served);
+        let was_serving = self.host_mut(name).healthy_before_action;
+        self.record_down(name, was_serving);
     }
 
     /// Counts the database as taken down by a plan if it was serving, and checks I2.
-    fn record_down(&mut self, name: &NodeName, served: bool) {
+    fn record_down(&mut self, name: &NodeName, was_serving: bool) {
         let tracked = self.host_mut(name);
-        if served && !tracked.is_removed && !tracked.down_by_plan {
+        if was_serving && !tracked.is_removed && !tracked.down_by_plan {
             (tracked.down_by_plan, tracked.was_stopped) = (true, false);
         }
         let down = self.all.iter().filter(|(_, tracked)| tracked.down_by_plan);
@@ -235,7 +235,7 @@ impl Hosts {
     /// Starts the installed binary, and checks that it was verified (I5).
     pub fn start(&mut self, name: &NodeName) {
         let catalog = self.releases.clone();
-        let old = self.initial_digest;
+        let initial = self.initial_digest;
         let tracked = self.host_mut(name);
         tracked.restart_at_ms = None;
         let Some(process) = tracked.host.start(&catalog, now_ms()) else {
@@ -245,7 +245,7 @@ impl Hosts {
         tracked.exits_at_ms = process.dies_at_ms();
         let result = verified_binaries::check_started_binary(
             digest,
-            old,
+            initial,
             &tracked.host.staged,
             &tracked.host.backups,
         );
@@ -281,7 +281,7 @@ impl Hosts {
 
     pub fn record_action_end(&mut self, name: &NodeName, number: u64) {
         let tracked = self.host_mut(name);
-        tracked.current_action = tracked.current_action.filter(|acting| *acting != number);
+        tracked.current_action = tracked.current_action.filter(|current| *current != number);
     }
 
     /// Records a swap that changed the installed file, and checks that it happens only once (I8).
@@ -299,8 +299,9 @@ impl Hosts {
     pub fn record_stop(&mut self, name: &NodeName) {
         let tracked = self.host_mut(name);
         if tracked.is_outdated && tracked.host.is_healthy(now_ms()) {
-            let what = format!("{name}: a restored, outdated member stopped a serving database");
-            self.violations.push(what);
+            let violation =
+                format!("{name}: a restored, outdated member stopped a serving database");
+            self.violations.push(violation);
             return;
         }
         tracked.was_stopped = true;
@@ -327,13 +328,13 @@ impl Hosts {
             healthy,
             drained: host.drained,
         };
-        let seen = process.map(|process| Seen {
+        let observed_process = process.map(|process| Seen {
             pid: u32::try_from(process.run).unwrap_or(u32::MAX),
             start_time: process.started_ms,
             supervised: true,
         });
         tracked.healthy_at_last_probe = healthy && !tracked.host.is_crash_looping(now);
-        (database, seen)
+        (database, observed_process)
     }
 
     /// Returns the other healthy databases, with the time at which each last saw this one.
@@ -378,7 +379,7 @@ impl TrackedHost {
             self.host.end_process(now);
             self.restart_at_ms = Some(now + BACKOFF_MS);
         }
-        let wanted = self.host.supervised && self.host.process.is_none();
-        wanted && self.restart_at_ms.is_some_and(|at| at <= now)
+        let needs_start = self.host.supervised && self.host.process.is_none();
+        needs_start && self.restart_at_ms.is_some_and(|at| at <= now)
     }
 }

@@ -89,7 +89,7 @@ impl Faults for FaultyNetwork {
         // Each fault owns a consecutive range of the values 0 to 99, as wide as its rate.
         let percentile = state.random.between(0, 99);
         let delay = Duration::from_millis(state.random.between(5, 400));
-        let (what, action) = match percentile {
+        let (fault_name, action) = match percentile {
             _ if percentile < dropped => ("drop", FaultAction::Drop),
             _ if percentile < dropped + delayed => ("delay", FaultAction::Delay(delay)),
             // TCP never duplicates data, and only Raft's own messages are safe to repeat.
@@ -104,7 +104,7 @@ impl Faults for FaultyNetwork {
             _ => return FaultAction::Pass,
         };
         drop(state);
-        self.coverage.count(what);
+        self.coverage.count(fault_name);
         action
     }
 }

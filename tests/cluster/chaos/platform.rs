@@ -54,16 +54,19 @@ pub fn empty_dir() -> TempDir {
 /// Picks a port on a separate loopback address, so that no outgoing connection takes it while the
 /// member is down.
 pub async fn free_address(number: u64) -> SocketAddr {
-    let free = TcpListener::bind(format!("127.0.1.{}:0", number % 250 + 1)).await;
-    free.unwrap().local_addr().unwrap()
+    let listener = TcpListener::bind(format!("127.0.1.{}:0", number % 250 + 1)).await;
+    listener.unwrap().local_addr().unwrap()
 }
 
 pub async fn listen(address: SocketAddr) -> TcpListener {
-    let end = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         match TcpListener::bind(address).await {
             Ok(listener) => return listener,
-            Err(error) => assert!(Instant::now() < end, "the port is still in use: {error}"),
+            Err(error) => assert!(
+                Instant::now() < deadline,
+                "the port is still in use: {error}"
+            ),
         }
         sleep(BIND_RETRY_DELAY).await;
     }

@@ -1,5 +1,5 @@
 //! Runs the chaos rounds (seeded runs with random faults) on real sockets, disks and clocks.
-//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
+//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `BATCH_SIZE` the concurrency.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 const CONCURRENCY_DEFAULT: u64 = 6;
 
 fn env_number(variable: &str, default: u64) -> u64 {
-    let given = std::env::var(variable).ok();
-    given.and_then(|text| text.parse().ok()).unwrap_or(default)
+    let value = std::env::var(variable).ok();
+    value.and_then(|text| text.parse().ok()).unwrap_or(default)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -36,33 +36,34 @@ async fn rounds() {
     // Set `RUST_LOG` to see the members' logs.
     let log = tracing_subscriber::fmt().with_env_filter(EnvFilter::from_default_env());
     let _ = log.with_ansi(false).try_init();
-    let began = Instant::now();
-    let counts = Arc::new(Coverage::default());
+    let started_at = Instant::now();
+    let coverage = Arc::new(Coverage::default());
     let semaphore = Arc::new(Semaphore::new(
         env_number("AT_ONCE", CONCURRENCY_DEFAULT) as usize
     ));
-    let mut running = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for seed in from..from + count {
-        let (counts, semaphore) = (counts.clone(), semaphore.clone());
-        running.spawn(async move {
+        let (coverage, semaphore) = (coverage.clone(), semaphore.clone());
+        tasks.spawn(async move {
             let _permit = semaphore.acquire_owned().await;
             let config = RoundConfig::random(&mut Random::new(seed));
             let round = move || {
-                let bounded =
-                    async { timeout(ROUND_TIMEOUT, super::round::run(seed, config, counts)).await };
-                Handle::current().block_on(bounded)
+                let round_with_timeout = async {
+                    timeout(ROUND_TIMEOUT, super::round::run(seed, config, coverage)).await
+                };
+                Handle::current().block_on(round_with_timeout)
             };
             (seed, tokio::task::spawn_blocking(round).await)
         });
     }
-    let mut failed = Vec::new();
-    while let Some(ended) = running.join_next().await {
-        let (seed, ended) = ended.unwrap();
-        let violations_found = match ended {
+    let mut failure_reports = Vec::new();
+    while let Some(result) = tasks.join_next().await {
+        let (seed, result) = result.unwrap();
+        let violations_found = match result {
             Ok(Err(_)) => vec![format!("the round did not finish within {ROUND_TIMEOUT:?}")],
-            Ok(Ok(ended)) => {
-                eprintln!("seed {seed}: {}", ended.summary);
-                ended.violations
+            Ok(Ok(result)) => {
+                eprintln!("seed {seed}: {}", result.summary);
+                result.violations
             }
             Err(panicked) => vec![panicked.to_string()],
         };
@@ -70,19 +71,25 @@ async fn rounds() {
             let repro_command = format!(
                 "again: ROUNDS=1 FROM={seed} cargo nextest run --test cluster chaos::real_time::rounds"
             );
-            failed.push(format!(
+            failure_reports.push(format!(
                 "seed {seed}:\n{}\n{repro_command}",
                 violations_found.join("\n")
             ));
         }
     }
-    let (violations, seconds) = (failed.len(), began.elapsed().as_secs());
+    let (violations, seconds) = (failure_reports.len(), started_at.elapsed().as_secs());
     // Print the summary line for `cargo xtask suites`.
-    eprintln!("net cluster-chaos: runs={count} violations={violations} seconds={seconds} {counts}");
-    assert!(failed.is_empty(), "{}", failed.join("\n\n"));
+    eprintln!(
+        "net cluster-chaos: runs={count} violations={violations} seconds={seconds} {coverage}"
+    );
+    assert!(
+        failure_reports.is_empty(),
+        "{}",
+        failure_reports.join("\n\n")
+    );
     if count >= COVERAGE_ROUNDS_MIN {
         eprintln!("{}", Coverage::format_minimums(count));
-        let shortfalls = counts.shortfalls(count);
+        let shortfalls = coverage.shortfalls(count);
         assert!(
             shortfalls.is_empty(),
             "insufficient fault coverage: {shortfalls:#?}"
@@ -92,9 +99,9 @@ async fn rounds() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn round_without_faults_completes_plans() {
-    let counts = Arc::new(Coverage::default());
+    let coverage = Arc::new(Coverage::default());
     // Seed 1, with three members and no faults.
-    let violations_found = super::round::run(1, RoundConfig::calm(3), counts.clone())
+    let violations_found = super::round::run(1, RoundConfig::calm(3), coverage.clone())
         .await
         .violations;
     assert!(
@@ -102,5 +109,5 @@ async fn round_without_faults_completes_plans() {
         "{}",
         violations_found.join("\n")
     );
-    assert!(counts.get("Completed") > 0, "{counts}");
+    assert!(coverage.get("Completed") > 0, "{coverage}");
 }

@@ -48,11 +48,11 @@ pub struct RoundResult {
 }
 
 pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> RoundResult {
-    let began = Instant::now();
+    let started_at = Instant::now();
     // The XOR gives this generator a different sequence from the cluster's.
     let mut random = Random::new(seed ^ 0x5eed);
     let cluster = ChaosCluster::form(seed, config, coverage).await;
-    let formed = began.elapsed();
+    let formed = started_at.elapsed();
     // The fault phase: the clients and two fault injectors run until `stop` is set.
     let (stop, stopped) = watch::channel(false);
     let mut background = JoinSet::new();
@@ -61,7 +61,7 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
     let mut tasks = spawn_clients(&cluster, &mut random, &stopped);
     if !cluster.config.calm {
         // Vary the fault rate, so that plans make progress in some rounds and hardly any in others.
-        let pace = if random.percent(60) {
+        let fault_interval_ms = if random.percent(60) {
             (500, 3_000)
         } else {
             (100, 900)
@@ -72,7 +72,7 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
                 random: random.split(),
                 stop: stopped.clone(),
                 changes_membership: number == 0,
-                interval_ms: pace,
+                interval_ms: fault_interval_ms,
             };
             tasks.spawn(injector.run());
         }
@@ -80,13 +80,13 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
     sleep(Duration::from_millis(cluster.config.fault_phase_ms)).await;
     let _ = stop.send(true);
     let mut violations = Vec::new();
-    while let Some(ended) = tasks.join_next().await {
-        if let Err(panicked) = ended {
+    while let Some(task_result) = tasks.join_next().await {
+        if let Err(panicked) = task_result {
             violations.push(format!("a test task panicked: {panicked}"));
         }
     }
     // The settling phase. Some rounds resume a paused plan, and the others leave it paused.
-    let faults_ended = began.elapsed();
+    let faults_ended = started_at.elapsed();
     if random.percent(60) {
         resume_paused_plan(&cluster).await;
     }
@@ -95,12 +95,12 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
             "I11: the cluster did not settle within {SETTLE_TIMEOUT:?}: {unsettled_reason}"
         ));
     }
-    let settled = began.elapsed();
+    let settled = started_at.elapsed();
     violations.extend(collect_violations(&cluster).await);
     background.shutdown().await;
     let requests = cluster.history.size();
     stop_members(&cluster).await;
-    let told = format!(
+    let summary_line = format!(
         "{} members, formed {formed:.1?}, faults ended {faults_ended:.1?}, settled {settled:.1?}, \
          {requests} requests, {} violations",
         cluster.config.members,
@@ -109,7 +109,7 @@ pub async fn run(seed: u64, config: RoundConfig, coverage: Arc<Coverage>) -> Rou
     let trace = cluster.checker.trace(&cluster.history);
     RoundResult {
         violations,
-        summary: told,
+        summary: summary_line,
         trace,
     }
 }
@@ -151,10 +151,14 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
     let Some(plan) = state.active_plan() else {
         return;
     };
-    let Status::Paused { direction: of, .. } = plan.status else {
+    let Status::Paused {
+        direction: paused_direction,
+        ..
+    } = plan.status
+    else {
         return;
     };
-    let (plan, direction) = (plan.id, Some(of));
+    let (plan, direction) = (plan.id, Some(paused_direction));
     drop(state);
     let began_ns = cluster.history.now_ns();
     let call = admin_call(Command::ResumePlan(ResumePlan { plan, direction }));
@@ -183,18 +187,18 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
 }
 
 async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
-    let (began, mut told) = (Instant::now(), REPORT_INTERVAL);
+    let (started_at, mut next_report) = (Instant::now(), REPORT_INTERVAL);
     loop {
         let Some(unsettled_reason) = unsettled_reason(cluster).await else {
             return Ok(());
         };
-        let waited = began.elapsed();
+        let waited = started_at.elapsed();
         if waited > SETTLE_TIMEOUT {
             return Err(unsettled_reason);
         }
-        if waited > told {
+        if waited > next_report {
             eprintln!("not settled after {waited:.0?}: {unsettled_reason}");
-            told += REPORT_INTERVAL;
+            next_report += REPORT_INTERVAL;
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -224,21 +228,21 @@ async fn unsettled_reason(cluster: &Arc<ChaosCluster>) -> Option<String> {
     if let Some(change) = &state.head.membership.open_change {
         return Some(format!("a membership change is in progress: {change:?}"));
     }
-    if let Some(left_out) = cluster.fleet.with(|hosts| hosts.find_stuck_drain()) {
+    if let Some(stuck_drain) = cluster.fleet.with(|hosts| hosts.find_stuck_drain()) {
         let nodes: Vec<_> = state.nodes.values().collect();
-        return Some(format!("{left_out}: {nodes:?}"));
+        return Some(format!("{stuck_drain}: {nodes:?}"));
     }
     // No member is added while a node holds a slot (the right to be unavailable for an update),
     // which a paused plan can do indefinitely. Ignore members that are still waiting to be added.
     let slot_held = state.nodes.values().any(|node| node.slot.is_some());
     let mut states = cluster.states();
     states.retain(|(_, state)| !slot_held || state.head.applied > 0);
-    let same = |state: &Arc<State>| state.head.applied == states[0].1.head.applied;
+    let has_same_index = |state: &Arc<State>| state.head.applied == states[0].1.head.applied;
     let applied_indexes: Vec<_> = states
         .iter()
         .map(|(id, state)| (id, state.head.applied))
         .collect();
-    if states.iter().all(|(_, state)| same(state)) {
+    if states.iter().all(|(_, state)| has_same_index(state)) {
         return None;
     }
     Some(format!(
@@ -279,12 +283,12 @@ async fn describe_waits(cluster: &Arc<ChaosCluster>) -> String {
         member_service.explain().await
     });
     match explained.await {
-        Some(Ok(describe_waits)) => {
-            let told = describe_waits.iter();
-            let told: Vec<String> = told
+        Some(Ok(waits)) => {
+            let descriptions = waits.iter();
+            let descriptions: Vec<String> = descriptions
                 .map(|wait| format!("{} {:?}: {}", wait.code, wait.subject, wait.detail))
                 .collect();
-            told.join("; ")
+            descriptions.join("; ")
         }
         other => format!("explain reports {other:?}"),
     }
@@ -303,9 +307,11 @@ async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
         .map(|(id, state)| (*id, state.head.applied, persistence::digest(state).unwrap()))
         .collect();
     for (id, applied, digest) in &digests {
-        let (first, at, known) = &digests[0];
-        if applied == at && digest != known {
-            violations.push(format!("I14: members {first} and {id} differ at {at}"));
+        let (first_id, first_applied, first_digest) = &digests[0];
+        if applied == first_applied && digest != first_digest {
+            violations.push(format!(
+                "I14: members {first_id} and {id} differ at {first_applied}"
+            ));
         }
     }
     match states.first() {

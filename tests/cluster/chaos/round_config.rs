@@ -60,10 +60,10 @@ impl RoundConfig {
 
 fn strategy(random: &mut Random, members: usize) -> Strategy {
     // A cluster of five sometimes updates two nodes at a time.
-    let wide = members >= 5 && random.percent(40);
-    let chance = |random: &mut Random, first: u64| random.percent(first);
+    let updates_two_nodes = members >= 5 && random.percent(40);
+    let chance = |random: &mut Random, percentage: u64| random.percent(percentage);
     Strategy {
-        max_unavailable: if wide { 2 } else { 1 },
+        max_unavailable: if updates_two_nodes { 2 } else { 1 },
         on_node_failure: match random.between(0, 3) {
             0 => OnNodeFailure::RollbackNode,
             1 => OnNodeFailure::Pause,
@@ -123,9 +123,9 @@ pub fn add_release(hosts: &mut Hosts, random: &mut Random, number: u64, bad: boo
             Behaviour::Slow { ms: 1_500 },
         ])
         .unwrap();
-    let everywhere = random.percent(40);
+    let affects_all_hosts = random.percent(40);
     let one_host_override = BTreeMap::from([(random.between(1, 3) as usize, fault)]);
-    let (default_behaviour, overrides) = match (bad, everywhere) {
+    let (default_behaviour, overrides) = match (bad, affects_all_hosts) {
         (false, _) => (Behaviour::Good, BTreeMap::new()),
         (true, true) => (fault, BTreeMap::new()),
         (true, false) => (Behaviour::Good, one_host_override),

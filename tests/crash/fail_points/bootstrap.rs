@@ -30,7 +30,7 @@ async fn init_and_join_recover_from_each_fail_point() {
     };
     for (label, scenario) in selected_labels(is_bootstrap) {
         let outcome = match scenario {
-            Scenario::Init(nth) => init(label, nth).await,
+            Scenario::Init(hit_count) => init(label, hit_count).await,
             Scenario::FirstServe => first_serve(label).await,
             _ => join(label).await,
         };
@@ -41,10 +41,10 @@ async fn init_and_join_recover_from_each_fail_point() {
 }
 
 /// Crashes `cluster init` when it reaches `label` for the given time, and then repeats it.
-async fn init(label: &str, nth: u32) -> Result<String, String> {
+async fn init(label: &str, hit_count: u32) -> Result<String, String> {
     let mut single_host = SingleHost::new().await;
     let directory = single_host.host.directory.clone();
-    control::arm(&directory, label, nth);
+    control::arm(&directory, label, hit_count);
     let output = single_host.init().await;
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
         return Err(format!(
@@ -76,23 +76,23 @@ async fn join(label: &str) -> Result<String, String> {
     let token = token(&founder.init().await)?;
     founder.serve();
     let api = founder.wait_until_formed(token).await;
-    let ticket = api
+    let join_token = api
         .post("/cluster/join-tokens", &json!({}), "ticket", WAIT_TIMEOUT)
         .await
         .map_err(|error| error.to_string())?;
     let mut joiner = SingleHost::named("n2").await;
     let directory = joiner.host.directory.clone();
     let file = directory.join("join-token");
-    std::fs::write(&file, ticket["secret"].as_str().unwrap()).unwrap();
+    std::fs::write(&file, join_token["secret"].as_str().unwrap()).unwrap();
     control::arm(&directory, label, 1);
-    let flag = ["--join-token-file", &file.to_string_lossy()].map(str::to_owned);
-    let output = joiner.run_cluster_command("join", &flag).await;
+    let token_args = ["--join-token-file", &file.to_string_lossy()].map(str::to_owned);
+    let output = joiner.run_cluster_command("join", &token_args).await;
     if output.status.signal() != Some(9) || !control::was_reached(&directory, label) {
         return Err(format!(
             "`cluster join` did not crash at the fail point: {output:?}"
         ));
     }
-    let retry = joiner.run_cluster_command("join", &flag).await;
+    let retry = joiner.run_cluster_command("join", &token_args).await;
     let stderr = String::from_utf8_lossy(&retry.stderr).into_owned();
     if !retry.status.success() && !stderr.contains("is already a member of cluster") {
         return Err(format!("the repeated join failed: {stderr}"));
@@ -158,10 +158,10 @@ impl SingleHost {
         self.run_cluster_command("init", &[]).await
     }
 
-    async fn run_cluster_command(&self, verb: &str, extra_args: &[String]) -> Output {
+    async fn run_cluster_command(&self, subcommand: &str, extra_args: &[String]) -> Output {
         let config = self.host.config_path();
         let config = config.to_string_lossy();
-        let mut arguments = vec!["cluster", verb, "--config", &config, "-o", "json"];
+        let mut arguments = vec!["cluster", subcommand, "--config", &config, "-o", "json"];
         arguments.extend(extra_args.iter().map(String::as_str));
         let command = self.tools.command();
         self.host.run(command, &arguments).await.unwrap()

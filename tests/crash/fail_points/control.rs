@@ -18,7 +18,7 @@ use serde_json::Value;
 
 /// The file that names the armed fail point. It is relative to the host's directory, which is the
 /// working directory of its daemon and CLI.
-const FILE: &str = "fail-point";
+const FAIL_POINT_FILE: &str = "fail-point";
 /// The prefix of the error for a daemon that did not reach its fail point.
 pub const NOT_REACHED: &str = "the daemon never reached the fail point";
 
@@ -32,7 +32,7 @@ pub fn tools() -> Tools {
         timings: Timings::DEMO,
         clock: Clock::start(),
         environment: vec![
-            variable(aegis_updates_fail_point::FAIL_POINT_ENV, FILE),
+            variable(aegis_updates_fail_point::FAIL_POINT_ENV, FAIL_POINT_FILE),
             variable(aegis_updates_fail_point::RAFT_SNAPSHOT_EVERY_ENV, "15"),
         ],
     }
@@ -45,16 +45,16 @@ pub async fn cluster() -> Cluster {
 }
 
 /// Makes a process on the host kill itself when it has reached `label` `hit_count` times.
-pub fn arm(directory: &Path, label: &str, nth: u32) {
+pub fn arm(directory: &Path, label: &str, hit_count: u32) {
     let _ = fs::remove_file(reached_path(directory));
     // Write the file atomically, so that a daemon never reads a partial line.
-    let aside = directory.join("fail-point.aside");
-    fs::write(&aside, format!("{label} {nth}")).unwrap();
-    fs::rename(aside, directory.join(FILE)).unwrap();
+    let temporary = directory.join("fail-point.aside");
+    fs::write(&temporary, format!("{label} {hit_count}")).unwrap();
+    fs::rename(temporary, directory.join(FAIL_POINT_FILE)).unwrap();
 }
 
 pub fn disarm(directory: &Path) {
-    let _ = fs::remove_file(directory.join(FILE));
+    let _ = fs::remove_file(directory.join(FAIL_POINT_FILE));
 }
 
 /// Returns whether a process died at `label`.
@@ -65,23 +65,23 @@ pub fn was_reached(directory: &Path, label: &str) -> bool {
 
 /// Returns the file to which a process writes the label before it kills itself.
 fn reached_path(directory: &Path) -> PathBuf {
-    directory.join(FILE).with_extension("reached")
+    directory.join(FAIL_POINT_FILE).with_extension("reached")
 }
 
 /// Waits for the daemon to die at `label`. Returns an error if it keeps running or exits for
 /// another reason.
 pub async fn wait_for_crash(host: &mut Host, label: &str, timeout: Duration) -> Result<(), String> {
-    let end = tokio::time::Instant::now() + timeout;
-    let mut ended = None;
-    while ended.is_none() && tokio::time::Instant::now() < end {
-        ended = host.unexpected_exit();
+    let deadline = tokio::time::Instant::now() + timeout;
+    let mut exit = None;
+    while exit.is_none() && tokio::time::Instant::now() < deadline {
+        exit = host.unexpected_exit();
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    let why = ended.ok_or_else(|| format!("{NOT_REACHED} {label}"))?;
-    if was_reached(&host.directory, label) && why.contains("SIGKILL") {
+    let exit_reason = exit.ok_or_else(|| format!("{NOT_REACHED} {label}"))?;
+    if was_reached(&host.directory, label) && exit_reason.contains("SIGKILL") {
         return Ok(());
     }
-    Err(format!("at {label}: {why}"))
+    Err(format!("at {label}: {exit_reason}"))
 }
 
 /// Checks that the installed file has one of the `allowed` digests and its original mode (invariant
@@ -107,17 +107,17 @@ pub fn check_installed(host: &Host, allowed: &[&str]) -> Result<String, String> 
 pub async fn wait_until_members_agree(cluster: &Cluster) {
     let mut last_printed = Vec::new();
     wait_for(WAIT_TIMEOUT, "the members agree", async || {
-        let mut seen = Vec::new();
+        let mut states = Vec::new();
         for host in &cluster.hosts {
             let member = host.ports.api.address();
             let path = "/cluster?consistency=local";
             let response = cluster.api.request(&member, "GET", path, None, None).await;
-            seen.push(state_of(&response.ok()?.body)?);
+            states.push(state_of(&response.ok()?.body)?);
         }
-        let same = seen.iter().all(|state| *state == seen[0]);
-        if !same && seen != last_printed {
-            println!("the members differ: {seen:?}");
-            last_printed = seen;
+        let same = states.iter().all(|state| *state == states[0]);
+        if !same && states != last_printed {
+            println!("the members differ: {states:?}");
+            last_printed = states;
         }
         same.then_some(())
     })
@@ -128,14 +128,14 @@ pub async fn wait_until_members_agree(cluster: &Cluster) {
 /// responding member, and `run_ms` is the replicated clock. `journal` holds a hash that covers all
 /// earlier entries of the audit log.
 fn state_of(body: &Value) -> Option<Vec<Value>> {
-    let parts = [
+    let pointers = [
         "/asked/applied",
         "/journal",
         "/run_ms",
         "/settings",
         "/live_plans",
     ];
-    let found = parts.map(|part| body.pointer(part).cloned());
-    let state: Option<Vec<Value>> = found.into_iter().collect();
+    let fields = pointers.map(|pointer| body.pointer(pointer).cloned());
+    let state: Option<Vec<Value>> = fields.into_iter().collect();
     state.filter(|state| !state[1].is_null())
 }

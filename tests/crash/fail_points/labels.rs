@@ -136,25 +136,25 @@ pub fn selected_labels(
 ) -> Vec<(&'static str, Scenario)> {
     let selection = std::env::var("LABELS").unwrap_or_default();
     let named: Vec<&str> = selection.split(',').map(str::trim).collect();
-    let wanted = |label: &str| match selection.as_str() {
+    let is_selected = |label: &str| match selection.as_str() {
         "" => DEFAULT_LABELS.contains(&label),
         "all" => true,
         _ => named.contains(&label),
     };
     let all = LABELS.into_iter();
-    all.filter(|(label, scenario)| matches_scenario(*scenario) && wanted(label))
+    all.filter(|(label, scenario)| matches_scenario(*scenario) && is_selected(label))
         .collect()
 }
 
 #[test]
 fn label_list_matches_the_source() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    let mut found: BTreeMap<String, usize> = BTreeMap::new();
+    let mut in_source: BTreeMap<String, usize> = BTreeMap::new();
     for file in sources(&root.join("crates")).chain(sources(&root.join("raft/src"))) {
         let text = fs::read_to_string(&file).unwrap();
         for call in text.split("fail_point(\"").skip(1) {
             let label = call.split('"').next().unwrap_or_default();
-            *found.entry(label.to_owned()).or_default() += 1;
+            *in_source.entry(label.to_owned()).or_default() += 1;
         }
     }
     // Each label must occur exactly once in the source.
@@ -162,7 +162,7 @@ fn label_list_matches_the_source() {
         .iter()
         .map(|(label, _)| ((*label).to_owned(), 1))
         .collect();
-    assert_eq!(found, listed);
+    assert_eq!(in_source, listed);
     assert!(LABELS.len() >= 40);
     assert!(
         DEFAULT_LABELS
@@ -179,7 +179,7 @@ fn sources(directory: &Path) -> Box<dyn Iterator<Item = PathBuf>> {
         if path.is_dir() {
             return sources(&path);
         }
-        let rust = path.extension().is_some_and(|extension| extension == "rs");
-        Box::new(rust.then_some(path).into_iter())
+        let is_rust = path.extension().is_some_and(|extension| extension == "rs");
+        Box::new(is_rust.then_some(path).into_iter())
     }))
 }

@@ -27,8 +27,8 @@ async fn log_truncation_recovers_from_each_fail_point() {
     let mut cluster = control::cluster().await;
     for (label, _) in labels {
         let mut outcome = Err("never tried".to_owned());
-        for number in 0..TRIES {
-            outcome = run_case(&mut cluster, label, number).await;
+        for attempt in 0..TRIES {
+            outcome = run_case(&mut cluster, label, attempt).await;
             if outcome.is_ok() {
                 break;
             }
@@ -39,22 +39,22 @@ async fn log_truncation_recovers_from_each_fail_point() {
     tally.finish();
 }
 
-async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(), String> {
+async fn run_case(cluster: &mut Cluster, label: &str, attempt: usize) -> Result<(), String> {
     let leader = wait_for(WAIT_TIMEOUT, "a leader is elected", async || {
         cluster.leader().await.ok()
     })
     .await;
     // Kill the followers and send a write, so that only the leader has its entry.
-    let others: Vec<String> = cluster
+    let followers: Vec<String> = cluster
         .names()
         .into_iter()
         .filter(|name| *name != leader)
         .collect();
-    for name in &others {
+    for name in &followers {
         cluster.host_mut(name).unwrap().kill().await.unwrap();
     }
     let member = cluster.host(&leader).unwrap().ports.api.address();
-    let key = format!("lost-{label}-{number}");
+    let key = format!("lost-{label}-{attempt}");
     let api = cluster.api.clone();
     let uncommitted_write = tokio::spawn(async move {
         // This request needs no linearizable read, which would fail without a quorum.
@@ -73,10 +73,10 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     }
     // Kill the leader, and let the others elect a new one and commit a different entry.
     cluster.host_mut(&leader).unwrap().kill().await.unwrap();
-    for name in &others {
+    for name in &followers {
         cluster.start_daemon(name).unwrap();
     }
-    let key = format!("kept-{label}-{number}");
+    let key = format!("kept-{label}-{attempt}");
     let body = json!({ "role": "viewer" });
     let committed_write = cluster.api.post("/tokens", &body, &key, WAIT_TIMEOUT).await;
     committed_write.map_err(|error| error.to_string())?;
@@ -85,11 +85,11 @@ async fn run_case(cluster: &mut Cluster, label: &str, number: usize) -> Result<(
     control::arm(&directory, label, 1);
     cluster.start_daemon(&leader).unwrap();
     let host = cluster.host_mut(&leader).unwrap();
-    let died = control::wait_for_crash(host, label, Duration::from_secs(15)).await;
+    let crash_result = control::wait_for_crash(host, label, Duration::from_secs(15)).await;
     control::disarm(&directory);
-    if died.is_ok() {
+    if crash_result.is_ok() {
         cluster.start_daemon(&leader).unwrap();
     }
     control::wait_until_members_agree(cluster).await;
-    died
+    crash_result
 }

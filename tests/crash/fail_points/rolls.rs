@@ -38,21 +38,21 @@ async fn roll_recovers_from_each_fail_point() {
             Scenario::Roll(_) | Scenario::Handoff | Scenario::Restart
         )
     });
-    for part in cases.chunks(CASES_PER_CLUSTER) {
-        sweep(part, &mut tally).await;
+    for batch in cases.chunks(CASES_PER_CLUSTER) {
+        sweep(batch, &mut tally).await;
     }
     tally.finish();
 }
 
 /// Runs the cases in turn, and reuses the cluster for as long as they succeed.
 async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
-    let mut reusable = None;
+    let mut reusable_cluster = None;
     // Every attempt uses a higher version.
     let mut number = 0;
     for (label, scenario) in cases {
         let mut outcome = Err(String::new());
         for _ in 0..TRIES_MAX {
-            let mut cluster = match reusable.take() {
+            let mut cluster = match reusable_cluster.take() {
                 Some(cluster) => cluster,
                 None => control::cluster().await,
             };
@@ -60,8 +60,8 @@ async fn sweep(cases: &[(&'static str, Scenario)], tally: &mut Tally) {
             number += 1;
             println!("{label:<24}{outcome:?}");
             match &outcome {
-                Ok(_) => reusable = Some(cluster),
-                Err(why) if why.starts_with(control::NOT_REACHED) => continue,
+                Ok(_) => reusable_cluster = Some(cluster),
+                Err(error) if error.starts_with(control::NOT_REACHED) => continue,
                 // After a violation, further results from this cluster would be meaningless.
                 Err(_) => println!(
                     "the cluster's directory is kept at {}",
@@ -87,7 +87,7 @@ async fn run_case(
     let version = format!("1.0.{}", number + 1);
     let published = cluster.publish(&Recipe::healthy(&version), &version).await;
     let (release, url) = published.map_err(|error| error.to_string())?;
-    let old = digest_of(&host(cluster, &updated_node).install_path());
+    let old_digest = digest_of(&host(cluster, &updated_node).install_path());
     let mut journal = Journal::new(cluster.api.clone());
     journal
         .fetch_new()
@@ -96,11 +96,11 @@ async fn run_case(
     let first_record = journal.records.len();
     // Arm the fail point, start the plan, and wait for the crash.
     let directory = host(cluster, &crashing_node).directory.clone();
-    let nth = match scenario {
-        Scenario::Roll(nth) => nth,
+    let hit_count = match scenario {
+        Scenario::Roll(hit_count) => hit_count,
         _ => 1,
     };
-    control::arm(&directory, label, nth);
+    control::arm(&directory, label, hit_count);
     if scenario == Scenario::Restart {
         cluster
             .host_mut(&crashing_node)
@@ -119,10 +119,10 @@ async fn run_case(
     .await?;
     // The crash must leave the old or the new binary installed. Restart the daemon, and wait for
     // the journal event (`Fact`) that ends or pauses the plan.
-    let both = [old.as_str(), release.sha256.as_str()];
-    control::check_installed(host(cluster, &updated_node), &both)?;
+    let allowed_digests = [old_digest.as_str(), release.sha256.as_str()];
+    control::check_installed(host(cluster, &updated_node), &allowed_digests)?;
     cluster.start_daemon(&crashing_node).unwrap();
-    let ends = |fact: &Fact| match fact {
+    let is_plan_end = |fact: &Fact| match fact {
         Fact::PlanStatus {
             plan: plan_id, to, ..
         } if *plan_id == plan => {
@@ -130,11 +130,12 @@ async fn run_case(
         }
         _ => false,
     };
-    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
-    let ended = ended.map_err(|last| {
+    let end_record =
+        stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
+    let end_record = end_record.map_err(|last| {
         format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last: {last}")
     })?;
-    let Fact::PlanStatus { to, detail, .. } = ended.fact else {
+    let Fact::PlanStatus { to, detail, .. } = end_record.fact else {
         return Err("the journal event is not a plan status".to_owned());
     };
     // The crash of one daemon must never make a plan abandon a good release.
@@ -143,7 +144,7 @@ async fn run_case(
     }
     control::check_installed(host(cluster, &updated_node), &[&release.sha256])?;
     stage::wait_all_healthy(cluster, &observer).await;
-    check_binaries(&observer, &both, &updated_node)?;
+    check_binaries(&observer, &allowed_digests, &updated_node)?;
     control::wait_until_members_agree(cluster).await;
     Ok(to)
 }
@@ -151,8 +152,8 @@ async fn run_case(
 /// Checks that every database process of the updated node ran the old or the new binary (invariant
 /// I5).
 fn check_binaries(observer: &Observer, allowed: &[&str], updated_node: &str) -> Result<(), String> {
-    let record = observer.observations();
-    let unknown = record.processes.iter().find(|process| {
+    let observations = observer.observations();
+    let unknown = observations.processes.iter().find(|process| {
         let digest = process.digest.as_deref();
         process.database == updated_node && digest.is_some_and(|digest| !allowed.contains(&digest))
     });

@@ -37,15 +37,15 @@ async fn snapshot_install_recovers_from_each_fail_point() {
     let lagging = names.into_iter().find(|name| *name != leader).unwrap();
     cluster.host_mut(&lagging).unwrap().kill().await.unwrap();
     for (label, _) in labels {
-        let mut died = Err(String::new());
+        let mut crash_result = Err(String::new());
         for _ in 0..TRIES {
-            died = crash_during_snapshot(&mut cluster, &lagging, label).await;
-            println!("{label:<24}{died:?}");
-            if died.is_ok() {
+            crash_result = crash_during_snapshot(&mut cluster, &lagging, label).await;
+            println!("{label:<24}{crash_result:?}");
+            if crash_result.is_ok() {
                 break;
             }
         }
-        tally.record(label, died.map(|()| "died".to_owned()));
+        tally.record(label, crash_result.map(|()| "died".to_owned()));
     }
     cluster.start_daemon(&lagging).unwrap();
     control::wait_until_members_agree(&cluster).await;
@@ -65,12 +65,12 @@ async fn crash_during_snapshot(
     control::arm(&directory, label, 1);
     cluster.start_daemon(lagging).unwrap();
     let host = cluster.host_mut(lagging).unwrap();
-    let died = control::wait_for_crash(host, label, SNAPSHOT_TIMEOUT).await;
-    if died.is_err() {
+    let crash_result = control::wait_for_crash(host, label, SNAPSHOT_TIMEOUT).await;
+    if crash_result.is_err() {
         let _ = host.kill().await;
     }
     control::disarm(&directory);
-    died
+    crash_result
 }
 
 /// Waits until the leader reports the member as unreachable. Until then, it keeps the entries that

@@ -16,7 +16,7 @@ const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 const IMAGE_BYTES: u64 = 8 << 30;
 /// A Python script that simulates a power cut with the ext4 shutdown ioctl, `_IOR('X', 125,
 /// __u32)`. The flag 2 means that the file system's journal is not flushed.
-const SHUTDOWN: &str = "import fcntl, os, struct, sys
+const SHUTDOWN_SCRIPT: &str = "import fcntl, os, struct, sys
 fcntl.ioctl(os.open(sys.argv[1], os.O_RDONLY), 0x8004587d, struct.pack('I', 2))";
 
 /// The disks mounted over the hosts' directories. Dropping this unmounts them, so drop it before
@@ -28,14 +28,17 @@ pub struct Disks {
 
 /// Returns whether power cuts can be simulated here, and prints `skipped:` if not.
 pub fn can_cut_power() -> bool {
-    let root = rustix::process::geteuid().is_root();
-    let tool = |name: &str| {
-        let found = Command::new(name).arg("--version").output();
-        found.is_ok_and(|output| output.status.success())
+    let is_root = rustix::process::geteuid().is_root();
+    let is_installed = |name: &str| {
+        let result = Command::new(name).arg("--version").output();
+        result.is_ok_and(|output| output.status.success())
     };
-    if !root {
+    if !is_root {
         println!("skipped: needs root");
-    } else if !tool("python3") || !tool("mount") || !Path::new("/dev/loop-control").exists() {
+    } else if !is_installed("python3")
+        || !is_installed("mount")
+        || !Path::new("/dev/loop-control").exists()
+    {
         println!("skipped: needs python3, mount and loop devices");
     } else {
         return true;
@@ -52,17 +55,17 @@ impl Disks {
         let root = cluster.directory().to_owned();
         for host in &cluster.hosts {
             let image = root.join(format!("{}.disk", host.name));
-            let aside = root.join(format!("{}.before", host.name));
+            let original_dir = root.join(format!("{}.before", host.name));
             fs::File::create(&image)
                 .unwrap()
                 .set_len(IMAGE_BYTES)
                 .unwrap();
             run("mkfs.ext4", &["-q", "-F", path_str(&image)]);
-            fs::rename(&host.directory, &aside).unwrap();
+            fs::rename(&host.directory, &original_dir).unwrap();
             fs::create_dir(&host.directory).unwrap();
             disks.mounted.push((image, host.directory.clone()));
             disks.mount(&host.directory);
-            let from = aside.join(".");
+            let from = original_dir.join(".");
             run("cp", &["-a", path_str(&from), path_str(&host.directory)]);
             run("sync", &["-f", path_str(&host.directory)]);
         }
@@ -70,16 +73,16 @@ impl Disks {
     }
 
     /// Cuts the power of these hosts together, kills their processes, and remounts their disks.
-    pub async fn cut(&self, hosts: &[PathBuf]) {
-        for directory in hosts {
+    pub async fn cut(&self, host_dirs: &[PathBuf]) {
+        for directory in host_dirs {
             assert!(
                 self.mounted
                     .iter()
                     .any(|(_, mount_point)| mount_point == directory)
             );
-            run("python3", &["-c", SHUTDOWN, path_str(directory)]);
+            run("python3", &["-c", SHUTDOWN_SCRIPT, path_str(directory)]);
         }
-        for directory in hosts {
+        for directory in host_dirs {
             kill_processes_under(directory);
             wait_until(
                 UNMOUNT_TIMEOUT,
@@ -97,11 +100,11 @@ impl Disks {
     }
 
     fn mount(&self, directory: &Path) {
-        let found = self
+        let disk = self
             .mounted
             .iter()
             .find(|(_, mount_point)| mount_point == directory);
-        let (image, _) = found.unwrap();
+        let (image, _) = disk.unwrap();
         run(
             "mount",
             &["-o", "loop", path_str(image), path_str(directory)],

@@ -45,11 +45,11 @@ async fn acknowledged_writes_survive_power_cuts() {
     if !can_cut_power() {
         return;
     }
-    let number = |name: &str, default: u64| {
+    let env_number = |name: &str, default: u64| {
         let value = std::env::var(name).ok();
         value.and_then(|text| text.parse().ok()).unwrap_or(default)
     };
-    let (cuts, seed) = (number("CUTS", 10), number("SEED", 1));
+    let (cuts, seed) = (env_number("CUTS", 10), env_number("SEED", 1));
     println!("CUTS={cuts} SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut tally = Tally::new("power-cuts");
@@ -60,12 +60,12 @@ async fn acknowledged_writes_survive_power_cuts() {
         cluster.start_daemon(&name).unwrap();
     }
     for cut in 0..cuts {
-        let all = cut % 5 == 4;
-        let outcome = run_case(&mut cluster, &disks, &mut random, cut, all).await;
-        println!("cut {cut} all={all}: {outcome:?}");
-        let bad = outcome.is_err();
-        tally.record(if all { "all" } else { "one" }, outcome);
-        if bad {
+        let all_hosts = cut % 5 == 4;
+        let outcome = run_case(&mut cluster, &disks, &mut random, cut, all_hosts).await;
+        println!("cut {cut} all={all_hosts}: {outcome:?}");
+        let failed = outcome.is_err();
+        tally.record(if all_hosts { "all" } else { "one" }, outcome);
+        if failed {
             break;
         }
     }
@@ -81,7 +81,7 @@ async fn run_case(
     disks: &Disks,
     random: &mut StdRng,
     cut: u64,
-    all: bool,
+    all_hosts: bool,
 ) -> Result<String, String> {
     // Start a plan, and let it run for a random time.
     let observer = stage::observe(cluster).await;
@@ -107,7 +107,7 @@ async fn run_case(
     .await;
 
     let names = cluster.names();
-    let victims: Vec<String> = if all {
+    let victims: Vec<String> = if all_hosts {
         names
     } else {
         vec![names[random.random_range(0..names.len())].clone()]
@@ -121,18 +121,18 @@ async fn run_case(
         .fetch_new()
         .await
         .map_err(|error| error.to_string())?;
-    let before = journal.records.clone();
-    let terms = terms(cluster).await;
+    let records_before = journal.records.clone();
+    let terms_before = terms(cluster).await;
     let directories: Vec<PathBuf> = victims
         .iter()
         .map(|name| host(cluster, name).directory.clone())
         .collect();
     // Cut the power, check the installed binaries, and restart the daemons.
     disks.cut(&directories).await;
-    for (found, old) in installed_digests(cluster).iter().zip(&old) {
-        if found != old && *found != release.sha256 {
+    for (installed, old) in installed_digests(cluster).iter().zip(&old) {
+        if installed != old && *installed != release.sha256 {
             return Err(format!(
-                "I9: {found} is neither {old} nor {}",
+                "I9: {installed} is neither {old} nor {}",
                 release.sha256
             ));
         }
@@ -142,11 +142,11 @@ async fn run_case(
         let _ = cluster.host_mut(name).unwrap().kill().await;
         cluster.start_daemon(name).unwrap();
     }
-    check_writes_survived(cluster, &before, &plan, &key, &token).await?;
-    check_terms_not_regressed(cluster, &terms).await?;
+    check_writes_survived(cluster, &records_before, &plan, &key, &token).await?;
+    check_terms_not_regressed(cluster, &terms_before).await?;
     // The plan must end or pause. Cancel a paused plan, so that the next case can start its own.
-    let ends = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if plan_id.to_string() == plan && END_STATUSES.contains(&to.as_str()));
-    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, ends).await;
+    let is_plan_end = |fact: &Fact| matches!(fact, Fact::PlanStatus { plan: plan_id, to, .. } if plan_id.to_string() == plan && END_STATUSES.contains(&to.as_str()));
+    let ended = stage::wait_for_fact(&mut journal, first_record, PLAN_TIMEOUT, is_plan_end).await;
     let ended = ended.map_err(|last| {
         format!("I11: the plan did not end within {PLAN_TIMEOUT:?}; last records: {last}")
     })?;
@@ -182,8 +182,8 @@ async fn check_writes_survived(
     // Wait for a leader.
     leader(cluster).await;
     let path = format!("/plans/{plan}");
-    let found = cluster.api.get(&path, WAIT_TIMEOUT).await;
-    found.map_err(|error| format!("I12: the plan is gone: {error}"))?;
+    let plan_response = cluster.api.get(&path, WAIT_TIMEOUT).await;
+    plan_response.map_err(|error| format!("I12: the plan is gone: {error}"))?;
     let mut journal = Journal::new(cluster.api.clone());
     wait_for(WAIT_TIMEOUT, "the journal is read", async || {
         journal.fetch_new().await.ok()?;

@@ -40,22 +40,25 @@ pub fn session_outcomes(
     for entry in responses {
         sessions.entry(&entry.session).or_default().push(entry);
     }
-    let mut session_outcomes = SessionOutcomes::default();
+    let mut outcomes = SessionOutcomes::default();
     for responses in sessions.values() {
-        let by_old = |entry: &&ResponseRecord| entry.version.as_deref() == Some(old);
-        let Some(last) = responses.iter().rposition(by_old) else {
+        let is_from_old = |entry: &&ResponseRecord| entry.version.as_deref() == Some(old);
+        let Some(last) = responses.iter().rposition(is_from_old) else {
             continue;
         };
-        let mut after = responses[last + 1..].iter();
+        let mut later_responses = responses[last + 1..].iter();
         // `session_moves` is a temporary rejection while the session is being handed over.
-        match after.find(|entry| entry.code.as_deref() != Some("session_moves")) {
+        match later_responses.find(|entry| entry.code.as_deref() != Some("session_moves")) {
             // Delegated: the next read returns the last value that the old release stored.
             Some(next) if next.is_read && next.value == responses[last].value => {
-                session_outcomes.delegated += 1
+                outcomes.delegated += 1
             }
             // Aborted: the next response reports that, and it is the session's last.
-            Some(next) if next.code.as_deref() == Some("session_aborted") && after.len() == 0 => {
-                session_outcomes.aborted += 1;
+            Some(next)
+                if next.code.as_deref() == Some("session_aborted")
+                    && later_responses.len() == 0 =>
+            {
+                outcomes.aborted += 1;
             }
             next => {
                 return Err(format!(
@@ -65,20 +68,21 @@ pub fn session_outcomes(
             }
         }
     }
-    Ok(session_outcomes)
+    Ok(outcomes)
 }
 
 /// Describes two processes of different releases that ran at the same time, if there are any.
 /// Allows for the observer noticing an exit one scan late.
 pub fn find_overlap(observations: &Observations) -> Option<String> {
-    let all = || {
+    let hashed_processes = || {
         observations
             .processes
             .iter()
             .filter(|process| process.digest.is_some())
     };
     // Find a process that started during the lifetime of one with a different binary.
-    let pairs = all().flat_map(|earlier| all().map(move |later| (earlier, later)));
+    let pairs = hashed_processes()
+        .flat_map(|earlier| hashed_processes().map(move |later| (earlier, later)));
     let mut mixed = pairs.filter(|(earlier, later)| earlier.digest != later.digest);
     let overlap = mixed.find(|(earlier, later)| {
         let ended_ms = earlier.ended_at_ms.unwrap_or(u64::MAX);

@@ -119,9 +119,13 @@ impl Client {
             if matches!(ready, Ok((StatusCode::OK, _)))
                 && let Ok(mut connection) = Connection::connect(&self.database, WAIT_TIMEOUT).await
             {
-                let mut is_new = true;
-                while self.send_next(&mut connection, is_new).await.is_some() {
-                    is_new = false;
+                let mut is_new_connection = true;
+                while self
+                    .send_next(&mut connection, is_new_connection)
+                    .await
+                    .is_some()
+                {
+                    is_new_connection = false;
                     sleep(REQUEST_INTERVAL).await;
                 }
             }
@@ -131,13 +135,17 @@ impl Client {
 
     /// Sends the next request and records the response. Returns `None` if the connection has
     /// closed.
-    async fn send_next(&mut self, connection: &mut Connection, is_new: bool) -> Option<()> {
+    async fn send_next(
+        &mut self,
+        connection: &mut Connection,
+        is_new_connection: bool,
+    ) -> Option<()> {
         self.requests += 1;
         // Create a session if there is none, read it on a new connection, and otherwise write to
         // it.
         let (method, session) = match &self.session {
             None => ("POST", format!("s-{}-{}", self.number, self.requests)),
-            Some(session) if is_new => ("GET", session.clone()),
+            Some(session) if is_new_connection => ("GET", session.clone()),
             Some(session) => ("PUT", session.clone()),
         };
         let request = Request::builder()
@@ -145,12 +153,13 @@ impl Client {
             .uri(format!("/sessions/{session}"))
             .header("host", &self.database)
             .header("content-type", "application/json");
-        let work = match method {
+        let request_body = match method {
             "GET" => Bytes::new(),
             _ => self.requests.to_string().into(),
         };
         let sent_us = self.clock.now_us();
-        let response = connection.send(request.body(Full::new(work)).unwrap(), WAIT_TIMEOUT);
+        let response =
+            connection.send(request.body(Full::new(request_body)).unwrap(), WAIT_TIMEOUT);
         let response = response.await.ok()?;
         // Keep the session after a 503, which is temporary. After any other error, start a new one.
         match response.status() {

@@ -102,7 +102,7 @@ fn is_cut_off(fact: &Fact) -> bool {
     matches!(fact, Fact::CutOff { node, class: Class::PartitionRequired, .. } if node.as_str() == "n1")
 }
 
-fn enters(fact: &Fact, name: &str, wanted: Step) -> bool {
+fn is_step_entry(fact: &Fact, name: &str, wanted: Step) -> bool {
     matches!(fact, Fact::StepEntered { node, step, .. } if node.as_str() == name && *step == wanted)
 }
 
@@ -116,40 +116,40 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
     // fork, holding n3 is enough, because no database stops until all are drained. A rollback does
     // not wait for that, so n1 itself is held.
     let is_rollback = command == "rollback";
-    let held = hold_file(&test_cluster.cluster, if is_rollback { "n1" } else { "n3" });
-    fs::write(&held, "").unwrap();
+    let hold_path = hold_file(&test_cluster.cluster, if is_rollback { "n1" } else { "n3" });
+    fs::write(&hold_path, "").unwrap();
     if is_rollback {
-        let fork_command = scope_status(&test_cluster.cluster, "all")
+        let fork_plan = scope_status(&test_cluster.cluster, "all")
             .await
             .plan
             .unwrap();
         test_cluster
             .api()
-            .start_rollback(fork_command, command)
+            .start_rollback(fork_plan, command)
             .await
             .unwrap();
     } else {
-        let words: Vec<&str> = command.split(' ').chain(["--yes", "--detach"]).collect();
-        run_cli_ok(&test_cluster.cluster, "n3", &words).await;
+        let arguments: Vec<&str> = command.split(' ').chain(["--yes", "--detach"]).collect();
+        run_cli_ok(&test_cluster.cluster, "n3", &arguments).await;
     }
-    let is_held = async || !fs::read(&held).unwrap().is_empty();
+    let is_held = async || !fs::read(&hold_path).unwrap().is_empty();
     wait_until(WAIT_TIMEOUT, "a host is held in its drain", is_held).await;
     if !is_rollback {
-        let is_drained = |fact: &Fact| enters(fact, "n1", Step::Swapping);
+        let is_drained = |fact: &Fact| is_step_entry(fact, "n1", Step::Swapping);
         let drained =
             stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, is_drained).await;
         drained.unwrap();
     }
     let others = ["n2", "n3"].map(str::to_owned);
     test_cluster.links.cut(both_ways("n1", &others));
-    fs::remove_file(held).unwrap();
+    fs::remove_file(hold_path).unwrap();
     // Read the journal only from the other members, because n1's copy is now stale.
     let mut api = test_cluster.api().clone();
     api.members.remove(0);
     let mut journal = Journal::new(api);
     // A node's `Restarting` step begins by stopping its database.
     for name in &others {
-        let stops = |fact: &Fact| enters(fact, name, Step::Restarting);
+        let stops = |fact: &Fact| is_step_entry(fact, name, Step::Restarting);
         let stops = stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, stops).await;
         stops.unwrap_or_else(|last| {
             panic!("{name} did not stop its database; last records: {last}")
@@ -164,9 +164,9 @@ async fn start_and_partition(test_cluster: &mut FaultCluster, command: &str) {
         stage::wait_for_fact(&mut journal, start_index, WAIT_TIMEOUT, is_cut_off).await;
     partition_record.unwrap();
     if !is_rollback {
-        let shown = run_cli(&test_cluster.cluster, "n3", &["scope", "partitions", "all"]).await;
-        let text = String::from_utf8_lossy(&shown.stdout);
-        assert!(text.contains("n1 is unreachable"), "{shown:?}");
+        let output = run_cli(&test_cluster.cluster, "n3", &["scope", "partitions", "all"]).await;
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("n1 is unreachable"), "{output:?}");
     }
 }
 
@@ -202,8 +202,10 @@ async fn cut_over(
     let responses = &clients.responses()[start_index..];
     let gap_ms = checks::gap_us(responses, old, new).unwrap() / 1_000;
     let outcomes = checks::session_outcomes(responses, old).unwrap();
-    let answers = responses.len();
-    println!("{old} to {new}: {answers} responses, no service for {gap_ms} ms, {outcomes:?}");
+    let response_count = responses.len();
+    println!(
+        "{old} to {new}: {response_count} responses, no service for {gap_ms} ms, {outcomes:?}"
+    );
     outcomes
 }
 
@@ -222,8 +224,8 @@ async fn cutover_aborts_or_delegates_sessions_without_version_overlap() {
     // Control case: the clients' work really is in flight, so a fork that waits for it to finish
     // fails.
     let finish = fork_command(&test_cluster.cluster, "1.0.1", "finish", "2s").await;
-    let words: Vec<&str> = finish.split(' ').chain(["--yes"]).collect();
-    run_cli(&test_cluster.cluster, "n3", &words).await;
+    let arguments: Vec<&str> = finish.split(' ').chain(["--yes"]).collect();
+    run_cli(&test_cluster.cluster, "n3", &arguments).await;
     stage::assert_rolled_back(&test_cluster.cluster, Class::DrainFailed).await;
     assert!(clients.responses().iter().all(|entry| entry.code.is_none()));
 

@@ -53,8 +53,8 @@ async fn away() {
         rolled_ms.extend([one, two, three]);
         let path = format!("/plans/{plan}");
         wait_for(WAIT_TIMEOUT, "the roll ends", async || {
-            let shown = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
-            (shown["plan"]["status"] == json!("Completed")).then_some(())
+            let response = cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
+            (response["plan"]["status"] == json!("Completed")).then_some(())
         })
         .await;
         for _ in &cluster.hosts {
@@ -79,7 +79,7 @@ async fn away() {
 /// in the steps that wait for neither clients nor the database.
 fn overhead_ms(journal: &Journal) -> Vec<u64> {
     // Sum the intervals that start at an overhead record, and close the sum at each node's result.
-    let (mut all, mut node_overhead_ms, mut since) = (Vec::new(), 0, None);
+    let (mut samples, mut node_overhead_ms, mut interval_start_ms) = (Vec::new(), 0, None);
     for record in &journal.records {
         let is_overhead = match &record.fact {
             Fact::StepEntered { step, .. } => {
@@ -89,13 +89,14 @@ fn overhead_ms(journal: &Journal) -> Vec<u64> {
             Fact::Answered { .. } => true,
             _ => continue,
         };
-        node_overhead_ms += since.map_or(0, |since| record.at_ms - since);
-        since = is_overhead.then_some(record.at_ms);
+        node_overhead_ms +=
+            interval_start_ms.map_or(0, |interval_start_ms| record.at_ms - interval_start_ms);
+        interval_start_ms = is_overhead.then_some(record.at_ms);
         if let Fact::Answered {
             answer: response, ..
         } = &record.fact
         {
-            all.extend(
+            samples.extend(
                 response
                     .eq_ignore_ascii_case("updated")
                     .then_some(node_overhead_ms),
@@ -103,15 +104,15 @@ fn overhead_ms(journal: &Journal) -> Vec<u64> {
             node_overhead_ms = 0;
         }
     }
-    all.sort_unstable();
-    all
+    samples.sort_unstable();
+    samples
 }
 
 /// Waits for the host to leave and re-enter rotation, and returns the milliseconds in between.
 async fn time_out_of_rotation(host: &Host) -> u64 {
     let wait_for_readiness = async |ready: bool| {
-        let end = Instant::now() + WAIT_TIMEOUT;
-        while Instant::now() < end {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
+        while Instant::now() < deadline {
             let response =
                 http_client::get(&host.ports.probes.address(), "/ready", WAIT_TIMEOUT).await;
             if matches!(response, Ok((StatusCode::OK, _))) == ready {

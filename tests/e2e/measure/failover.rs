@@ -42,29 +42,29 @@ async fn failover() {
     let principals = principals(&cluster.api).await;
     let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
-    let (mut took_ms, mut late, mut gated) = (Vec::new(), 0, 0);
+    let (mut durations_ms, mut late, mut gated) = (Vec::new(), 0, 0);
     for iteration in 0..count {
         let step = Step::UPDATE_STEPS[(iteration % Step::UPDATE_STEPS.len() as u64) as usize];
         match measure_once(&mut cluster, iteration, step, frozen).await {
-            FailoverResult::Resumed { ms } => took_ms.push(ms),
+            FailoverResult::Resumed { ms } => durations_ms.push(ms),
             FailoverResult::PlanEnded => late += 1,
             FailoverResult::PermitRejected => gated += 1,
         }
     }
     let (outcome, rate) = writers.finish().await;
     assert!(
-        !took_ms.is_empty(),
+        !durations_ms.is_empty(),
         "the plan always ended before the leader was stopped"
     );
-    took_ms.sort_unstable();
-    let how = if frozen { "frozen" } else { "killed" };
+    durations_ms.sort_unstable();
+    let mode = if frozen { "frozen" } else { "killed" };
     println!(
-        "measure failover ({how}): n={} late={late} gated={gated} median_ms={} p90_ms={} p99_ms={} max_ms={} writes={} rate={rate:.0}/s syncs={}",
-        took_ms.len(),
-        percentile(&took_ms, 0.5),
-        percentile(&took_ms, 0.9),
-        percentile(&took_ms, 0.99),
-        percentile(&took_ms, 1.0),
+        "measure failover ({mode}): n={} late={late} gated={gated} median_ms={} p90_ms={} p99_ms={} max_ms={} writes={} rate={rate:.0}/s syncs={}",
+        durations_ms.len(),
+        percentile(&durations_ms, 0.5),
+        percentile(&durations_ms, 0.9),
+        percentile(&durations_ms, 0.99),
+        percentile(&durations_ms, 1.0),
         outcome.calls,
         disk_load.syncs()
     );
@@ -99,18 +99,21 @@ async fn measure_once(
     let node = names.iter().find(|name| **name != leader).unwrap();
     let (plan, mut journal, term) = start_plan(cluster, iteration, &leader, node).await;
     // Stop the leader when the node enters the step.
-    let enters = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: plan_id, step: entered_step, .. } if *plan_id == plan && *entered_step == step);
-    wait_for_record(&mut journal, enters).await;
+    let is_step_entry = |record: &Record| matches!(&record.fact, Fact::StepEntered { plan: plan_id, step: entered_step, .. } if *plan_id == plan && *entered_step == step);
+    wait_for_record(&mut journal, is_step_entry).await;
     let from_ms = clock.now_ms();
     stage::signal(pid, if frozen { Signal::STOP } else { Signal::KILL });
     // Measure the time until the plan's first record in a later term.
-    let ended = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");
-    let progresses = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
-    let next = wait_for_record(&mut journal, |record| progresses(record) || ended(record)).await;
+    let is_completed = |record: &Record| matches!(&record.fact, Fact::PlanStatus { plan: plan_id, to, .. } if *plan_id == plan && to == "Completed");
+    let is_progress = |record: &Record| record.term > term && plan_of(&record.fact) == Some(plan);
+    let next = wait_for_record(&mut journal, |record| {
+        is_progress(record) || is_completed(record)
+    })
+    .await;
     let is_after_failover = |record: &&Record| record.term > term && record.at_ms >= from_ms;
-    let took = next.as_ref().filter(is_after_failover);
-    let took = took.map(|record| record.at_ms - from_ms);
-    if took.is_none_or(|ms| ms > SLOW_MS) {
+    let failover_ms = next.as_ref().filter(is_after_failover);
+    let failover_ms = failover_ms.map(|record| record.at_ms - from_ms);
+    if failover_ms.is_none_or(|ms| ms > SLOW_MS) {
         eprintln!("late or slow at {step}: term {term}, at {from_ms}, then {next:?}");
     }
     // Bring the old leader back, and let the plan finish.
@@ -122,13 +125,13 @@ async fn measure_once(
         cluster.start_daemon(&leader).unwrap();
     }
     cluster.wait_for_api(&leader).await.unwrap();
-    let end = wait_for_record(&mut journal, ended).await;
+    let end = wait_for_record(&mut journal, is_completed).await;
     assert!(end.is_some(), "{plan} did not end");
     match next.map(|record| record.fact) {
         Some(Fact::Answered {
             detail: Some(why), ..
         }) if why.contains("voters would remain") => FailoverResult::PermitRejected,
-        _ => took.map_or(FailoverResult::PlanEnded, |ms| FailoverResult::Resumed {
+        _ => failover_ms.map_or(FailoverResult::PlanEnded, |ms| FailoverResult::Resumed {
             ms,
         }),
     }
@@ -168,11 +171,11 @@ async fn wait_for_record(
     journal: &mut Journal,
     predicate: impl Fn(&Record) -> bool,
 ) -> Option<Record> {
-    let end = Instant::now() + WAIT_TIMEOUT;
-    while Instant::now() < end {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
+    while Instant::now() < deadline {
         let _ = journal.fetch_new().await;
-        if let Some(found) = journal.records.iter().find(|record| predicate(record)) {
-            return Some(found.clone());
+        if let Some(matching) = journal.records.iter().find(|record| predicate(record)) {
+            return Some(matching.clone());
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep};
 use super::{TIMINGS, env_number};
 
 /// Time for the cluster to finish forming and for its first health probes to complete.
-const SETTLE: Duration = Duration::from_secs(10);
+const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure idle`"]
 async fn idle() {
     let seconds = env_number("SECONDS", 30);
     let cluster = stage::cluster_with(TIMINGS, &Recipe::healthy("1.0.0")).await;
-    sleep(SETTLE).await;
+    sleep(SETTLE_TIME).await;
     let leader = cluster.leader().await.unwrap();
     let pids = cluster.hosts.iter().map(|host| host.daemon_pid().unwrap());
     let before: Vec<_> = pids
@@ -25,12 +25,13 @@ async fn idle() {
         .collect();
     sleep(Duration::from_secs(seconds)).await;
     for (host, (pid, cpu_before, sampled_at)) in cluster.hosts.iter().zip(before) {
-        let share = (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();
+        let core_fraction =
+            (cpu_time(pid) - cpu_before).as_secs_f64() / sampled_at.elapsed().as_secs_f64();
         println!(
             "measure idle: {} leads={} core={:.2}% resident={} KiB of which anonymous={} KiB",
             host.name,
             host.name == leader,
-            share * 100.0,
+            core_fraction * 100.0,
             memory_kib(pid, "VmRSS"),
             memory_kib(pid, "RssAnon"),
         );
@@ -40,13 +41,13 @@ async fn idle() {
 /// Returns the total CPU time of the process's threads.
 fn cpu_time(pid: u32) -> Duration {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).unwrap();
-    let cpu_time = threads.map(|thread| {
+    let thread_times_ns = threads.map(|thread| {
         let text = fs::read_to_string(thread.unwrap().path().join("schedstat")).unwrap();
         // The first field is the time spent on a CPU, in nanoseconds.
         let first = text.split(' ').next().unwrap();
         first.parse::<u64>().unwrap()
     });
-    Duration::from_nanos(cpu_time.sum())
+    Duration::from_nanos(thread_times_ns.sum())
 }
 
 /// Returns a field of `/proc/PID/status`, in KiB.

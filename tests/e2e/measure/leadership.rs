@@ -20,7 +20,7 @@ use super::{CpuLoad, DiskLoad, TIMINGS, env_number, percentile};
 use crate::outage_clients::principals;
 
 /// Delay between two transfers.
-const PAUSE: Duration = Duration::from_millis(500);
+const TRANSFER_INTERVAL: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask measure handoff`"]
@@ -30,35 +30,41 @@ async fn handoff() {
     let principals = principals(&cluster.api).await;
     let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
-    let (mut took_ms, mut refused) = (Vec::new(), Vec::new());
+    let (mut durations_ms, mut refused) = (Vec::new(), Vec::new());
     for _ in 0..count {
         let leader = cluster.leader().await.unwrap();
         let names = cluster.names();
         let leader_index = names.iter().position(|name| *name == leader).unwrap();
-        let to = &names[(leader_index + 1) % names.len()];
-        let member = cluster.host(&leader).unwrap().ports.api.address();
+        let target = &names[(leader_index + 1) % names.len()];
+        let leader_address = cluster.host(&leader).unwrap().ports.api.address();
         let start = Instant::now();
-        let body = json!({ "to": to });
+        let body = json!({ "to": target });
         let response = cluster
             .api
-            .request(&member, "POST", "/cluster/leader", Some(&body), None)
+            .request(
+                &leader_address,
+                "POST",
+                "/cluster/leader",
+                Some(&body),
+                None,
+            )
             .await;
         match response {
             Ok(response) if response.status.is_success() => {
-                took_ms.push(u64::try_from(start.elapsed().as_millis()).unwrap());
+                durations_ms.push(u64::try_from(start.elapsed().as_millis()).unwrap());
             }
             other => refused.push(format!("{other:?}")),
         }
-        sleep(PAUSE).await;
+        sleep(TRANSFER_INTERVAL).await;
     }
     let (outcome, rate) = writers.finish().await;
-    took_ms.sort_unstable();
+    durations_ms.sort_unstable();
     println!(
         "measure handoff: handoffs={} refused={} median_ms={} p99_ms={} calls={} rate={rate:.0}/s failed={} slowest_ms={} syncs={}",
-        took_ms.len(),
+        durations_ms.len(),
         refused.len(),
-        percentile(&took_ms, 0.5),
-        percentile(&took_ms, 0.99),
+        percentile(&durations_ms, 0.5),
+        percentile(&durations_ms, 0.99),
         outcome.calls,
         outcome.failed.len(),
         outcome.slowest.as_millis(),
@@ -84,9 +90,9 @@ async fn calm() {
     let disk_load = DiskLoad::start(cluster.directory());
     let writers = Writers::start(&principals, &cluster.api.members);
     let threads = env_number("BUSY", 0);
-    let busy = CpuLoad::start(threads);
+    let cpu_load = CpuLoad::start(threads);
     sleep(Duration::from_secs(60 * minutes)).await;
-    drop(busy);
+    drop(cpu_load);
     let (outcome, rate) = writers.finish().await;
     let elections = count_terms(&cluster).await - before;
     println!(
@@ -111,12 +117,12 @@ async fn calm() {
 /// audit log).
 async fn count_terms(cluster: &Cluster) -> usize {
     let mut journal = Journal::new(cluster.api.clone());
-    let end = Instant::now() + WAIT_TIMEOUT;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     while journal.fetch_new().await.is_err() {
-        assert!(Instant::now() < end, "the journal cannot be read");
+        assert!(Instant::now() < deadline, "the journal cannot be read");
     }
-    let facts = journal.records.iter();
-    facts
+    let records = journal.records.iter();
+    records
         .filter(|record| matches!(record.fact, Fact::TermOpened { .. }))
         .count()
 }

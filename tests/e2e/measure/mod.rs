@@ -33,9 +33,9 @@ const TIMINGS: Timings = Timings {
     soak: Millis(300),
     ..Timings::DEMO
 };
-const BLOCK: usize = 64 * 1024;
+const BLOCK_BYTES: usize = 64 * 1024;
 /// The file is rewritten after this many blocks, so that it does not grow.
-const BLOCKS: u64 = 64;
+const BLOCKS_PER_FILE: u64 = 64;
 
 /// Loads the disk by writing and syncing a file as fast as possible, until dropped.
 struct DiskLoad {
@@ -48,11 +48,11 @@ impl DiskLoad {
         let stop = Arc::new(AtomicBool::new(false));
         let syncs = Arc::new(AtomicU64::new(0));
         let mut file = File::create(directory.join("pressure")).unwrap();
-        let (stopped, counted) = (Arc::clone(&stop), Arc::clone(&syncs));
+        let (stop_flag, sync_count) = (Arc::clone(&stop), Arc::clone(&syncs));
         thread::spawn(move || {
-            let block = vec![7; BLOCK];
-            while !stopped.load(Ordering::Relaxed) {
-                if counted.fetch_add(1, Ordering::Relaxed) % BLOCKS == 0 {
+            let block = vec![7; BLOCK_BYTES];
+            while !stop_flag.load(Ordering::Relaxed) {
+                if sync_count.fetch_add(1, Ordering::Relaxed) % BLOCKS_PER_FILE == 0 {
                     file.rewind().unwrap();
                 }
                 file.write_all(&block).unwrap();
@@ -80,8 +80,8 @@ impl CpuLoad {
     fn start(threads: u64) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         for _ in 0..threads {
-            let stopped = Arc::clone(&stop);
-            thread::spawn(move || while !stopped.load(Ordering::Relaxed) {});
+            let stop_flag = Arc::clone(&stop);
+            thread::spawn(move || while !stop_flag.load(Ordering::Relaxed) {});
         }
         Self(stop)
     }
@@ -102,8 +102,8 @@ fn env_number(variable: &str, default: u64) -> u64 {
 }
 
 /// Returns the nearest-rank percentile of the sorted values. `fraction` is between 0 and 1.
-fn percentile(sorted: &[u64], share: f64) -> u64 {
-    let rank = (sorted.len() as f64 * share).ceil() as usize;
+fn percentile(sorted: &[u64], fraction: f64) -> u64 {
+    let rank = (sorted.len() as f64 * fraction).ceil() as usize;
     sorted[rank.clamp(1, sorted.len()) - 1]
 }
 

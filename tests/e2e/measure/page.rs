@@ -17,12 +17,12 @@ async fn page() {
     let browser = Browser::start().await.expect("chromedriver is installed");
     let mut cluster = stage::cluster().await;
     let observer = stage::observe(&cluster).await;
-    let alice = create_token(&cluster, "alice", &["--role", "operator"]).await;
-    let file = cluster.directory().join("alice").display().to_string();
-    std::fs::write(&file, &alice).unwrap();
-    let by_alice = |flags: &[&'static str]| [flags, &["--token-file", &file]].concat();
+    let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;
+    let token_file = cluster.directory().join("alice").display().to_string();
+    std::fs::write(&token_file, &alice_token).unwrap();
+    let by_alice = |flags: &[&'static str]| [flags, &["--token-file", &token_file]].concat();
     browser
-        .sign_in(&cluster.hosts[0].ports.api.address(), &alice)
+        .sign_in(&cluster.hosts[0].ports.api.address(), &alice_token)
         .await;
 
     // A roll in progress, and then the idle cluster. The long soak (the observation period after
@@ -55,7 +55,7 @@ async fn page() {
         only_nodes: vec![cluster.leader().await.unwrap()],
         ..Recipe::faulty("1.3.0", "never-healthy")
     };
-    let pauses = by_alice(&[
+    let pause_flags = by_alice(&[
         "--soak",
         "1s",
         "--verify-deadline",
@@ -63,7 +63,7 @@ async fn page() {
         "--on-node-failure",
         "pause",
     ]);
-    assert_eq!(roll(&cluster, &bad, &pauses).await, Some(13));
+    assert_eq!(roll(&cluster, &bad, &pause_flags).await, Some(13));
     browser.wait_for_text("ATTENTION").await;
     browser.screenshot("needs-an-operator").await;
 

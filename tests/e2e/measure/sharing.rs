@@ -38,23 +38,27 @@ async fn sharing() {
     let url = origin.url("large");
 
     // The baseline: three concurrent downloads, each hashed and synced.
-    let began = Instant::now();
-    let to = tempfile::tempdir_in(&cluster.hosts[0].directory).unwrap();
-    let fetched = [1, 2, 3].map(|number| {
-        let to = to.path().join(number.to_string()).display().to_string();
-        let fetch = format!("curl -s {url} | tee {to} | sha256sum && sync {to}");
+    let started_at = Instant::now();
+    let destination = tempfile::tempdir_in(&cluster.hosts[0].directory).unwrap();
+    let downloads = [1, 2, 3].map(|number| {
+        let destination = destination
+            .path()
+            .join(number.to_string())
+            .display()
+            .to_string();
+        let fetch = format!("curl -s {url} | tee {destination} | sha256sum && sync {destination}");
         let mut command = Command::new("sh");
         let command = command.args(["-c", &fetch]).stdout(Stdio::null());
         command.spawn().unwrap()
     });
-    for mut child in fetched {
+    for mut child in downloads {
         assert!(child.wait().await.unwrap().success());
     }
-    let plain = began.elapsed();
+    let baseline_time = started_at.elapsed();
 
     // Start a rolling update, and stop timing once every host has staged the release.
-    let before = origin.sent();
-    let words = [
+    let sent_before = origin.bytes_sent();
+    let arguments = [
         "--yes",
         "roll",
         "1.1.0",
@@ -63,8 +67,8 @@ async fn sharing() {
         "--sha256",
         &release.sha256,
     ];
-    let began = Instant::now();
-    let rolling = run_cli(&cluster, "n1", &words);
+    let started_at = Instant::now();
+    let rolling = run_cli(&cluster, "n1", &arguments);
     let all_staged = async {
         let staged_paths = cluster.hosts.iter().map(|host| {
             host.directory
@@ -78,18 +82,18 @@ async fn sharing() {
             async || staged_paths.iter().all(|staged_path| staged_path.exists()),
         )
         .await;
-        began.elapsed()
+        started_at.elapsed()
     };
-    let shared = tokio::select! {
-        shared = all_staged => shared,
-        done = rolling => panic!("{done:?}"),
+    let staging_time = tokio::select! {
+        staging_time = all_staged => staging_time,
+        output = rolling => panic!("{output:?}"),
     };
-    let sent = (origin.sent() - before) as f64 / size as f64;
+    let copies_sent = (origin.bytes_sent() - sent_before) as f64 / size as f64;
     println!(
-        "measure sharing: bytes={size} shared_ms={} plain_ms={} origin_sent={sent:.2}",
-        shared.as_millis(),
-        plain.as_millis()
+        "measure sharing: bytes={size} shared_ms={} plain_ms={} origin_sent={copies_sent:.2}",
+        staging_time.as_millis(),
+        baseline_time.as_millis()
     );
     // The hosts share the release among themselves, so the origin sends it only once.
-    assert!(sent < 1.1);
+    assert!(copies_sent < 1.1);
 }

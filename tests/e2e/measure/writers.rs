@@ -10,7 +10,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use tokio_util::sync::CancellationToken;
 
 /// Clients per member.
-const CLIENTS: usize = 5;
+const CLIENTS_PER_MEMBER: usize = 5;
 /// Four writes per second from each of fifteen clients make sixty per second.
 const WRITE_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -36,11 +36,11 @@ impl Writers {
         for (number, member) in members
             .iter()
             .cycle()
-            .take(members.len() * CLIENTS)
+            .take(members.len() * CLIENTS_PER_MEMBER)
             .enumerate()
         {
             let api = principals[number % principals.len()].clone();
-            clients.spawn(write(api, member.clone(), number, stop.clone()));
+            clients.spawn(run_client(api, member.clone(), number, stop.clone()));
         }
         Self {
             stop,
@@ -52,37 +52,37 @@ impl Writers {
     /// Stops the clients, and returns their combined outcome and the calls per second.
     pub async fn finish(self) -> (Outcome, f64) {
         self.stop.cancel();
-        let took = self.started_at.elapsed();
-        let mut all = Outcome::default();
+        let elapsed = self.started_at.elapsed();
+        let mut total = Outcome::default();
         for client_outcome in self.clients.join_all().await {
-            all.calls += client_outcome.calls;
-            all.failed.extend(client_outcome.failed);
-            all.slowest = all.slowest.max(client_outcome.slowest);
+            total.calls += client_outcome.calls;
+            total.failed.extend(client_outcome.failed);
+            total.slowest = total.slowest.max(client_outcome.slowest);
         }
-        let rate = all.calls as f64 / took.as_secs_f64();
-        (all, rate)
+        let rate = total.calls as f64 / elapsed.as_secs_f64();
+        (total, rate)
     }
 }
 
 /// Alternately creates and revokes a token. Both go through the Raft log, and the state does not
 /// grow.
-async fn write(api: Api, member: String, client: usize, stop: CancellationToken) -> Outcome {
+async fn run_client(api: Api, member: String, client: usize, stop: CancellationToken) -> Outcome {
     let mut outcome = Outcome::default();
     let mut ticks = interval(WRITE_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let mut created: Option<String> = None;
+    let mut token_to_revoke: Option<String> = None;
     for number in 0_u64.. {
         tokio::select! {
             biased;
             () = stop.cancelled() => break,
             _ = ticks.tick() => {}
         }
-        let (method, path, body) = match created.take() {
+        let (method, path, body) = match token_to_revoke.take() {
             Some(name) => ("DELETE", format!("/tokens/{name}"), None),
             None => {
                 let name = format!("measured-{client}-{number}");
                 let body = json!({ "id": name, "role": "viewer" });
-                created = Some(name);
+                token_to_revoke = Some(name);
                 ("POST", "/tokens".to_owned(), Some(body))
             }
         };

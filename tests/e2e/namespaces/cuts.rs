@@ -69,26 +69,26 @@ impl Cut {
             Self::Pair => (first.as_str(), second),
             Self::Isolate | Self::OneWay | Self::Minority => (leader, first),
         };
-        let (from_ms, healed) = (clock.now_ms(), Instant::now() + PARTITION_DURATION);
+        let (from_ms, heal_at) = (clock.now_ms(), Instant::now() + PARTITION_DURATION);
         match self {
             Self::Isolate => net.cut_off(leader),
             Self::OneWay => net.block_direction(leader, first),
-            Self::Pair => both_ways(net, first, second),
+            Self::Pair => block_both_ways(net, first, second),
             Self::Minority => {
-                both_ways(net, leader, first);
-                both_ways(net, leader, second);
+                block_both_ways(net, leader, first);
+                block_both_ways(net, leader, second);
             }
         }
-        sleep_until(healed).await;
+        sleep_until(heal_at).await;
         // Observe the partition's effect just before healing it.
         let followed = reported_leader(test_cluster, first).await;
         let dropped = is_dropped(net, from, to).await;
         net.heal();
         println!("  the leader was {leader}; during the partition {first} followed {followed:?}");
-        let only = |name: &str| BTreeSet::from([name.to_owned()]);
+        let singleton = |name: &str| BTreeSet::from([name.to_owned()]);
         let leader_if = |condition: bool| {
             if condition {
-                only(leader)
+                singleton(leader)
             } else {
                 BTreeSet::new()
             }
@@ -117,7 +117,7 @@ impl Cut {
     }
 }
 
-fn both_ways(net: &Network, one: &str, other: &str) {
+fn block_both_ways(net: &Network, one: &str, other: &str) {
     net.block_direction(one, other);
     net.block_direction(other, one);
 }

@@ -106,8 +106,8 @@ async fn cuts() {
         let Some(mut fixture) = available else {
             return;
         };
-        let found_violations = run_and_check_round(&mut fixture, number, &mut tally).await;
-        if found_violations.is_empty() {
+        let violations = run_and_check_round(&mut fixture, number, &mut tally).await;
+        if violations.is_empty() {
             reusable = Some(fixture);
         } else {
             let directory = fixture.test_cluster.cluster.keep_directory().display();
@@ -115,7 +115,7 @@ async fn cuts() {
                 "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={number} cargo nextest run --test e2e namespaces::cuts --no-capture"
             );
         }
-        tally.violations.extend(found_violations);
+        tally.violations.extend(violations);
     }
     tally.print(started_at.elapsed().as_secs());
     assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
@@ -144,21 +144,17 @@ async fn run_and_check_round(
     // Check the trace in memory and again from its file. Both must give the same result.
     let path = trace_path(number);
     result.trace.write(&path).unwrap();
-    let mut found_violations = rules::violations(&result.trace);
-    if check_trace_file(&path) != found_violations {
-        found_violations.push(format!(
+    let mut violations = rules::violations(&result.trace);
+    if check_trace_file(&path) != violations {
+        violations.push(format!(
             "checking the saved trace {} gives a different result",
             path.display()
         ));
     }
-    found_violations.extend(extra_violations(&result));
-    found_violations.extend(leader_agreed.err().map(|why| why.to_string()));
-    println!(
-        "  {:?}, {} violations",
-        result.statuses,
-        found_violations.len()
-    );
-    found_violations
+    violations.extend(extra_violations(&result));
+    violations.extend(leader_agreed.err().map(|why| why.to_string()));
+    println!("  {:?}, {} violations", result.statuses, violations.len());
+    violations
         .iter()
         .for_each(|violation| println!("  {violation}"));
     tally.runs += 1;
@@ -168,7 +164,7 @@ async fn run_and_check_round(
     for status in result.statuses {
         *tally.covered.entry(status).or_default() += 1;
     }
-    let named = found_violations.into_iter();
+    let named = violations.into_iter();
     named
         .map(|violation| format!("cut {number}: {violation}"))
         .collect()
@@ -177,14 +173,14 @@ async fn run_and_check_round(
 /// Checks what the trace rules do not: with a good release and a short outage, each database starts
 /// once and nothing is rolled back.
 fn extra_violations(result: &RoundResult) -> Vec<String> {
-    let mut found_violations = result.errors.clone();
+    let mut violations = result.errors.clone();
     if !result.injected {
-        found_violations.push("the partition was never applied".to_owned());
+        violations.push("the partition was never applied".to_owned());
     }
     if result.statuses != ["Completed"] {
-        found_violations.push(format!("the plan ended {:?}", result.statuses));
+        violations.push(format!("the plan ended {:?}", result.statuses));
     }
-    found_violations.extend(rollback_violations(&result.trace));
+    violations.extend(rollback_violations(&result.trace));
     for name in &result.trace.header.nodes {
         let from_ms = result.trace.header.from_ms;
         let processes = result.trace.processes();
@@ -192,16 +188,16 @@ fn extra_violations(result: &RoundResult) -> Vec<String> {
             processes.filter(|process| process.database == *name && process.started_ms >= from_ms);
         let count = started.count();
         if count != 1 {
-            found_violations.push(format!("{name} was started {count} times"));
+            violations.push(format!("{name} was started {count} times"));
         }
     }
-    found_violations
+    violations
 }
 
 /// Returns a violation for each event in the cluster's journal that shows a quorum loss or a
 /// rollback.
 fn rollback_violations(trace: &Trace) -> Vec<String> {
-    let backward = trace.facts().filter(|record| match &record.fact {
+    let rollback_records = trace.facts().filter(|record| match &record.fact {
         Fact::QuorumLost { .. } => true,
         Fact::Granted { goal, .. } => goal != "update",
         Fact::PlanStatus { from, to, .. } | Fact::NodeStatus { from, to, .. } => {
@@ -209,7 +205,7 @@ fn rollback_violations(trace: &Trace) -> Vec<String> {
         }
         _ => false,
     });
-    let messages = backward.map(|record| format!("rolled back: {:?}", record.fact));
+    let messages = rollback_records.map(|record| format!("rolled back: {:?}", record.fact));
     messages.collect()
 }
 

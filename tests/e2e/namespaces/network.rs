@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, geteuid, kill_process};
 const NETS_MAX: u8 = 8;
 /// The directory of the lock files, one per network number. The path is fixed, because namespace
 /// names are machine-wide and the temporary directory may differ between runs.
-const LOCKS: &str = "/run/aegis-updates-test-nets";
+const LOCK_DIR: &str = "/run/aegis-updates-test-nets";
 /// The last octet of this process's address in each network.
 const OWN_OCTET: u8 = 254;
 /// The name of a host's link inside its namespace.
@@ -42,7 +42,7 @@ impl Network {
             println!("skipped: needs root (network namespaces)");
             return None;
         }
-        let (number, lock) = lease();
+        let (number, lock) = lease_number();
         let net = Self {
             number,
             hosts: hosts.iter().map(|name| (*name).to_owned()).collect(),
@@ -99,31 +99,39 @@ impl Network {
     pub fn heal(&self) {
         for host in &self.hosts {
             let namespace = namespace(self.number, host);
-            let known = ["dev", LINK, "nud", "permanent"];
-            ip(&[&["-n", &namespace, "neighbour", "flush"], &known[..]].concat()).unwrap();
+            let permanent_entries = ["dev", LINK, "nud", "permanent"];
+            ip(&[
+                &["-n", &namespace, "neighbour", "flush"],
+                &permanent_entries[..],
+            ]
+            .concat())
+            .unwrap();
             ip(&["link", "set", &device(self.number, host), "up"]).unwrap();
         }
     }
 
     /// Reads a counter from the host's `/proc/net/snmp`, such as `NoPorts` of the protocol `Udp:`.
     pub fn counter(&self, host: &str, protocol: &str, name: &str) -> u64 {
-        let [enter, namespace] = self.enter(host).try_into().unwrap();
-        let mut command = Command::new(enter);
+        let [nsenter, namespace] = self.enter(host).try_into().unwrap();
+        let mut command = Command::new(nsenter);
         let output = command.args([&namespace, "cat", "/proc/net/snmp"]).output();
         let text = String::from_utf8(output.unwrap().stdout).unwrap();
         // A line of names, then one with their values.
         let mut lines = text.lines().filter(|line| line.starts_with(protocol));
         let names = lines.next().unwrap().split(' ');
         let mut pairs = names.zip(lines.next().unwrap().split(' '));
-        let (_, value) = pairs.find(|(of, _)| *of == name).unwrap();
+        let (_, value) = pairs
+            .find(|(counter_name, _)| *counter_name == name)
+            .unwrap();
         value.parse().unwrap()
     }
 
     /// Returns the names of the network's namespaces and devices.
     pub fn names(&self) -> Vec<String> {
         let hosts = self.hosts.iter();
-        let of = |host: &String| [namespace(self.number, host), device(self.number, host)];
-        let mut names: Vec<String> = hosts.flat_map(of).collect();
+        let names_for_host =
+            |host: &String| [namespace(self.number, host), device(self.number, host)];
+        let mut names: Vec<String> = hosts.flat_map(names_for_host).collect();
         names.push(device(self.number, ""));
         names
     }
@@ -157,10 +165,10 @@ impl Drop for Network {
 }
 
 /// Locks the first unused network number, and removes the leftovers of every unused one.
-fn lease() -> (u8, File) {
+fn lease_number() -> (u8, File) {
     let mut first = None;
     for number in 0..NETS_MAX {
-        if let Some(lock) = locked(number) {
+        if let Some(lock) = try_lock(number) {
             remove(number);
             first.get_or_insert((number, lock));
         }
@@ -169,20 +177,20 @@ fn lease() -> (u8, File) {
 }
 
 /// Locks this network number. Returns `None` if another test holds it.
-fn locked(number: u8) -> Option<File> {
-    fs::create_dir_all(LOCKS).unwrap();
+fn try_lock(number: u8) -> Option<File> {
+    fs::create_dir_all(LOCK_DIR).unwrap();
     let lock = OpenOptions::new()
         .create(true)
         .append(true)
-        .open(format!("{LOCKS}/{number}"));
+        .open(format!("{LOCK_DIR}/{number}"));
     let lock = lock.unwrap();
-    let locked = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
-    locked.then_some(lock)
+    let is_locked = flock(&lock, FlockOperation::NonBlockingLockExclusive).is_ok();
+    is_locked.then_some(lock)
 }
 
 /// Deletes the namespaces and devices of this network number.
 fn remove(number: u8) {
-    let listed = |arguments: &[&str], prefix: &str| -> Vec<String> {
+    let list_names = |arguments: &[&str], prefix: &str| -> Vec<String> {
         let text = ip(arguments).unwrap_or_default();
         let words = text
             .lines()
@@ -190,11 +198,11 @@ fn remove(number: u8) {
         let matching = words.filter(|name| name.starts_with(prefix));
         matching.map(str::to_owned).collect()
     };
-    for name in listed(&["netns", "list"], &namespace(number, "")) {
+    for name in list_names(&["netns", "list"], &namespace(number, "")) {
         kill_all_in(&name);
         let _ = ip(&["netns", "delete", &name]);
     }
-    for name in listed(&["-brief", "link"], &device(number, "")) {
+    for name in list_names(&["-brief", "link"], &device(number, "")) {
         // The device may already have been deleted together with its peer.
         let _ = ip(&["link", "delete", &name]);
     }

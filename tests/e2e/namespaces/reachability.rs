@@ -39,8 +39,8 @@ async fn partition_drops_only_the_blocked_paths() {
 async fn assert_reachable(net: &Network, from: &str, to: &str) {
     let before = received_count(net, to);
     send(net, from, to);
-    let what = format!("a datagram from {from} reaches {to}");
-    wait_until(WAIT_TIMEOUT, &what, async || {
+    let description = format!("a datagram from {from} reaches {to}");
+    wait_until(WAIT_TIMEOUT, &description, async || {
         received_count(net, to) > before
     })
     .await;
@@ -54,8 +54,8 @@ pub async fn is_dropped(net: &Network, from: &str, to: &str) -> bool {
     let socket = UdpSocket::bind((net.own_address(), 0)).unwrap();
     for count in 1..=2 {
         socket.send_to(b"x", (net.address(to), PORT)).unwrap();
-        let what = format!("a datagram reaches {to}");
-        wait_until(WAIT_TIMEOUT, &what, async || {
+        let description = format!("a datagram reaches {to}");
+        wait_until(WAIT_TIMEOUT, &description, async || {
             received_count(net, to) >= before + count
         })
         .await;
@@ -69,9 +69,9 @@ fn received_count(net: &Network, host: &str) -> u64 {
 
 /// Sends one UDP datagram from inside the namespace of `from`.
 fn send(net: &Network, from: &str, to: &str) {
-    let [enter, namespace] = net.enter(from).try_into().unwrap();
+    let [nsenter, namespace] = net.enter(from).try_into().unwrap();
     let script = format!("echo > /dev/udp/{}/{PORT}", net.address(to));
-    let mut command = Command::new(enter);
+    let mut command = Command::new(nsenter);
     // The send must succeed even in a partition. Delivery is checked at the receiver.
     let sent = command.args([&namespace, "bash", "-c", &script]).status();
     assert!(sent.unwrap().success(), "{from} got a send error");
@@ -88,8 +88,8 @@ fn existing_names(names: &[String]) -> Vec<String> {
         .lines()
         .filter_map(|line| line.split([' ', '@']).next())
         .collect();
-    let found = names
+    let matching = names
         .iter()
         .filter(|name| existing.contains(&name.as_str()));
-    found.cloned().collect()
+    matching.cloned().collect()
 }

@@ -106,7 +106,7 @@ async fn seed(nodes: &[Client], models: &[Model]) -> AcknowledgedIds {
 
 /// Asserts that every acknowledged SQL row is on every node, and every other record on some node.
 /// Vault secrets are skipped, because they do not survive a restart.
-async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, stage: &str) {
+async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, phase: &str) {
     for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
         let mut stored_ids = Vec::new();
         for node in nodes {
@@ -114,7 +114,7 @@ async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, sta
         }
         let counts: Vec<_> = stored_ids.iter().map(BTreeSet::len).collect();
         println!(
-            "{stage}: {model:?}: {} required, nodes hold {counts:?}",
+            "{phase}: {model:?}: {} required, nodes hold {counts:?}",
             ids.len()
         );
         // Only SQL is replicated, so check the other models against the union of all nodes.
@@ -123,7 +123,7 @@ async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, sta
         }
         for stored_ids in stored_ids {
             let missing: Vec<_> = ids.difference(&stored_ids).collect();
-            assert!(missing.is_empty(), "{stage}: {model:?} lacks {missing:?}");
+            assert!(missing.is_empty(), "{phase}: {model:?} lacks {missing:?}");
         }
     }
 }
@@ -210,15 +210,15 @@ impl AegisCluster {
         .await
     }
 
-    async fn assert_nothing_missing(&self, stage: &str) {
-        assert_nothing_missing(&self.nodes, &self.written, stage).await;
+    async fn assert_nothing_missing(&self, phase: &str) {
+        assert_nothing_missing(&self.nodes, &self.written, phase).await;
     }
 
     /// Waits until `file` exists on some host, then kills and restarts that host's daemon. The file
     /// marks the point of the update at which to crash.
     async fn kill_daemon_at(&mut self, file: &str) {
         let has_file = |directory: &Path| directory.join(file).exists();
-        let waiting = async {
+        let find_host = async {
             loop {
                 if let Some(host) = self
                     .cluster
@@ -231,7 +231,7 @@ impl AegisCluster {
                 tokio::time::sleep(Duration::from_millis(2)).await;
             }
         };
-        let name = tokio::time::timeout(WAIT_TIMEOUT, waiting)
+        let name = tokio::time::timeout(WAIT_TIMEOUT, find_host)
             .await
             .expect(file);
         self.cluster.host_mut(&name).unwrap().kill().await.unwrap();

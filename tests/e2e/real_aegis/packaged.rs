@@ -41,7 +41,7 @@ async fn run_on_host(lab: &Path, host: usize, command: &str) -> Output {
 async fn kill_daemon_at(lab: &Path, file: &str) {
     // `upper` is the writable layer of the host's overlay file system.
     let has_file = |host: &usize| lab.join(format!("{host}/upper/{file}")).exists();
-    let waiting = async {
+    let find_host = async {
         loop {
             if let Some(host) = (1..=3).find(has_file) {
                 return host;
@@ -49,7 +49,7 @@ async fn kill_daemon_at(lab: &Path, file: &str) {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let host = tokio::time::timeout(WAIT_TIMEOUT * 2, waiting)
+    let host = tokio::time::timeout(WAIT_TIMEOUT * 2, find_host)
         .await
         .expect(file);
     assert!(
@@ -96,7 +96,7 @@ async fn roll_and_rollback() {
     };
     // The hosts are 10.91.0.1 to 10.91.0.3. The balancer and the release server are at 10.91.0.254.
     let nodes = [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")));
-    let traffic = |first_id| {
+    let start_traffic = |first_id| {
         Traffic::start(
             client("10.91.0.254:8080".to_owned()),
             &STORED_MODELS,
@@ -112,7 +112,7 @@ async fn roll_and_rollback() {
 
     // The roll fails until the operator accepts the loss of the vault, whose secrets do not survive
     // a restart.
-    let running = traffic(1000);
+    let writer = start_traffic(1000);
     assert_output(
         &run_on_host(lab, 1, &roll).await,
         FAILED,
@@ -131,12 +131,12 @@ async fn roll_and_rollback() {
     }
     kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
     let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-2").await;
-    running.finish(&mut written).await;
+    writer.finish(&mut written).await;
     assert_output(&rolled, 0, &["stored and replayed"]);
     assert_nothing_missing(&nodes, &written, "after the roll").await;
 
     // The rollback restores the documents from before the roll, so it also needs `--accept-loss`.
-    let running = traffic(2000);
+    let writer = start_traffic(2000);
     let refused = run_on_host(lab, 1, "aegis-updates --yes rollback").await;
     assert_output(&refused, NEEDS_OPERATOR, &["add --accept-loss documents"]);
     let rolled_back = run_on_host(
@@ -145,7 +145,7 @@ async fn roll_and_rollback() {
         "aegis-updates --yes rollback --accept-loss documents",
     )
     .await;
-    running.finish(&mut written).await;
+    writer.finish(&mut written).await;
     assert_output(&rolled_back, 0, &["restored documents"]);
     written.insert(Model::Documents, documents_before_roll);
     assert_nothing_missing(&nodes, &written, "after the rollback").await;

@@ -31,8 +31,8 @@ async fn measure() {
     for megabytes in [100, 1000] {
         // Generate the data, time the baseline on it, and load it into the first database.
         let source = aegis.cluster.directory().join("generated");
-        generate(&source, megabytes);
-        let reference = baseline_time(&source, &aegis.cluster.directory().join("reference")).await;
+        generate_data(&source, megabytes);
+        let baseline = baseline_time(&source, &aegis.cluster.directory().join("reference")).await;
         load_into(&aegis, host, &source).await;
 
         // Run the rehearsal, and sample the size of its data copy meanwhile.
@@ -50,14 +50,14 @@ async fn measure() {
         let arguments = [&preview[..], &PREVIEW_FLAGS].concat();
         let copies = host.database_dir().join(".aegis-updates-copies");
         let (started, mut peak_bytes) = (Instant::now(), 0);
-        let mut running = std::pin::pin!(run_cli(&aegis.cluster, "n1", &arguments));
+        let mut rehearsal = std::pin::pin!(run_cli(&aegis.cluster, "n1", &arguments));
         let output = loop {
             tokio::select! {
-                output = &mut running => break output,
+                output = &mut rehearsal => break output,
                 () = tokio::time::sleep(Duration::from_millis(50)) => peak_bytes = peak_bytes.max(disk_usage(&copies)),
             }
         };
-        let (took, reference) = (started.elapsed().as_secs_f64(), reference.as_secs_f64());
+        let (elapsed, baseline) = (started.elapsed().as_secs_f64(), baseline.as_secs_f64());
         assert_output(&output, 0, &["the rehearsal has finished"]);
         let status =
             fs::read_to_string(format!("/proc/{}/status", host.daemon_pid().unwrap())).unwrap();
@@ -66,15 +66,15 @@ async fn measure() {
             .find_map(|line| line.strip_prefix("VmHWM:"))
             .unwrap()
             .trim();
-        let (ratio, peak) = (took / reference, peak_bytes / 1_000_000);
+        let (ratio, peak) = (elapsed / baseline, peak_bytes / 1_000_000);
         println!(
-            "| {megabytes} MB | {took:.1} s | {reference:.1} s | {ratio:.2} | {peak} MB | {memory} |"
+            "| {megabytes} MB | {elapsed:.1} s | {baseline:.1} s | {ratio:.2} | {peak} MB | {memory} |"
         );
     }
 }
 
 /// Writes a key-value file with 10 kB values.
-fn generate(directory: &Path, megabytes: usize) {
+fn generate_data(directory: &Path, megabytes: usize) {
     fs::create_dir_all(directory).unwrap();
     let mut file = BufWriter::new(File::create(directory.join("kv_store.json")).unwrap());
     let (value, time) = ("x".repeat(10_000), "2026-01-01T00:00:00Z");
@@ -137,9 +137,9 @@ async fn baseline_time(source: &Path, copy: &Path) -> Duration {
         stage::signal(child.id().unwrap(), Signal::TERM);
         child.wait().await.unwrap();
     }
-    let took = started.elapsed();
+    let elapsed = started.elapsed();
     fs::remove_dir_all(copy).unwrap();
-    took
+    elapsed
 }
 
 async fn await_healthy(address: &str) {

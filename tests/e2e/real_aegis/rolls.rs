@@ -139,19 +139,19 @@ async fn cluster_with_users_is_checked_and_needs_no_listener() {
     let (user, password) = ("admin", "Correct-Horse-9-Battery");
     let credentials = aegis.cluster.directory().join("credentials");
     fs::write(&credentials, format!("{user}\n{password}\n")).unwrap();
-    let lines = format!(
+    let auth_config = format!(
         "credentials_file = {credentials:?}\n[database.environment]\nAEGIS_ADMIN_USERNAME = {user:?}\nAEGIS_ADMIN_PASSWORD = {password:?}"
     );
     // A node with users cannot join peers that have none yet.
-    let own_health = |_: &_| r#"rejoin_evidence = "self""#.to_owned();
+    let self_evidence = |_: &_| r#"rejoin_evidence = "self""#.to_owned();
     stage::configure(
         &mut aegis.cluster,
         r#"rejoin_evidence = "peers""#,
-        own_health,
+        self_evidence,
     )
     .await;
     stage::configure(&mut aegis.cluster, "[database.environment]", |_| {
-        lines.clone()
+        auth_config.clone()
     })
     .await;
     let restart = [&["--yes", "restart"], &FAST_ROLL_FLAGS[..]].concat();

@@ -134,7 +134,7 @@ impl Client {
     pub async fn read(&self, model: Model) -> BTreeSet<u64> {
         let get = async |path| self.send(Method::GET, path, None).await;
         // JSON pointers to the list of records, and to the ID and the value within a record.
-        let (response, list, id, value) = match model {
+        let (response, list_pointer, id, value) = match model {
             Model::Sql => (
                 self.post("query", json!({ "sql": "SELECT * FROM items" }))
                     .await,
@@ -166,7 +166,7 @@ impl Client {
         };
         let response = response.unwrap_or_else(|error| panic!("cannot read {model:?}: {error}"));
         let mut ids = BTreeSet::new();
-        for record in response.pointer(list).unwrap().as_array().unwrap() {
+        for record in response.pointer(list_pointer).unwrap().as_array().unwrap() {
             let id = record.pointer(id).unwrap();
             let id = id
                 .as_u64()
@@ -202,7 +202,7 @@ impl Traffic {
             Arc::<Mutex<AcknowledgedIds>>::default(),
             CancellationToken::new(),
         );
-        let (record, stopped, models) = (written.clone(), stop.clone(), models.to_vec());
+        let (acknowledged, stopped, models) = (written.clone(), stop.clone(), models.to_vec());
         let task = tokio::spawn(async move {
             let mut failures = Vec::new();
             for id in (first_id..).take_while(|_| !stopped.is_cancelled()) {
@@ -215,7 +215,14 @@ impl Traffic {
                     .take(models.len())
                 {
                     match client.write(*model, id).await {
-                        Ok(_) => drop(record.lock().unwrap().entry(*model).or_default().insert(id)),
+                        Ok(_) => drop(
+                            acknowledged
+                                .lock()
+                                .unwrap()
+                                .entry(*model)
+                                .or_default()
+                                .insert(id),
+                        ),
                         Err(error) => failures.push(format!("{model:?} {id}: {error}")),
                     }
                 }

@@ -28,7 +28,7 @@ pub async fn start_approved_plan(
         Approver::new(cluster, &names[1]).await,
     ];
     let approvers = names.join(",");
-    let scope = [
+    let set_scope = [
         "scope",
         "set",
         "shop",
@@ -37,7 +37,7 @@ pub async fn start_approved_plan(
         "--approvers",
         &approvers,
     ];
-    run_cli_ok(cluster, "n1", &scope).await;
+    run_cli_ok(cluster, "n1", &set_scope).await;
     let (execute, path) = (
         json!({ "plan_id": plan }),
         format!("/plans/{plan}/approvals"),

@@ -85,13 +85,13 @@ async fn try_request(
 /// Proposes snapshots at each member in turn while writing to all of them. Leaves no snapshot open,
 /// unless a write fence is stuck.
 async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<TraceEvent> {
-    let (mut events, mut fences, mut end) = (Vec::new(), BTreeMap::new(), None);
+    let (mut events, mut fences, mut stopping_since) = (Vec::new(), BTreeMap::new(), None);
     for (iteration, member) in api.members.iter().cycle().enumerate() {
         // Record the log index of each snapshot's fence. When stopping, cancel the open snapshots.
-        let listed = try_request(&api, member, "GET", "/snapshots", None).await;
-        let listed = listed.map(|listed| api::parse::<Snapshots>(listed).unwrap());
-        let is_idle = listed.as_ref().is_some_and(|listed| listed.pending == 0);
-        for open_snapshot in listed.into_iter().flat_map(|listed| listed.snapshots) {
+        let listing = try_request(&api, member, "GET", "/snapshots", None).await;
+        let listing = listing.map(|listing| api::parse::<Snapshots>(listing).unwrap());
+        let is_idle = listing.as_ref().is_some_and(|listing| listing.pending == 0);
+        for open_snapshot in listing.into_iter().flat_map(|listing| listing.snapshots) {
             fences.extend(open_snapshot.index.map(|index| (open_snapshot.id, index)));
             if stop.is_cancelled() && open_snapshot.status == SnapshotStatus::Waiting {
                 try_request(
@@ -107,18 +107,20 @@ async fn snapshots(api: Api, plan: PlanId, stop: CancellationToken) -> Vec<Trace
         // While running, write to every member, and propose a snapshot if none is open. When
         // stopping, exit once none is open.
         if !stop.is_cancelled() {
-            let proposes = async {
+            let proposal = async {
                 if is_idle {
                     try_request(&api, member, "POST", "/snapshots", Some(json!({}))).await;
                 }
             };
-            let each = api.members.iter().enumerate();
-            let writes = each.map(|(host, address)| {
+            let members = api.members.iter().enumerate();
+            let writes = members.map(|(host, address)| {
                 write(&api, address, format!("w-{plan}-{iteration}-{host}"))
             });
-            let ((), written) = tokio::join!(proposes, join_all(writes));
+            let ((), written) = tokio::join!(proposal, join_all(writes));
             events.extend(written.into_iter().flatten());
-        } else if is_idle || end.get_or_insert_with(Instant::now).elapsed() > WAIT_TIMEOUT {
+        } else if is_idle
+            || stopping_since.get_or_insert_with(Instant::now).elapsed() > WAIT_TIMEOUT
+        {
             break;
         }
         stop.run_until_cancelled(sleep(INTERVAL)).await;
@@ -136,11 +138,11 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
     let (key, mut events) = (format!("row-{plan}"), Vec::new());
     let path = format!("/cache/{key}");
     let read_cached = async |member: &String| {
-        let asked_us = clock.now_us();
+        let requested_us = clock.now_us();
         let cached = try_request(&api, member, "GET", &path, None).await?;
         let (member, key, epoch) = (member.clone(), key.clone(), cached["epoch"].as_u64()?);
         Some(TraceEvent::CacheServed {
-            requested_us: asked_us,
+            requested_us,
             member,
             key,
             epoch,
@@ -149,12 +151,14 @@ async fn cache(api: Api, plan: PlanId, clock: Clock, stop: CancellationToken) ->
     for (epoch, member) in (2..).zip(api.members.iter().cycle()) {
         // The value is `old` in Base64. Its cache epoch precedes that of the invalidation below.
         let value = json!({ "value": "b2xk", "epoch": epoch - 1 });
-        let each = api.members.iter();
-        join_all(each.map(|address| try_request(&api, address, "PUT", &path, Some(value.clone()))))
-            .await;
+        let members = api.members.iter();
+        join_all(
+            members.map(|address| try_request(&api, address, "PUT", &path, Some(value.clone()))),
+        )
+        .await;
         events.extend(read_cached(member).await);
-        let changed = Some(json!({ "keys": [key], "epoch": epoch }));
-        if try_request(&api, member, "POST", "/cache/invalidations", changed)
+        let invalidation = Some(json!({ "keys": [key], "epoch": epoch }));
+        if try_request(&api, member, "POST", "/cache/invalidations", invalidation)
             .await
             .is_some()
         {

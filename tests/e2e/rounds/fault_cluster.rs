@@ -145,8 +145,8 @@ impl FaultCluster {
     /// Restarts the daemons that exited on their own, as systemd would.
     pub async fn restart_exited(&mut self) {
         for name in self.cluster.names() {
-            let ended = self.cluster.host_mut(&name).unwrap().unexpected_exit();
-            if let Some(why) = ended {
+            let exit = self.cluster.host_mut(&name).unwrap().unexpected_exit();
+            if let Some(why) = exit {
                 println!("  {why}");
                 self.kill(&name).await;
                 self.start(&name).await;

@@ -129,11 +129,16 @@ async fn apply_fault(
         }
         FaultKind::Freeze => freeze(test_cluster, &[target.to_owned()], FREEZE_TIME).await,
         FaultKind::FreezeTwo | FaultKind::LoseQuorum => {
-            let time = match fault {
+            let duration = match fault {
                 FaultKind::LoseQuorum => QUORUM_LOSS_TIME,
                 _ => FREEZE_TWO_TIME,
             };
-            freeze(test_cluster, &[target.to_owned(), others[0].clone()], time).await;
+            freeze(
+                test_cluster,
+                &[target.to_owned(), others[0].clone()],
+                duration,
+            )
+            .await;
         }
         FaultKind::CutOff
         | FaultKind::CutOneWay
@@ -167,11 +172,11 @@ fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str)
     let database = observer
         .observations()
         .running(name)
-        .map(|it| it.instance.pid);
+        .map(|process| process.instance.pid);
     let parent = database.and_then(proc::parent);
-    let words = parent.and_then(proc::command_line).unwrap_or_default();
-    let is_supervisor = words.iter().any(|word| word == "run-database")
-        && words
+    let arguments = parent.and_then(proc::command_line).unwrap_or_default();
+    let is_supervisor = arguments.iter().any(|word| word == "run-database")
+        && arguments
             .iter()
             .any(|word| Path::new(word).starts_with(directory));
     if let Some(parent) = parent.filter(|_| is_supervisor) {
@@ -180,14 +185,14 @@ fn kill_supervisor(test_cluster: &FaultCluster, observer: &Observer, name: &str)
 }
 
 /// Suspends these hosts' daemons with SIGSTOP, then resumes them.
-async fn freeze(test_cluster: &FaultCluster, names: &[String], time: Duration) {
+async fn freeze(test_cluster: &FaultCluster, names: &[String], duration: Duration) {
     let pids: Vec<u32> = names
         .iter()
         .filter_map(|name| test_cluster.cluster.host(name).unwrap().daemon_pid())
         .collect();
     pids.iter()
         .for_each(|pid| stage::signal(*pid, Signal::STOP));
-    sleep(time).await;
+    sleep(duration).await;
     pids.iter()
         .for_each(|pid| stage::signal(*pid, Signal::CONT));
 }
@@ -274,16 +279,17 @@ async fn limit_descriptors(test_cluster: &mut FaultCluster, name: &str) -> Resul
     let Some(pid) = test_cluster.cluster.host(name).unwrap().daemon_pid() else {
         return Ok(());
     };
-    let open = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
+    let open_count = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count) as u64;
     let process = Pid::from_raw(i32::try_from(pid).unwrap());
     let low_limit = Rlimit {
-        current: Some(open + DESCRIPTORS_LEFT),
+        current: Some(open_count + DESCRIPTORS_LEFT),
         maximum: rustix::process::getrlimit(Resource::Nofile).maximum,
     };
-    let before = prlimit(process, Resource::Nofile, low_limit).map_err(|why| why.to_string())?;
+    let original_limit =
+        prlimit(process, Resource::Nofile, low_limit).map_err(|why| why.to_string())?;
     sleep(CUT_TIME).await;
     // If the daemon exited, it is restarted with the limit inherited from this process.
-    let _ = prlimit(process, Resource::Nofile, before);
+    let _ = prlimit(process, Resource::Nofile, original_limit);
     test_cluster.restart_exited().await;
     wait_for_api(test_cluster, name).await
 }
@@ -304,18 +310,18 @@ async fn start_without_data(test_cluster: &mut FaultCluster, name: &str) -> Resu
     };
     move_directory(&data, &aside)?;
     test_cluster.start(name).await;
-    let refused = wait_for_exit(test_cluster, name).await;
+    let exit_check = wait_for_exit(test_cluster, name).await;
     test_cluster.kill(name).await;
     let _ = fs::remove_dir_all(&data);
     move_directory(&aside, &data)?;
     test_cluster.start(name).await;
     wait_for_api(test_cluster, name).await?;
-    refused
+    exit_check
 }
 
 async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
-    let end = tokio::time::Instant::now() + WAIT_TIMEOUT;
-    while tokio::time::Instant::now() < end {
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+    while tokio::time::Instant::now() < deadline {
         if test_cluster
             .cluster
             .host_mut(name)
@@ -332,8 +338,8 @@ async fn wait_for_exit(test_cluster: &mut FaultCluster, name: &str) -> Result<()
 
 /// Waits until the member's API responds.
 pub async fn wait_for_api(test_cluster: &mut FaultCluster, name: &str) -> Result<(), String> {
-    let answered = test_cluster.cluster.wait_for_api(name).await;
-    answered.map_err(|error| error.to_string())
+    let result = test_cluster.cluster.wait_for_api(name).await;
+    result.map_err(|error| error.to_string())
 }
 
 /// Waits for a leader and returns its node name.

@@ -16,14 +16,14 @@ use super::faults::wait_for_api;
 use super::script::FaultKind;
 
 /// The strace option that delays each sync by 1.5 s.
-const SYNCS_STALL: &str = "inject=fsync,fdatasync:delay_enter=1500000";
+const SYNC_DELAY_OPTION: &str = "inject=fsync,fdatasync:delay_enter=1500000";
 const STALL_TIME: Duration = Duration::from_millis(7_000);
 const MOUNT_TRIES_MAX: u32 = 50;
 const READ_ONLY_TIME: Duration = Duration::from_millis(4_000);
 /// Clock offsets in seconds: an hour and ten years in both directions. The last restores the real
 /// time.
 const JUMPS: [&str; 5] = ["+3600", "-3600", "+315360000", "-315360000", "+0"];
-const BETWEEN_JUMPS: Duration = Duration::from_millis(2_000);
+const JUMP_INTERVAL: Duration = Duration::from_millis(2_000);
 pub const FAKETIME: &str = "/usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1";
 
 /// Returns the tool or privilege that the fault needs and this machine lacks, if any.
@@ -43,7 +43,7 @@ pub async fn stall_syncs(test_cluster: &FaultCluster, name: &str) {
         return;
     };
     let log = host.directory.join("stall");
-    let arguments = ["-e", "trace=fsync,fdatasync", "-e", SYNCS_STALL];
+    let arguments = ["-e", "trace=fsync,fdatasync", "-e", SYNC_DELAY_OPTION];
     let Some(strace) = Strace::attach(pid, &arguments, &log).await else {
         return;
     };
@@ -129,7 +129,7 @@ pub async fn jump_clock(test_cluster: &mut FaultCluster, name: &str) -> Result<(
     wait_for_api(test_cluster, name).await?;
     for offset in JUMPS {
         jump(offset);
-        sleep(BETWEEN_JUMPS).await;
+        sleep(JUMP_INTERVAL).await;
     }
     test_cluster.restart_exited().await;
     wait_for_api(test_cluster, name).await?;

@@ -128,12 +128,12 @@ impl Link {
             // Ignore errors: without TCP_NODELAY the link is only slower.
             let _ = stream.set_nodelay(true);
         }
-        let (near_in, near_out) = client.into_split();
-        let (far_in, far_out) = server.into_split();
+        let (client_reader, client_writer) = client.into_split();
+        let (server_reader, server_writer) = server.into_split();
         // The last argument of `forward` is `inward`.
         tokio::select! {
-            () = self.forward(near_in, far_out, true) => {}
-            () = self.forward(far_in, near_out, false) => {}
+            () = self.forward(client_reader, server_writer, true) => {}
+            () = self.forward(server_reader, client_writer, false) => {}
             () = self.until_broken(disconnects) => {}
         }
     }
@@ -161,12 +161,12 @@ impl Link {
     /// Returns once `break_all` has been called, which changes the count from `disconnects`.
     /// Meanwhile identifies the sender of a long-lived connection.
     async fn until_broken(&self, disconnects: u64) {
-        let (mut searched_pids, since) = (BTreeMap::new(), Instant::now());
+        let (mut searched_pids, connected_at) = (BTreeMap::new(), Instant::now());
         while self.links.rules().disconnects == disconnects {
             // Identify the sender in advance. Doing it during a partition would delay responses on
             // links that are not blocked.
             let pids = self.links.rules().pids.clone();
-            if pids != searched_pids && since.elapsed() > LONG_LIVED_AGE {
+            if pids != searched_pids && connected_at.elapsed() > LONG_LIVED_AGE {
                 self.sender().await;
                 searched_pids = pids;
             }
@@ -179,8 +179,8 @@ impl Link {
     async fn sender(&self) -> Option<&String> {
         let find = async || {
             let (port, pids) = (self.peer.port(), self.links.rules().pids.clone());
-            let found = spawn_blocking(move || owner(port, &pids)).await;
-            found.ok().flatten().ok_or(())
+            let owner_node = spawn_blocking(move || owner(port, &pids)).await;
+            owner_node.ok().flatten().ok_or(())
         };
         self.from.get_or_try_init(find).await.ok()
     }
@@ -213,7 +213,7 @@ fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
         (u16::from_str_radix(local, 16) == Ok(port) && inode != "0").then(|| inode.to_owned())
     })?;
     let name = format!("socket:[{inode}]");
-    let holds = |pid: &u32| {
+    let has_socket = |pid: &u32| {
         let files = fs::read_dir(format!("/proc/{pid}/fd"))
             .into_iter()
             .flatten();
@@ -222,8 +222,8 @@ fn owner(port: u16, pids: &BTreeMap<String, u32>) -> Option<String> {
             .filter_map(|file| fs::read_link(file.path()).ok());
         targets.any(|target| target == Path::new(&name))
     };
-    let mut found = pids.iter().filter(|(_, pid)| holds(pid));
-    found.next().map(|(node, _)| node.clone())
+    let mut owners = pids.iter().filter(|(_, pid)| has_socket(pid));
+    owners.next().map(|(node, _)| node.clone())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -240,8 +240,11 @@ async fn one_way_cut_blocks_one_direction_until_healed() {
     client.read_exact(&mut byte).await.unwrap();
     assert_eq!(byte, *b"x");
     client.write_all(b"y").await.unwrap();
-    let silent = tokio::time::timeout(Duration::from_millis(200), server.read_exact(&mut byte));
-    assert!(silent.await.is_err(), "a blocked link delivered {byte:?}");
+    let timed_read = tokio::time::timeout(Duration::from_millis(200), server.read_exact(&mut byte));
+    assert!(
+        timed_read.await.is_err(),
+        "a blocked link delivered {byte:?}"
+    );
     links.heal();
     server.read_exact(&mut byte).await.unwrap();
     assert_eq!(byte, *b"y");

@@ -103,9 +103,9 @@ pub async fn restart_removed_and_rejoin(
     let stopped = test_cluster.cluster.host_mut(name).unwrap().stop().await;
     stopped.map_err(|why| why.to_string())?;
     remove(test_cluster, name).await?;
-    let refused = check_old_id_rejected(test_cluster, name).await;
+    let rejection_check = check_old_id_rejected(test_cluster, name).await;
     rejoin(test_cluster, observer, name).await?;
-    refused
+    rejection_check
 }
 
 /// Starts a removed member. Checks that it logs the rejection, serves no cluster reads, and changes
@@ -133,11 +133,11 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
     // The daemon may exit because it must not use its store. If it stays up, it must serve no
     // reads.
     let host = test_cluster.cluster.host_mut(name).unwrap();
-    if let Some(ended) = host.unexpected_exit() {
-        return if ended.contains(STORAGE_EXIT) {
+    if let Some(exit) = host.unexpected_exit() {
+        return if exit.contains(STORAGE_EXIT) {
             Ok(())
         } else {
-            Err(ended)
+            Err(exit)
         };
     }
     let member = host.ports.api.address();
@@ -165,16 +165,16 @@ async fn check_old_id_rejected(test_cluster: &mut FaultCluster, name: &str) -> R
 /// Describes a Raft term opened since `first_record` of the journal (the audit log), unless it came
 /// from the leadership transfer that precedes the leader's own update.
 fn unexpected_election(journal: &Journal, first_record: usize) -> Option<String> {
-    let since = || journal.records[first_record..].iter();
-    let opened = since().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
+    let new_records = || journal.records[first_record..].iter();
+    let opened = new_records().filter(|record| matches!(record.fact, Fact::TermOpened { .. }));
     opened
         .filter(|opened| {
             let terms = journal.records.iter().map(|record| record.term);
-            let before = terms.filter(|term| *term < opened.term).max();
-            let previous_leader = before.and_then(|term| journal.leader_of(term));
+            let previous_term = terms.filter(|term| *term < opened.term).max();
+            let previous_leader = previous_term.and_then(|term| journal.leader_of(term));
             // After such a transfer, the new leader allows the previous leader's node to update,
             // which `Granted` records.
-            !since().any(|record| match &record.fact {
+            !new_records().any(|record| match &record.fact {
                 Fact::Granted { node, .. } => {
                     record.term == opened.term && Some(node) == previous_leader
                 }
@@ -261,7 +261,7 @@ async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
     let member = other.ports.api.address();
     let path = format!("/cluster/members/{name}");
     let mut rejections = BTreeSet::new();
-    let done = retry_until_ok(async || {
+    let result = retry_until_ok(async || {
         // An earlier request may have succeeded even though its response was lost.
         if !members(test_cluster).await?.contains(name) {
             return Ok(());
@@ -271,8 +271,8 @@ async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
             .request(&member, "DELETE", &path, None, None)
             .await;
         let response = request.map_err(|why| why.to_string())?;
-        let retry_until_ok = response.into_success(&format!("DELETE {path}"));
-        retry_until_ok.map(drop).map_err(|why| {
+        let removal = response.into_success(&format!("DELETE {path}"));
+        removal.map(drop).map_err(|why| {
             rejections.insert(why.to_string());
             why.to_string()
         })
@@ -281,7 +281,7 @@ async fn remove(test_cluster: &FaultCluster, name: &str) -> Result<(), String> {
     rejections
         .iter()
         .for_each(|response| println!("  {response}"));
-    done
+    result
 }
 
 async fn members(test_cluster: &FaultCluster) -> Result<BTreeSet<String>, String> {
@@ -306,11 +306,11 @@ async fn count_members(test_cluster: &FaultCluster, role: &str) -> Result<usize,
 async fn retry_until_ok(
     mut attempt: impl AsyncFnMut() -> Result<(), String>,
 ) -> Result<(), String> {
-    let end = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     loop {
         match attempt().await {
             Ok(()) => return Ok(()),
-            Err(why) if Instant::now() >= end => return Err(why),
+            Err(why) if Instant::now() >= deadline => return Err(why),
             Err(_) => sleep(RETRY_INTERVAL).await,
         }
     }

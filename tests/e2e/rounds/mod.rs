@@ -54,7 +54,7 @@ async fn rounds() {
         }
         None => DEFAULT_ROUNDS.to_vec(),
     };
-    let haproxy = Haproxy::is_installed();
+    let has_haproxy = Haproxy::is_installed();
     let mut tally = Tally::default();
     let started_at = Instant::now();
     // The previous round's cluster, if it can be reused, and whether it ran behind HAProxy.
@@ -67,7 +67,7 @@ async fn rounds() {
             *tally.faults.entry("left_out").or_default() += 1;
             continue;
         }
-        if script.haproxy && !haproxy {
+        if script.haproxy && !has_haproxy {
             println!("  using the built-in test balancer, HAProxy skipped: needs haproxy");
             script.haproxy = false;
         }
@@ -78,30 +78,30 @@ async fn rounds() {
                 Some((test_cluster, _)) => test_cluster,
                 None => FaultCluster::new(TIMINGS).await,
             };
-        let found_violations = run_and_check_round(&mut test_cluster, &script, &mut tally).await;
+        let round_violations = run_and_check_round(&mut test_cluster, &script, &mut tally).await;
         // Reuse the cluster only if the round left it clean. A database that ignores SIGTERM would
         // block every later round.
         let ignores_sigterm = script.release == ReleaseKind::IgnoreTerm;
         // In an `OldId` round, a removed host rejoins as a new member. The plan skips it, so it
         // runs a different release.
         let has_mixed_releases = script.fault == FaultKind::OldId;
-        if found_violations.is_empty() && !ignores_sigterm && !has_mixed_releases {
+        if round_violations.is_empty() && !ignores_sigterm && !has_mixed_releases {
             reusable = Some((test_cluster, script.haproxy));
-        } else if !found_violations.is_empty() {
+        } else if !round_violations.is_empty() {
             let directory = test_cluster.cluster.keep_directory().display();
             println!(
                 "  files kept in: {directory}\n  to reproduce: ROUNDS=1 FROM={seed} cargo nextest run --test e2e rounds::rounds --no-capture"
             );
         }
-        tally.violations.extend(found_violations);
+        tally.violations.extend(round_violations);
     }
     tally.print(started_at.elapsed().as_secs());
-    let lacking = tally.lacking();
+    let undertested_faults = tally.undertested_faults();
     assert!(tally.violations.is_empty(), "{:#?}", tally.violations);
     assert!(tally.runs > 0);
     assert!(
-        lacking.is_empty(),
-        "faults injected too rarely: {lacking:?}"
+        undertested_faults.is_empty(),
+        "faults injected too rarely: {undertested_faults:?}"
     );
 }
 
@@ -114,24 +114,24 @@ async fn run_and_check_round(
     let result = run_round(test_cluster, script).await;
     let path = trace_path(script.seed);
     result.trace.write(&path).unwrap();
-    let mut found_violations = result.errors;
-    found_violations.extend(rules::violations(&result.trace));
+    let mut round_violations = result.errors;
+    round_violations.extend(rules::violations(&result.trace));
     if check_trace_file(&path) != rules::violations(&result.trace) {
-        found_violations.push(format!(
+        round_violations.push(format!(
             "the trace read back from {} has different violations",
             path.display()
         ));
     }
-    let found_violations: Vec<String> = found_violations
+    let round_violations: Vec<String> = round_violations
         .into_iter()
         .map(|violation| format!("round {}: {violation}", script.seed))
         .collect();
     println!(
         "  {:?}, {} violations",
         result.statuses,
-        found_violations.len()
+        round_violations.len()
     );
-    let shown = found_violations.iter().take(VIOLATIONS_SHOWN);
+    let shown = round_violations.iter().take(VIOLATIONS_SHOWN);
     shown.for_each(|violation| println!("  {violation}"));
     // Record what this round covered.
     tally.runs += 1;
@@ -153,18 +153,18 @@ async fn run_and_check_round(
     if script.haproxy {
         *tally.covered.entry("haproxy".to_owned()).or_default() += 1;
     }
-    for what in result
+    for activity_name in result
         .trace
         .events
         .iter()
         .filter_map(background::coverage_name)
     {
-        *tally.covered.entry(what.to_owned()).or_default() += 1;
+        *tally.covered.entry(activity_name.to_owned()).or_default() += 1;
     }
     for status in result.statuses {
         *tally.covered.entry(status.replace(' ', "_")).or_default() += 1;
     }
-    found_violations
+    round_violations
 }
 
 /// Returns the violations in a saved trace, as `cargo xtask demo --check` would.
@@ -200,22 +200,22 @@ struct Tally {
 impl Tally {
     /// Returns the faults that this machine supports but that were injected too rarely. Empty for a
     /// short run.
-    fn lacking(&self) -> Vec<&'static str> {
+    fn undertested_faults(&self) -> Vec<&'static str> {
         if self.runs < FULL_COVERAGE_ROUNDS {
             return Vec::new();
         }
         println!("at least: every fault {MIN_INJECTIONS} times");
         let injections = |fault: &FaultKind| self.faults.get(fault.name()).copied().unwrap_or(0);
-        let lacking = FAULT_KINDS.iter().filter(|fault| {
+        let undertested = FAULT_KINDS.iter().filter(|fault| {
             host_faults::missing_requirement(**fault).is_none()
                 && injections(fault) < MIN_INJECTIONS
         });
-        lacking.map(|fault| fault.name()).collect()
+        undertested.map(|fault| fault.name()).collect()
     }
 
     /// Prints the summary line, in the format that `cargo xtask suites` parses.
     fn print(&self, seconds: u64) {
-        let list = |counts: Vec<(String, usize)>| {
+        let format_counts = |counts: Vec<(String, usize)>| {
             let words = counts.iter().map(|(name, count)| format!("{name}={count}"));
             words.collect::<Vec<_>>().join(" ")
         };
@@ -227,8 +227,8 @@ impl Tally {
             "net daemons: runs={} violations={} seconds={seconds} faults: {} covered: {}",
             self.runs,
             self.violations.len(),
-            list(faults.collect()),
-            list(covered.into_iter().collect())
+            format_counts(faults.collect()),
+            format_counts(covered.into_iter().collect())
         );
     }
 }

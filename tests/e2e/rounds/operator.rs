@@ -39,11 +39,11 @@ pub async fn publish(test_cluster: &FaultCluster, script: &Script) -> (Release, 
         .api
         .get("/plans?limit=1", WAIT_TIMEOUT)
         .await;
-    let last = newest_plans.unwrap()["plans"][0]["id"]
+    let newest_plan_id = newest_plans.unwrap()["plans"][0]["id"]
         .as_str()
         .map(str::to_owned);
-    let number = last.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
-    let version = format!("1.{}.{}", number + 1, script.seed);
+    let plan_number = newest_plan_id.map_or(0, |id| id.parse::<PlanId>().unwrap().0);
+    let version = format!("1.{}.{}", plan_number + 1, script.seed);
     let recipe = match script.release.fault() {
         Some(fault) => Recipe::faulty(&version, fault),
         None => Recipe::healthy(&version),
@@ -96,11 +96,15 @@ pub async fn execute(
     release: &Release,
     body: &Value,
 ) -> PlanId {
-    let key = format!("round-{}-{}", script.seed, body["version"]);
+    let idempotency_key = format!("round-{}-{}", script.seed, body["version"]);
     if script.with_background_activity {
-        approvals::start_approved_plan(&test_cluster.cluster, release, body, &key).await
+        approvals::start_approved_plan(&test_cluster.cluster, release, body, &idempotency_key).await
     } else {
-        test_cluster.api().start_plan(body, &key).await.unwrap()
+        test_cluster
+            .api()
+            .start_plan(body, &idempotency_key)
+            .await
+            .unwrap()
     }
 }
 
@@ -111,20 +115,24 @@ pub async fn request_rollback(
     script: &Script,
     plan: PlanId,
 ) -> Result<PlanId, String> {
-    let (mut tries, end) = (0, Instant::now() + WAIT_TIMEOUT);
+    let (mut tries, deadline) = (0, Instant::now() + WAIT_TIMEOUT);
     wait_for(
         2 * WAIT_TIMEOUT,
         "the rollback request is accepted or finally rejected",
         async || {
             tries += 1;
-            let key = format!("round-{}-{plan}-back-{tries}", script.seed);
-            match test_cluster.api().start_rollback(plan, &key).await {
+            let idempotency_key = format!("round-{}-{plan}-back-{tries}", script.seed);
+            match test_cluster
+                .api()
+                .start_rollback(plan, &idempotency_key)
+                .await
+            {
                 Ok(rollback_plan) => Some(Ok(rollback_plan)),
                 // An irreversible release is past its point of no return, so this rejection is final.
-                Err(why) if why.0.ends_with("(past_no_return)") => {
+                Err(error) if error.0.ends_with("(past_no_return)") => {
                     Some(Err("past_no_return".to_owned()))
                 }
-                Err(why) => (Instant::now() >= end).then_some(Err(why.0)),
+                Err(error) => (Instant::now() >= deadline).then_some(Err(error.0)),
             }
         },
     )

@@ -41,38 +41,41 @@ pub async fn follow_suggestions(test_cluster: &FaultCluster) -> Result<String, S
             ));
         };
         // Run the command on the first host. `skip(1)` drops the program name.
-        let mut words: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
-        if words.first() == Some(&"roll") {
-            words.extend(FAST_ROLL_FLAGS);
+        let mut arguments: Vec<&str> = command.split(' ').skip(1).chain(["--yes"]).collect();
+        if arguments.first() == Some(&"roll") {
+            arguments.extend(FAST_ROLL_FLAGS);
         }
         let host = test_cluster
             .cluster
             .hosts
             .first()
             .ok_or("there is no host")?;
-        let mut program = test_cluster.cluster.tools.command();
+        let mut cli = test_cluster.cluster.tools.command();
         let socket = host.directory.join("control.sock");
-        program.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
-        let ran = host.run(program, &words).await;
-        let ran = ran.map_err(|error| error.to_string())?;
-        let stderr = String::from_utf8_lossy(&ran.stderr).into_owned();
-        let last = stderr.lines().rev().take(2).collect::<Vec<_>>().join(" / ");
-        println!("  {}: ran {command}: {last}", summary.headline);
-        attempted.push(format!("{command}: {last}"));
+        cli.env("AEGIS_UPDATES_CONTROL_SOCKET", socket);
+        let output = host.run(cli, &arguments).await;
+        let output = output.map_err(|error| error.to_string())?;
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        let stderr_tail = stderr.lines().rev().take(2).collect::<Vec<_>>().join(" / ");
+        println!("  {}: ran {command}: {stderr_tail}", summary.headline);
+        attempted.push(format!("{command}: {stderr_tail}"));
     }
 }
 
 /// Waits until the cluster is healthy, or has needed attention for so long that it will not recover
 /// automatically.
 async fn wait_until_settled(test_cluster: &FaultCluster) -> Result<Summary, String> {
-    let end = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut unhealthy_since: Option<Instant> = None;
     loop {
         let response = test_cluster.api().get("/summary", WAIT_TIMEOUT).await;
-        let read = |response| {
+        let parse_summary = |response| {
             serde_json::from_value::<Summary>(response).map_err(|error| error.to_string())
         };
-        match response.map_err(|error| error.to_string()).and_then(read) {
+        match response
+            .map_err(|error| error.to_string())
+            .and_then(parse_summary)
+        {
             Ok(summary) if summary.verdict == Verdict::Ok => return Ok(summary),
             Ok(summary) if summary.verdict == Verdict::Attention => {
                 let since = *unhealthy_since.get_or_insert_with(Instant::now);
@@ -81,10 +84,10 @@ async fn wait_until_settled(test_cluster: &FaultCluster) -> Result<Summary, Stri
                 }
             }
             Ok(_) => unhealthy_since = None,
-            Err(why) if Instant::now() >= end => return Err(why),
+            Err(message) if Instant::now() >= deadline => return Err(message),
             Err(_) => {}
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             return Err("the cluster did not settle in time".to_owned());
         }
         sleep(std::time::Duration::from_millis(300)).await;

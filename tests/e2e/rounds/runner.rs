@@ -41,7 +41,7 @@ const AGENT_CHECK_INTERVAL: Millis = Millis(250);
 
 /// The balancer, the load and the observers that run during a round.
 pub struct Monitors {
-    pub front: Box<dyn LoadBalancer>,
+    pub balancer: Box<dyn LoadBalancer>,
     pub load: Load,
     pub observer: Observer,
     pub install_watcher: InstallWatcher,
@@ -86,7 +86,7 @@ where
     Inject: AsyncFnOnce(&mut FaultCluster, &Observer, &str, &str) -> Result<Fault, String>,
 {
     // Start the traffic and the plan. An `Added` fault needs a fourth host that is ready to join.
-    let before = test_cluster.cluster.installed.clone();
+    let previous_release = test_cluster.cluster.installed.clone();
     if script.fault == FaultKind::Added {
         test_cluster.prepare_extra_host().await;
     }
@@ -114,7 +114,7 @@ where
     };
     match injected {
         Some(Ok(ref fault)) => events.push(TraceEvent::Fault(fault.clone())),
-        Some(Err(ref why)) => errors.push(why.clone()),
+        Some(Err(ref message)) => errors.push(message.clone()),
         None => {}
     }
     // Wait for the plan's outcome, and roll back if the script asks for it.
@@ -132,7 +132,7 @@ where
                 &mut monitors,
                 script,
                 plan,
-                &before,
+                &previous_release,
                 &mut events,
             )
             .await,
@@ -146,10 +146,10 @@ where
         errors.extend(clean_up_extra_host(test_cluster).await);
         errors.extend(monitors.unexpected_grant(EXTRA_HOST).await);
     }
-    let trace = trace::build_trace(test_cluster, monitors, events, &before).await;
+    let trace = trace::build_trace(test_cluster, monitors, events, &previous_release).await;
     // A database that ignores SIGTERM blocks every release, so no command can recover it.
     if script.release != ReleaseKind::IgnoreTerm {
-        errors.extend(run_suggested_commands(test_cluster, release, before).await);
+        errors.extend(run_suggested_commands(test_cluster, release, previous_release).await);
     }
     RoundResult {
         trace,
@@ -165,14 +165,14 @@ async fn roll_back(
     monitors: &mut Monitors,
     script: &Script,
     plan: PlanId,
-    before: &Release,
+    previous_release: &Release,
     events: &mut Vec<TraceEvent>,
 ) -> String {
     let rollback = request_rollback(test_cluster, script, plan).await;
-    let refused = rollback.clone().err();
+    let rejection = rollback.clone().err();
     events.push(TraceEvent::RollbackRequested {
         plan,
-        error_code: refused,
+        error_code: rejection,
     });
     let Ok(rollback) = rollback else {
         return "rollback rejected".to_owned();
@@ -181,11 +181,11 @@ async fn roll_back(
         // A database that ignores SIGTERM also blocks the rollback.
         release_works: script.release != ReleaseKind::IgnoreTerm,
         harms_clients: false,
-        ..trace_plan(rollback, before, script)
+        ..trace_plan(rollback, previous_release, script)
     }));
     let settled = wait_until_settled(test_cluster, monitors, rollback).await;
     if settled.status == "Completed" {
-        test_cluster.cluster.installed = before.clone();
+        test_cluster.cluster.installed = previous_release.clone();
     }
     let status = format!("rollback {}", settled.status);
     events.push(TraceEvent::FinalState(settled));
@@ -206,12 +206,12 @@ async fn clean_up_extra_host(test_cluster: &mut FaultCluster) -> Option<String> 
 async fn run_suggested_commands(
     test_cluster: &mut FaultCluster,
     release: Release,
-    before: Release,
+    previous_release: Release,
 ) -> Option<String> {
     match recovery::follow_suggestions(test_cluster).await {
         Ok(version) if version == release.version => test_cluster.cluster.installed = release,
-        Ok(_) => test_cluster.cluster.installed = before,
-        Err(why) => return Some(why),
+        Ok(_) => test_cluster.cluster.installed = previous_release,
+        Err(message) => return Some(message),
     }
     None
 }
@@ -221,26 +221,31 @@ impl Monitors {
     async fn start(test_cluster: &FaultCluster, script: &Script) -> Self {
         let cluster = &test_cluster.cluster;
         let clock = cluster.tools.clock;
-        let observed = test_cluster
+        let observer_targets = test_cluster
             .observed_hosts()
             .map(|host| host.observer_target())
             .collect();
-        let observer = Observer::start(observed, clock).unwrap();
+        let observer = Observer::start(observer_targets, clock).unwrap();
         stage::wait_all_healthy(cluster, &observer).await;
         let paths = test_cluster.observed_hosts();
         let paths = paths.map(|host| (host.name.clone(), host.install_path()));
-        let install = InstallWatcher::start(paths.collect(), clock).unwrap();
-        let front = front(test_cluster, script).await;
-        let all = async || front.in_rotation().len() == cluster.hosts.len();
-        wait_until(WAIT_TIMEOUT, "every database is in rotation", all).await;
-        let plan = load::LoadConfig {
-            balancer: front.address(),
+        let watcher = InstallWatcher::start(paths.collect(), clock).unwrap();
+        let load_balancer = start_balancer(test_cluster, script).await;
+        let all_in_rotation = async || load_balancer.in_rotation().len() == cluster.hosts.len();
+        wait_until(
+            WAIT_TIMEOUT,
+            "every database is in rotation",
+            all_in_rotation,
+        )
+        .await;
+        let load_config = load::LoadConfig {
+            balancer: load_balancer.address(),
             connections: CONNECTIONS,
             rate_per_s: RATE_PER_S,
             write_every: load::WRITE_EVERY,
             prefix: format!("round-{}", script.seed),
         };
-        let load = Load::start(&plan, clock);
+        let load = Load::start(&load_config, clock);
         wait_until(
             WAIT_TIMEOUT,
             "the load generator is sending requests",
@@ -252,10 +257,10 @@ impl Monitors {
         Self {
             first_record: journal.records.len(),
             from_ms: clock.now_ms(),
-            front,
+            balancer: load_balancer,
             load,
             observer,
-            install_watcher: install,
+            install_watcher: watcher,
             journal,
         }
     }
@@ -279,14 +284,14 @@ impl Monitors {
 }
 
 /// Starts HAProxy or the built-in test balancer in front of the databases.
-async fn front(test_cluster: &FaultCluster, script: &Script) -> Box<dyn LoadBalancer> {
+async fn start_balancer(test_cluster: &FaultCluster, script: &Script) -> Box<dyn LoadBalancer> {
     let cluster = &test_cluster.cluster;
     if script.haproxy {
         return Box::new(Haproxy::start(cluster, AGENT_CHECK_INTERVAL).unwrap());
     }
     let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
-    let any = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-    let balancer = Balancer::start(any, backends, cluster.tools.clock);
+    let bind_address = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
+    let balancer = Balancer::start(bind_address, backends, cluster.tools.clock);
     Box::new(balancer.await.unwrap())
 }
 
@@ -298,8 +303,8 @@ async fn wait_for_target(
     script: &Script,
     plan: PlanId,
 ) -> Option<String> {
-    let end = Instant::now() + SETTLE_TIMEOUT;
-    let updating = loop {
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
+    let updating_node = loop {
         let facts = monitors.facts().await;
         // The nodes that have reached the step, in order. A fault that corrupts the staged binary
         // waits for the end of staging instead.
@@ -319,7 +324,7 @@ async fn wait_for_target(
         if let Some(node) = entered.nth(script.nodes_before_fault as usize) {
             break node;
         }
-        if settled_status(&facts, plan).is_some() || Instant::now() >= end {
+        if settled_status(&facts, plan).is_some() || Instant::now() >= deadline {
             return None;
         }
         sleep(POLL_INTERVAL).await;
@@ -329,16 +334,16 @@ async fn wait_for_target(
         _ if script.fault == FaultKind::Added => EXTRA_HOST.to_owned(),
         // The faults that remove a member are exactly those for which `keeps_backups` is false.
         _ if !script.fault.keeps_backups() => {
-            membership::choose_node_to_remove(test_cluster, &updating, known_leader.as_deref())
+            membership::choose_node_to_remove(test_cluster, &updating_node, known_leader.as_deref())
         }
-        FaultTarget::Updating => updating,
+        FaultTarget::Updating => updating_node,
         FaultTarget::Leader => match known_leader {
             Some(known_leader) => known_leader,
             None => leader(test_cluster).await,
         },
         FaultTarget::Other => {
             let names = test_cluster.cluster.names();
-            let other = names.into_iter().find(|name| *name != updating);
+            let other = names.into_iter().find(|name| *name != updating_node);
             other.unwrap()
         }
     })
@@ -346,14 +351,16 @@ async fn wait_for_target(
 
 /// Returns the plan's latest status if the plan has ended or paused.
 fn settled_status(facts: &[Fact], plan: PlanId) -> Option<String> {
-    let last = facts.iter().rev().find_map(|fact| match fact {
+    let last_status = facts.iter().rev().find_map(|fact| match fact {
         Fact::PlanStatus {
             plan: plan_id, to, ..
         } if *plan_id == plan => Some(to.clone()),
         _ => None,
     })?;
     let settled_statuses = ["Completed", "Failed", "RolledBack", "Cancelled", "Paused"];
-    settled_statuses.contains(&last.as_str()).then_some(last)
+    settled_statuses
+        .contains(&last_status.as_str())
+        .then_some(last_status)
 }
 
 /// Waits until the plan has ended or paused, and every host that can be ready is.
@@ -362,9 +369,9 @@ async fn wait_until_settled(
     monitors: &mut Monitors,
     plan: PlanId,
 ) -> FinalState {
-    let end = Instant::now() + SETTLE_TIMEOUT;
+    let deadline = Instant::now() + SETTLE_TIMEOUT;
     let mut ended_status = None;
-    while Instant::now() < end {
+    while Instant::now() < deadline {
         test_cluster.restart_exited().await;
         ended_status = settled_status(&monitors.facts().await, plan);
         if ended_status.is_some() {
@@ -372,9 +379,10 @@ async fn wait_until_settled(
         }
         sleep(POLL_INTERVAL).await;
     }
-    let seen = || monitors.observer.observations();
+    let get_observations = || monitors.observer.observations();
     let (at_ms, ready) =
-        final_state::wait_until_settled(&test_cluster.cluster, seen, WAIT_TIMEOUT).await;
+        final_state::wait_until_settled(&test_cluster.cluster, get_observations, WAIT_TIMEOUT)
+            .await;
     let path = format!("/plans/{plan}");
     let view = test_cluster
         .api()

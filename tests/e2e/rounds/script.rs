@@ -172,10 +172,10 @@ impl Script {
     /// coprime.
     pub fn from_seed(seed: u64) -> Self {
         let fault_count = FAULT_KINDS.len() as u64;
-        let steps = Step::UPDATE_STEPS.len() as u64;
+        let step_count = Step::UPDATE_STEPS.len() as u64;
         let fault = FAULT_KINDS[(seed % fault_count) as usize];
         // The offset only shifts which step each seed gets.
-        let step = Step::UPDATE_STEPS[((4 + seed) % steps) as usize];
+        let step = Step::UPDATE_STEPS[((4 + seed) % step_count) as usize];
         let mut random = Random::new(seed);
         let release = if random.below(100) < 55 {
             ReleaseKind::Sound
@@ -196,7 +196,7 @@ impl Script {
         let roll_back = (release == ReleaseKind::IgnoreTerm || roll_back) && fault.keeps_backups();
         // These faults create a join token, which the cluster rejects while a background state
         // snapshot blocks writes.
-        let joins = matches!(
+        let host_joins = matches!(
             fault,
             FaultKind::Added | FaultKind::OldId | FaultKind::Removed
         );
@@ -211,8 +211,8 @@ impl Script {
             roll_back,
             // The coprime moduli 5, 4 and 7 make these three options vary independently.
             haproxy: seed % 5 == 4,
-            with_background_activity: seed % 4 == 3 && !joins,
-            irreversible: seed % 7 == 5 && roll_back && should_complete && !joins,
+            with_background_activity: seed % 4 == 3 && !host_joins,
+            irreversible: seed % 7 == 5 && roll_back && should_complete && !host_joins,
         }
     }
 }

@@ -17,21 +17,21 @@ pub async fn build_trace(
     test_cluster: &FaultCluster,
     monitors: Monitors,
     events: Vec<TraceEvent>,
-    installed: &Release,
+    initial_release: &Release,
 ) -> Trace {
     // Let the traffic continue briefly, so that the trace also covers the cluster's final state.
-    let sent = monitors.load.sent();
-    let more = async || monitors.load.sent() > sent + 50;
+    let sent_before = monitors.load.sent();
+    let has_sent_more = async || monitors.load.sent() > sent_before + 50;
     wait_until(
         WAIT_TIMEOUT,
         "the load generator has sent 50 more requests",
-        more,
+        has_sent_more,
     )
     .await;
-    let log = monitors.load.finish().await;
-    drop(monitors.front);
-    let read_result = read_back(&log.acknowledged, &test_cluster.cluster.databases()).await;
-    let traffic = Traffic::summarize(&log, &read_result);
+    let request_log = monitors.load.finish().await;
+    drop(monitors.balancer);
+    let read_result = read_back(&request_log.acknowledged, &test_cluster.cluster.databases()).await;
+    let traffic = Traffic::summarize(&request_log, &read_result);
     let mut journal = monitors.journal;
     // If this read fails, the records read earlier are still used.
     let _ = journal.fetch_new().await;
@@ -44,7 +44,7 @@ pub async fn build_trace(
             max_unavailable: 1,
             quorum_loss_grace_ms: TIMINGS.quorum_loss_grace.0,
             settle_within_ms: u64::try_from(SETTLE_TIMEOUT.as_millis()).unwrap(),
-            initial_sha256: installed.sha256.clone(),
+            initial_sha256: initial_release.sha256.clone(),
             from_ms: monitors.from_ms,
             to_ms: test_cluster.cluster.tools.clock.now_ms(),
         },
@@ -52,12 +52,12 @@ pub async fn build_trace(
     };
     trace.add_facts(&journal.records);
     trace.add_observations(&observations);
-    let paths = monitors
+    let install_events = monitors
         .install_watcher
         .finish()
         .into_iter()
         .map(TraceEvent::Path);
-    trace.events.extend(paths);
+    trace.events.extend(install_events);
     trace.events.push(TraceEvent::Traffic(traffic));
     trace
 }

@@ -68,11 +68,11 @@ impl Step {
 }
 
 /// Returns the newest snapshot in the local state of the member that `api` calls.
-async fn newest_at(api: &Api) -> Option<Snapshot> {
+async fn newest_local_snapshot(api: &Api) -> Option<Snapshot> {
     let path = "/snapshots?consistency=local";
     let response = api.request(&api.members[0], "GET", path, None, None).await;
-    let all: Snapshots = api::parse(response.ok()?.body).ok()?;
-    all.snapshots.into_iter().next()
+    let listing: Snapshots = api::parse(response.ok()?.body).ok()?;
+    listing.snapshots.into_iter().next()
 }
 
 struct Fixture {
@@ -91,14 +91,14 @@ impl Fixture {
         // up.
         let leader_index = leader(&self.test_cluster).await;
         let leader_index = NAMES.iter().position(|name| *name == leader_index).unwrap();
-        let (proposer, third) = ((leader_index + 1) % 3, (leader_index + 2) % 3);
+        let (proposer, bystander) = ((leader_index + 1) % 3, (leader_index + 2) % 3);
         let victim_index = match victim {
             Victim::Leader => leader_index,
             Victim::Proposer => proposer,
         };
         let id = SnapshotId(self.fences.len() as u64 + 1);
         let mut api = self.test_cluster.api().clone();
-        api.members = [proposer, third]
+        api.members = [proposer, bystander]
             .map(|host| api.members[host].clone())
             .into();
         self.test_cluster.links.delay(DELAY);
@@ -112,20 +112,22 @@ impl Fixture {
                 .await
         });
         // Stop the victim if it shows the step. If the step was missed, `victims` is empty.
-        let seen = wait_for(WAIT_TIMEOUT, "the step is reached", async || {
-            let newest = newest_at(&self.readers[victim_index]).await;
-            let seen = Step::from_snapshot(&newest.filter(|newest| newest.id == id)?);
-            [step, Step::Committed].contains(&seen).then_some(seen)
+        let observed_step = wait_for(WAIT_TIMEOUT, "the step is reached", async || {
+            let newest = newest_local_snapshot(&self.readers[victim_index]).await;
+            let observed_step = Step::from_snapshot(&newest.filter(|newest| newest.id == id)?);
+            [step, Step::Committed]
+                .contains(&observed_step)
+                .then_some(observed_step)
         })
         .await;
-        let is_hit = seen == step;
-        let names = Vec::from_iter(is_hit.then(|| NAMES[victim_index].to_owned()));
-        stop_daemons(&mut self.test_cluster.cluster, &names, mode).await;
+        let caught_step = observed_step == step;
+        let victims = Vec::from_iter(caught_step.then(|| NAMES[victim_index].to_owned()));
+        stop_daemons(&mut self.test_cluster.cluster, &victims, mode).await;
         self.test_cluster.links.heal();
-        self.assert_progress_without_victim(third, step).await;
+        self.assert_progress_without_victim(bystander, step).await;
         // Once the victim is back, it must also see the snapshot committed, with no diverged
         // member.
-        resume_daemons(&mut self.test_cluster.cluster, &names, mode).await;
+        resume_daemons(&mut self.test_cluster.cluster, &victims, mode).await;
         self.test_cluster.refresh_pids();
         let response = proposal.await.unwrap().unwrap();
         assert_eq!(response["snapshot"]["id"], json!(id));
@@ -135,13 +137,13 @@ impl Fixture {
             (SnapshotStatus::Committed, 0)
         );
         self.fences.push(fence_event(&finished));
-        is_hit
+        caught_step
     }
 
     /// Asserts that another member accepts writes while the victim is down. The snapshot must also
     /// commit, unless it is waiting for the victim's backup.
-    async fn assert_progress_without_victim(&self, third: usize, step: Step) {
-        let api = &self.readers[third];
+    async fn assert_progress_without_victim(&self, bystander: usize, step: Step) {
+        let api = &self.readers[bystander];
         let id = SnapshotId(self.fences.len() as u64 + 1);
         if step != Step::Proposed {
             assert_eq!(
@@ -152,11 +154,8 @@ impl Fixture {
         let mut tries = 0;
         wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
             tries += 1;
-            let written = write(api, &api.members[0], format!("after-{id}-{tries}")).await;
-            matches!(
-                written,
-                Some(TraceEvent::TokenRequested { status: 201, .. })
-            )
+            let event = write(api, &api.members[0], format!("after-{id}-{tries}")).await;
+            matches!(event, Some(TraceEvent::TokenRequested { status: 201, .. }))
         })
         .await;
     }

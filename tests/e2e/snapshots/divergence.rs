@@ -23,15 +23,15 @@ use super::{check_fences, clients, fence_event, propose, wait_for_end, write};
 
 /// Each member receives `BATCH_COUNT` batches of `BATCH_SIZE` concurrent writes. The total equals
 /// the burst that the rate limiter allows one API token.
-const BATCHES: usize = 10;
-const AT_ONCE: usize = 10;
+const BATCH_COUNT: usize = 10;
+const BATCH_SIZE: usize = 10;
 /// Delay between writes while waiting for the fence to be lifted.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Corrupts a member's stored state: flips the bits of `mask` in the node name `n2`, in the row of
 /// the scope (node group) `shop`. As with a memory error before the write, the store's checksums
 /// stay valid.
-async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
+async fn flip_state_bit(cluster: &mut Cluster, name: &str, mask: u8) {
     // The read ensures that this member has applied the scope before it stops.
     run_cli_ok(cluster, name, &["scope", "show", "shop"]).await;
     let host = cluster.host_mut(name).unwrap();
@@ -42,7 +42,7 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
         let state = store.cf_handle("state").unwrap();
         let mut row = store.get_cf(&state, "scope/shop").unwrap().unwrap();
         let offset = row.windows(2).position(|name| name == b"n2").unwrap();
-        row[offset + 1] ^= bit;
+        row[offset + 1] ^= mask;
         store.put_cf(&state, "scope/shop", row).unwrap();
     }
     cluster.start_daemon(name).unwrap();
@@ -52,21 +52,21 @@ async fn flip_state_bit(cluster: &mut Cluster, name: &str, bit: u8) {
 
 /// Sends a hundred writes that the fence must all reject, then keeps writing until one succeeds
 /// (HTTP 201).
-async fn writes_through_the_fence(api: &Api, host: usize) -> Vec<TraceEvent> {
-    let nth = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
+async fn write_until_fence_lifts(api: &Api, host: usize) -> Vec<TraceEvent> {
+    let send_write = |number| write(api, &api.members[0], format!("w-{host}-{number}"));
     let mut events = Vec::new();
-    for batch in 0..BATCHES {
-        let at_once = (0..AT_ONCE).map(|number| nth(batch * AT_ONCE + number));
-        events.extend(join_all(at_once).await.into_iter().flatten());
+    for batch in 0..BATCH_COUNT {
+        let requests = (0..BATCH_SIZE).map(|number| send_write(batch * BATCH_SIZE + number));
+        events.extend(join_all(requests).await.into_iter().flatten());
     }
-    let has_status = |event: &TraceEvent, wanted| matches!(event, TraceEvent::TokenRequested { status, .. } if *status == wanted);
+    let has_status = |event: &TraceEvent, expected_status| matches!(event, TraceEvent::TokenRequested { status, .. } if *status == expected_status);
     let fenced = events.iter().filter(|event| has_status(event, 423)).count();
-    assert_eq!(fenced, BATCHES * AT_ONCE, "{events:?}");
+    assert_eq!(fenced, BATCH_COUNT * BATCH_SIZE, "{events:?}");
     let mut number = events.len();
     wait_until(WAIT_TIMEOUT, "a write is acknowledged", async || {
         sleep(RETRY_INTERVAL).await;
         number += 1;
-        events.extend(nth(number).await);
+        events.extend(send_write(number).await);
         events.iter().any(|event| has_status(event, 201))
     })
     .await;
@@ -103,9 +103,9 @@ async fn divergence_is_reported_and_write_fence_times_out() {
     // out, although all are reachable.
     flip_state_bit(&mut cluster, "n2", 0b100).await;
     let second = propose(&cluster.api, "second").await;
-    let each = writers.iter().zip(0..);
-    let each = each.map(|(api, host)| writes_through_the_fence(api, host));
-    let mut events = join_all(each).await.concat();
+    let writer_tasks = writers.iter().zip(0..);
+    let writer_tasks = writer_tasks.map(|(api, host)| write_until_fence_lifts(api, host));
+    let mut events = join_all(writer_tasks).await.concat();
     events.extend([fence_event(&first), fence_event(&second)]);
     let second = wait_for_end(&cluster.api, second.id).await;
     assert_eq!(second.status, SnapshotStatus::Aborted);

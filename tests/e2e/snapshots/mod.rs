@@ -21,7 +21,7 @@ use aegis_updates_testbed::trace::{Trace, TraceEvent};
 use serde_json::json;
 
 /// Creates an administrator client that calls only this member and has its own rate limit.
-async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
+async fn create_client(cluster: &Cluster, host: usize, name: &str) -> Api {
     let id = format!("{name}-{host}");
     let body = json!({ "role": "admin", "id": id });
     let created = cluster.api.post("/tokens", &body, &id, WAIT_TIMEOUT).await;
@@ -33,26 +33,35 @@ async fn client_of(cluster: &Cluster, host: usize, name: &str) -> Api {
 
 /// Creates one administrator client for each member.
 async fn clients(cluster: &Cluster, name: &str) -> [Api; 3] {
-    let of = |host| client_of(cluster, host, name);
-    [of(0).await, of(1).await, of(2).await]
+    let create_for_host = |host| create_client(cluster, host, name);
+    [
+        create_for_host(0).await,
+        create_for_host(1).await,
+        create_for_host(2).await,
+    ]
 }
 
 /// Sends one write that is subject to the fence: it creates an API token with the ID `token_id`.
 /// Returns `None` if there was no response.
-pub async fn write(api: &Api, member: &str, token: String) -> Option<TraceEvent> {
-    let body = json!({ "role": "viewer", "id": token });
+pub async fn write(api: &Api, member: &str, token_id: String) -> Option<TraceEvent> {
+    let body = json!({ "role": "viewer", "id": token_id });
     let response = api
         .request(member, "POST", "/tokens", Some(&body), None)
         .await;
     let response = response.ok()?;
     let status = response.status.as_u16();
     assert_eq!(status == 423, response.body["code"] == "writer_fenced");
-    Some(TraceEvent::TokenRequested { token, status })
+    Some(TraceEvent::TokenRequested {
+        token: token_id,
+        status,
+    })
 }
 
 /// Starts a state snapshot.
-async fn propose(api: &Api, key: &str) -> Snapshot {
-    let response = api.post("/snapshots", &json!({}), key, WAIT_TIMEOUT).await;
+async fn propose(api: &Api, idempotency_key: &str) -> Snapshot {
+    let response = api
+        .post("/snapshots", &json!({}), idempotency_key, WAIT_TIMEOUT)
+        .await;
     let proposed: StateSnapshotResponse = api::parse(response.unwrap()).unwrap();
     proposed.snapshot
 }
@@ -60,18 +69,19 @@ async fn propose(api: &Api, key: &str) -> Snapshot {
 /// Waits until the snapshot is committed or aborted.
 async fn wait_for_end(api: &Api, id: SnapshotId) -> Snapshot {
     wait_for(WAIT_TIMEOUT, "the snapshot has ended", async || {
-        let all: Snapshots = api::parse(api.get("/snapshots", WAIT_TIMEOUT).await.ok()?).unwrap();
-        let mut all = all.snapshots.into_iter();
-        all.find(|one| one.id == id && !one.status.is_open())
+        let listing: Snapshots =
+            api::parse(api.get("/snapshots", WAIT_TIMEOUT).await.ok()?).unwrap();
+        let mut listing = listing.snapshots.into_iter();
+        listing.find(|snapshot| snapshot.id == id && !snapshot.status.is_open())
     })
     .await
 }
 
 /// Returns the trace event that records the log index of the snapshot's fence.
-fn fence_event(of: &Snapshot) -> TraceEvent {
+fn fence_event(snapshot: &Snapshot) -> TraceEvent {
     TraceEvent::Fence {
-        snapshot: of.id,
-        index: of.index.unwrap(),
+        snapshot: snapshot.id,
+        index: snapshot.index.unwrap(),
     }
 }
 
@@ -86,10 +96,10 @@ async fn check_fences(cluster: &Cluster, events: Vec<TraceEvent>) -> u64 {
     };
     trace.add_facts(&journal.records);
     assert_eq!(write_fence::check(&trace), Vec::<String>::new());
-    let count_status = |wanted| {
+    let count_status = |expected_status| {
         trace
             .token_requests()
-            .filter(|(_, status)| *status == wanted)
+            .filter(|(_, status)| *status == expected_status)
             .count()
     };
     let longest = write_fence::longest_fence_ms(&trace);

@@ -50,17 +50,17 @@ impl DigestPoller {
         let stop = CancellationToken::new();
         let stopped = stop.clone();
         let task = tokio::spawn(async move {
-            let mut sampled = Vec::new();
+            let mut samples = Vec::new();
             while !stopped.is_cancelled() {
                 let members = api.members.iter();
                 let requests =
                     members.map(|member| api.request(member, "GET", STATE_PATH, None, None));
                 // A member does not respond while its daemon is being replaced.
-                let answers = join_all(requests).await.into_iter().flatten();
-                sampled.extend(answers.filter_map(|answer| parse_sample(&answer.body)));
+                let responses = join_all(requests).await.into_iter().flatten();
+                samples.extend(responses.filter_map(|response| parse_sample(&response.body)));
                 sleep(POLL_INTERVAL).await;
             }
-            sampled
+            samples
         });
         Self { stop, task }
     }
@@ -82,25 +82,26 @@ fn parse_sample(body: &Value) -> Option<DigestSample> {
 }
 
 /// Groups the samples by log index, and compares the digests within each group.
-pub fn compare(sampled: Vec<DigestSample>) -> Comparison {
+pub fn compare(sample_set: Vec<DigestSample>) -> Comparison {
     let mut by_index: BTreeMap<u64, BTreeSet<DigestSample>> = BTreeMap::new();
-    for sample in sampled {
+    for sample in sample_set {
         by_index.entry(sample.index).or_default().insert(sample);
     }
-    let count = |samples: &BTreeSet<DigestSample>, part: fn(&DigestSample) -> String| {
-        samples.iter().map(part).collect::<BTreeSet<_>>().len()
+    let count_distinct = |samples: &BTreeSet<DigestSample>, field: fn(&DigestSample) -> String| {
+        samples.iter().map(field).collect::<BTreeSet<_>>().len()
     };
-    let mut compared = Comparison::default();
-    for sampled in by_index.into_values() {
-        let digests = count(&sampled, |sample| sample.digest.clone());
-        compared.indexes += usize::from(count(&sampled, |sample| sample.member.clone()) > 1);
-        compared.across_builds +=
-            usize::from(count(&sampled, |sample| sample.build.to_string()) > 1);
+    let mut comparison = Comparison::default();
+    for sample_set in by_index.into_values() {
+        let digests = count_distinct(&sample_set, |sample| sample.digest.clone());
+        comparison.indexes +=
+            usize::from(count_distinct(&sample_set, |sample| sample.member.clone()) > 1);
+        comparison.across_builds +=
+            usize::from(count_distinct(&sample_set, |sample| sample.build.to_string()) > 1);
         if digests > 1 {
-            compared.mismatches.push(sampled.into_iter().collect());
+            comparison.mismatches.push(sample_set.into_iter().collect());
         }
     }
-    compared
+    comparison
 }
 
 impl fmt::Display for Comparison {
@@ -120,24 +121,24 @@ impl fmt::Display for Comparison {
 
 #[test]
 fn detects_digest_mismatch_at_same_index() {
-    let sampled = |member: &str, index, digest: &str, build| DigestSample {
+    let make_sample = |member: &str, index, digest: &str, build| DigestSample {
         index,
         digest: digest.to_owned(),
         member: member.to_owned(),
         build,
     };
     let good = vec![
-        sampled("n1", 7, "aa", 1),
-        sampled("n2", 7, "aa", 2),
-        sampled("n2", 8, "bb", 2),
+        make_sample("n1", 7, "aa", 1),
+        make_sample("n2", 7, "aa", 2),
+        make_sample("n2", 8, "bb", 2),
     ];
-    let compared = compare(good.clone());
-    let found = (
-        compared.indexes,
-        compared.across_builds,
-        compared.mismatches.len(),
+    let comparison = compare(good.clone());
+    let counts = (
+        comparison.indexes,
+        comparison.across_builds,
+        comparison.mismatches.len(),
     );
-    assert_eq!(found, (1, 1, 0));
-    let bad = [good, vec![sampled("n3", 8, "cc", 2)]].concat();
+    assert_eq!(counts, (1, 1, 0));
+    let bad = [good, vec![make_sample("n3", 8, "cc", 2)]].concat();
     assert_eq!(compare(bad).mismatches.len(), 1);
 }

@@ -22,14 +22,14 @@ use super::digests::STATE_PATH;
 const PLAN_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(150);
 /// How many lines of each daemon's log to print on a failure.
-const LAST_LINES: usize = 40;
+const LOG_TAIL_LINES: usize = 40;
 const ACTIVE_STATUSES: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 
 pub struct MixedCluster {
     pub cluster: Cluster,
     /// The directory of the daemon's binary. An upgrade replaces the binary as a package does, so
     /// that the database supervisors switch to it too.
-    installed: tempfile::TempDir,
+    install_dir: tempfile::TempDir,
     /// How many daemons have been replaced so far.
     pub replaced_daemons: usize,
 }
@@ -65,27 +65,27 @@ impl Build {
 impl MixedCluster {
     /// Forms a cluster with the released build.
     pub async fn form(timings: Timings) -> Self {
-        let installed = tempfile::tempdir().unwrap();
+        let binary_dir = tempfile::tempdir().unwrap();
         let mut tools = stage::tools(timings);
-        tools.updater = Build::Released.install(installed.path());
+        tools.updater = Build::Released.install(binary_dir.path());
         let cluster = Cluster::form(tools, &Recipe::healthy("1.0.0"))
             .await
             .unwrap();
         Self {
             cluster,
-            installed,
+            install_dir: binary_dir,
             replaced_daemons: 0,
         }
     }
 
     /// Stops a host's daemon gracefully, and starts `build` in its place.
     pub async fn replace_daemon(&mut self, name: &str, build: Build) {
-        let ended = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
-        let ended = format!("{ended}");
+        let exit_status = self.cluster.host_mut(name).unwrap().stop().await.unwrap();
+        let exit_status = format!("{exit_status}");
         // The daemon must exit cleanly.
         self.ensure(
-            ended == "exit status: 0",
-            &format!("{name} stopped with {ended}"),
+            exit_status == "exit status: 0",
+            &format!("{name} stopped with {exit_status}"),
         )
         .await;
         self.start(name, build).await;
@@ -95,7 +95,7 @@ impl MixedCluster {
     /// Installs and starts `build` on a host. Returns once both the member and the leader report
     /// that build.
     pub async fn start(&mut self, name: &str, build: Build) {
-        build.install(self.installed.path());
+        build.install(self.install_dir.path());
         self.cluster.start_daemon(name).unwrap();
         let api_result = self.cluster.wait_for_api(name).await;
         let is_up = api_result.is_ok();
@@ -107,8 +107,8 @@ impl MixedCluster {
             Build::Current => 2,
         };
         let member = self.address(name);
-        let what = format!("{name} has rejoined with the {build:?} build");
-        self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
+        let description = format!("{name} has rejoined with the {build:?} build");
+        self.poll_until(WAIT_TIMEOUT, &description, async |mixed| {
             let local = mixed.request(&member, "GET", STATE_PATH, None).await?;
             let members = mixed
                 .request(&member, "GET", "/cluster/members", None)
@@ -142,8 +142,8 @@ impl MixedCluster {
     /// Repeats a POST to one member until the response is not a 503.
     pub async fn post_until_available(&self, name: &str, path: &str, body: &Value) -> ApiResponse {
         let member = self.address(name);
-        let what = format!("POST {path} at {name} returns a status other than 503");
-        self.poll_until(WAIT_TIMEOUT, &what, async |mixed| {
+        let description = format!("POST {path} at {name} returns a status other than 503");
+        self.poll_until(WAIT_TIMEOUT, &description, async |mixed| {
             let response = mixed.request(&member, "POST", path, Some(body)).await?;
             (response.status.as_u16() != 503).then_some(response)
         })
@@ -172,9 +172,9 @@ impl MixedCluster {
                 .request(member, "POST", "/execute", Some(&execute))
                 .await?;
             // An earlier attempt may have started the plan although its response was lost.
-            let live =
+            let already_started =
                 response.body["code"] == "wrong_status" || response.body["code"] == "plan_live";
-            (response.status.is_success() || live).then_some(())
+            (response.status.is_success() || already_started).then_some(())
         })
         .await;
         self.poll_until(WAIT_TIMEOUT, "a node is being updated", async |mixed| {
@@ -189,37 +189,40 @@ impl MixedCluster {
 
     pub async fn status(&self, plan: &str) -> Option<String> {
         let path = format!("/plans/{plan}");
-        let shown = self.cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
-        shown["plan"]["status"].as_str().map(str::to_owned)
+        let response = self.cluster.api.get(&path, WAIT_TIMEOUT).await.ok()?;
+        response["plan"]["status"].as_str().map(str::to_owned)
     }
 
     pub async fn wait_for_completion(&self, plan: &str) {
-        let ended = self
+        let final_status = self
             .poll_until(PLAN_TIMEOUT, &format!("{plan} ends"), async |mixed| {
                 let status = mixed.status(plan).await?;
                 (!ACTIVE_STATUSES.contains(&status.as_str())).then_some(status)
             })
             .await;
-        self.ensure(ended == "Completed", &format!("{plan} ended {ended}"))
-            .await;
+        self.ensure(
+            final_status == "Completed",
+            &format!("{plan} ended {final_status}"),
+        )
+        .await;
     }
 
     /// Polls `condition` until it returns a value. Panics with diagnostics on a timeout.
     pub async fn poll_until<T>(
         &self,
         timeout: Duration,
-        what: &str,
+        description: &str,
         mut condition: impl AsyncFnMut(&Self) -> Option<T>,
     ) -> T {
-        let end = Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         loop {
-            if let Some(response) = condition(self).await {
-                return response;
+            if let Some(value) = condition(self).await {
+                return value;
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 self.ensure(
                     false,
-                    &format!("timed out after {timeout:?} waiting until {what}"),
+                    &format!("timed out after {timeout:?} waiting until {description}"),
                 )
                 .await;
             }
@@ -228,9 +231,9 @@ impl MixedCluster {
     }
 
     /// Panics with `message` and diagnostics unless `condition` is true.
-    pub async fn ensure(&self, holds: bool, what: &str) {
-        if !holds {
-            panic!("{what}\n{}", self.diagnostics().await);
+    pub async fn ensure(&self, condition: bool, message: &str) {
+        if !condition {
+            panic!("{message}\n{}", self.diagnostics().await);
         }
     }
 
@@ -251,7 +254,7 @@ impl MixedCluster {
             }
             let log = std::fs::read_to_string(host.daemon_log()).unwrap_or_default();
             let lines: Vec<_> = log.lines().collect();
-            report += &lines[lines.len().saturating_sub(LAST_LINES)..].join("\n");
+            report += &lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         }
         report
     }

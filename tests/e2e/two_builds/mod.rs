@@ -65,22 +65,24 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     mixed.wait_for_completion(&plan).await;
 
     // Members at the same log index must have had the same state throughout.
-    let compared = poller.finish().await;
+    let comparison = poller.finish().await;
     let Comparison {
         indexes,
         across_builds: across,
         ..
-    } = compared;
-    let (exchanged, seconds) = (mixed.replaced_daemons, started_at.elapsed().as_secs());
+    } = comparison;
+    let (replaced_count, seconds) = (mixed.replaced_daemons, started_at.elapsed().as_secs());
     println!(
-        "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={exchanged} \
+        "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={replaced_count} \
          refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
-        compared.mismatches.len()
+        comparison.mismatches.len()
     );
-    let what = format!("state digests differ: {:#?}", compared.mismatches);
-    mixed.ensure(compared.mismatches.is_empty(), &what).await;
-    let what = format!("too few states were compared: {compared}");
-    mixed.ensure(indexes >= 10 && across >= 2, &what).await;
+    let message = format!("state digests differ: {:#?}", comparison.mismatches);
+    mixed
+        .ensure(comparison.mismatches.is_empty(), &message)
+        .await;
+    let message = format!("too few states were compared: {comparison}");
+    mixed.ensure(indexes >= 10 && across >= 2, &message).await;
 }
 
 /// Upgrades every daemon during a roll. The cluster cannot be finalized until the last one is
@@ -88,7 +90,7 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
 async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.1.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
-        plan_in_progress(mixed, &plan, index == 0).await;
+        check_plan_in_progress(mixed, &plan, index == 0).await;
         mixed.replace_daemon(name, Build::Current).await;
         if index < 2 {
             assert_finalize_rejected(mixed, &NAMES[index + 1..]).await;
@@ -102,7 +104,7 @@ async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
 async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
     let plan = mixed.begin_plan("1.2.0", &NAMES).await;
     for (index, name) in NAMES.into_iter().enumerate() {
-        plan_in_progress(mixed, &plan, index == 0).await;
+        check_plan_in_progress(mixed, &plan, index == 0).await;
         mixed.replace_daemon(name, Build::Released).await;
         assert_finalize_rejected(mixed, &NAMES[..=index]).await;
     }
@@ -146,10 +148,10 @@ async fn finalize(mixed: &mut MixedCluster) {
     let lower = mixed
         .post_until_available("n3", "/cluster/finalize", &json!({ "version": 1 }))
         .await;
-    let unchanged_version = lower.status == 409 && lower.body["code"] == "cluster_version";
+    let is_rejected = lower.status == 409 && lower.body["code"] == "cluster_version";
     mixed
         .ensure(
-            unchanged_version,
+            is_rejected,
             &format!("lowering the version must be rejected: {lower:?}"),
         )
         .await;
@@ -165,12 +167,16 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
     host.stop().await.unwrap();
     let marker = marker::path(&host.install_path());
     for (code, message) in [(78, "owner's marker"), (70, "written by a newer version")] {
-        let mut old = Command::new(Build::Released.program());
-        old.args(["serve", "--config"])
+        let mut old_daemon = Command::new(Build::Released.program());
+        old_daemon
+            .args(["serve", "--config"])
             .arg(host.config_path())
             .stdin(Stdio::null())
             .kill_on_drop(true);
-        let output = timeout(WAIT_TIMEOUT, old.output()).await.unwrap().unwrap();
+        let output = timeout(WAIT_TIMEOUT, old_daemon.output())
+            .await
+            .unwrap()
+            .unwrap();
         let stderr = String::from_utf8_lossy(&output.stderr);
         assert!(stderr.contains(message), "{stderr}");
         assert_eq!(output.status.code(), Some(code), "{stderr}");
@@ -182,43 +188,44 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
 
 /// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast
 /// machine it may end before the later daemon swaps.
-async fn plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) {
+async fn check_plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: bool) {
     let status = mixed.status(plan).await.unwrap_or_default();
     println!("{plan} is {status} while a daemon is replaced");
-    let plan_in_progress = status == "InProgress";
+    let is_in_progress = status == "InProgress";
     mixed
         .ensure(
-            plan_in_progress || !just_started,
+            is_in_progress || !just_started,
             &format!("{plan} is {status}"),
         )
         .await;
 }
 
 /// Asserts that every member rejects `finalize`, and names `old_members` as the reason.
-async fn assert_finalize_rejected(mixed: &MixedCluster, old: &[&str]) {
+async fn assert_finalize_rejected(mixed: &MixedCluster, old_members: &[&str]) {
     for name in NAMES {
         let response = mixed
             .post_until_available(name, "/cluster/finalize", &json!({ "version": 2 }))
             .await;
-        let named = |node: &&str| {
+        let is_listed = |node: &&str| {
             let members = response.body["details"]["members"].as_array();
             let is_node = |member: &Value| member["node"] == **node;
             members.is_some_and(|members| members.iter().any(is_node))
         };
         let as_expected = response.status == 409
             && response.body["code"] == "version_unsupported"
-            && old.iter().all(named);
-        let what = format!("finalize at {name} must be rejected because of {old:?}: {response:?}");
-        mixed.ensure(as_expected, &what).await;
+            && old_members.iter().all(is_listed);
+        let message =
+            format!("finalize at {name} must be rejected because of {old_members:?}: {response:?}");
+        mixed.ensure(as_expected, &message).await;
     }
 }
 
 async fn wait_for_version(mixed: &MixedCluster, version: u64) {
     for name in NAMES {
         let member = mixed.address(name);
-        let what = format!("{name} is at version {version}");
+        let description = format!("{name} is at version {version}");
         mixed
-            .poll_until(WAIT_TIMEOUT, &what, async |mixed| {
+            .poll_until(WAIT_TIMEOUT, &description, async |mixed| {
                 let response = mixed.request(&member, "GET", "/cluster", None).await?;
                 (response.body["version"] == version).then_some(())
             })

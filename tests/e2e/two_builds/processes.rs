@@ -20,13 +20,13 @@ impl DatabasePids {
     pub fn watch(cluster: &Cluster) -> Self {
         let seen = Arc::new(Mutex::new(vec![BTreeSet::new(); cluster.hosts.len()]));
         let directories = cluster.hosts.iter().map(|host| host.database_dir());
-        let (mut scanner, found) = (Scanner::new(directories.collect()), seen.clone());
+        let (mut scanner, task_pids) = (Scanner::new(directories.collect()), seen.clone());
         let started = Instant::now();
         let task = tokio::spawn(async move {
             loop {
                 let now_ms = u64::try_from(started.elapsed().as_millis()).unwrap();
                 for (host, process) in scanner.scan(now_ms).unwrap() {
-                    found.lock().unwrap()[host].insert(process.pid);
+                    task_pids.lock().unwrap()[host].insert(process.pid);
                 }
                 sleep(Duration::from_millis(50)).await;
             }

@@ -47,7 +47,10 @@ async fn schema_as_an_administrator() {
         return;
     };
     assert!(monitor.status_count(201) > 0 && monitor.status_count(422) > 0);
-    assert!(monitor.changed() > 0, "an administrator changed nothing");
+    assert!(
+        monitor.change_count() > 0,
+        "an administrator changed nothing"
+    );
 }
 
 /// Every write by a viewer must be rejected and leave the state unchanged.
@@ -61,7 +64,7 @@ async fn schema_as_a_viewer() {
         "statuses: {}",
         monitor.statuses()
     );
-    assert_eq!(monitor.changed(), 0, "a viewer changed something");
+    assert_eq!(monitor.change_count(), 0, "a viewer changed something");
 }
 
 /// Fuzzes a one-member cluster with a token of `role`. `phases` and `examples` are the values for
@@ -117,7 +120,7 @@ async fn run(role: Role, phases: &str, examples: u64) -> Option<Arc<Monitor>> {
     assert!(output.status.success(), "{stdout}\n{stderr}");
     // A run makes about 2,000 requests. Without this many successes and rejections, it has not
     // exercised the API.
-    let saw_at_least = |status, least| monitor.status_count(status) >= least;
+    let saw_at_least = |status, minimum| monitor.status_count(status) >= minimum;
     assert!(
         saw_at_least(200, 100) && saw_at_least(400, 100),
         "statuses: {}",

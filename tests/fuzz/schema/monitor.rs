@@ -62,7 +62,7 @@ impl Monitor {
     }
 
     /// Returns the number of requests that changed the member's state.
-    pub fn changed(&self) -> u64 {
+    pub fn change_count(&self) -> u64 {
         self.lock_stats().changed
     }
 
@@ -156,8 +156,8 @@ fn is_starved((parts, body): &(Parts, Bytes)) -> bool {
 /// single final event.
 async fn read_response(response: Response<Body>) -> (Parts, Bytes) {
     let (parts, body) = response.into_parts();
-    let kind = parts.headers.get(header::CONTENT_TYPE);
-    if kind.is_some_and(|kind| kind == "text/event-stream") {
+    let content_type = parts.headers.get(header::CONTENT_TYPE);
+    if content_type.is_some_and(|content_type| content_type == "text/event-stream") {
         return (
             parts,
             Bytes::from_static(b"event: end\ndata: Cancelled\n\n"),

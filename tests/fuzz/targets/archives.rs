@@ -33,7 +33,7 @@ fn archives() {
     }
     let tar = tar.into_inner().and_then(GzEncoder::finish);
     // The third is an uncompressed tarball with a symbolic link and a hard link.
-    let mut plain = tar::Builder::new(Vec::new());
+    let mut tar_with_links = tar::Builder::new(Vec::new());
     for (kind, name, link_target) in [
         (tar::EntryType::Symlink, "a/up", ".."),
         (tar::EntryType::Regular, "a/up/file", ""),
@@ -43,8 +43,8 @@ fn archives() {
         header.set_entry_type(kind);
         header.set_size(0);
         let packed = match link_target {
-            "" => plain.append_data(&mut header, name, &b""[..]),
-            link_target => plain.append_link(&mut header, name, link_target),
+            "" => tar_with_links.append_data(&mut header, name, &b""[..]),
+            link_target => tar_with_links.append_link(&mut header, name, link_target),
         };
         packed.expect("failed to add an entry");
     }
@@ -55,7 +55,9 @@ fn archives() {
             zip.finish()
                 .expect("failed to build the zip file")
                 .into_inner(),
-            plain.into_inner().expect("failed to build a tarball"),
+            tar_with_links
+                .into_inner()
+                .expect("failed to build a tarball"),
         ],
         codec: None,
         inputs: 10_000,
@@ -70,10 +72,10 @@ fn check_input(bytes: &[u8]) -> std::io::Result<Result<Verdict, String>> {
     file.write_all(bytes)?;
     file.rewind()?;
     let parent = tempfile::tempdir()?;
-    let inside = parent.path().join("inside");
-    fs::create_dir(&inside)?;
+    let destination = parent.path().join("inside");
+    fs::create_dir(&destination)?;
     // Extraction may fail. Only where it writes matters.
-    let _ = extract(&file, &inside);
+    let _ = extract(&file, &destination);
     if fs::read_dir(parent.path())?.count() != 1 {
         return Ok(Err("extraction wrote outside its directory".to_owned()));
     }

@@ -23,8 +23,8 @@ fn configuration() {
     // The seeds are the valid inputs to mutate: the example file, alone and with each of the first
     // two sets of variables.
     let mut seeds = vec![EXAMPLE.to_owned()];
-    for set in &variables[..2] {
-        seeds.push(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}"));
+    for variable_set in &variables[..2] {
+        seeds.push(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{variable_set}"));
     }
     let valid = seeds.iter().map(|text| text.clone().into_bytes());
     let mut seeds: Vec<_> = valid.collect();
@@ -45,8 +45,8 @@ fn configuration() {
     target.run();
     // The last two sets of variables are not used as seeds, which must be valid. Only check that
     // they cause no panic.
-    for set in &variables[2..] {
-        let _ = check_input(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{set}").as_bytes());
+    for variable_set in &variables[2..] {
+        let _ = check_input(format!("{EXAMPLE}{VARIABLES_SEPARATOR}{variable_set}").as_bytes());
     }
 }
 
@@ -60,10 +60,10 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     let Ok(config) = parse(text, "fuzz", variables) else {
         return Ok(Verdict::Undecodable);
     };
-    let refused = !check(&config).is_empty();
+    let is_invalid = !check(&config).is_empty();
     let serialized = toml::to_string(&config).map_err(|error| error.to_string())?;
     match parse(&serialized, "again", std::iter::empty()) {
-        Ok(reparsed) if reparsed == config && refused => Ok(Verdict::Rejected),
+        Ok(reparsed) if reparsed == config && is_invalid => Ok(Verdict::Rejected),
         Ok(reparsed) if reparsed == config => Ok(Verdict::Accepted),
         other => Err(format!("{config:?} was parsed again as {other:?}")),
     }

@@ -26,18 +26,18 @@ const SHORT_GAP_MS: u64 = 1_000;
 #[test]
 fn entries() {
     let samples = entry_samples();
-    let seed = |sample: &EntrySample| {
+    let encode_sample = |sample: &EntrySample| {
         encode_submission(&sample.submission).expect("failed to encode a sample entry")
     };
     let target = Target {
         name: "entries",
-        seeds: samples.iter().map(seed).collect(),
+        seeds: samples.iter().map(encode_sample).collect(),
         codec: Some(JsonCodec {
             decode: &|bytes| serde_json::to_value(decode_submission(bytes).ok()?).ok(),
             encode: &|value: Value| encode_submission(&serde_json::from_value(value).ok()?).ok(),
         }),
         inputs: 10_000,
-        check: &|base, bytes| check_input(&samples[base], bytes),
+        check: &|seed_index, bytes| check_input(&samples[seed_index], bytes),
     };
     target.run();
 }
@@ -66,7 +66,7 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
     };
     let must_not_change =
         submission.elapsed_ms <= SHORT_GAP_MS && !matches!(refusal, Refusal::Internal { .. });
-    if must_not_change && effects(&state)? != effects(&sample.state)? {
+    if must_not_change && effects_digest(&state)? != effects_digest(&sample.state)? {
         return Err(format!("{refusal:?} changed something: {submission:?}"));
     }
     Ok(Verdict::Rejected)
@@ -77,7 +77,7 @@ fn check_input(sample: &EntrySample, bytes: &[u8]) -> Result<Verdict, String> {
 fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), String> {
     let original = &sample.submission;
     let plan = state.plans.keys().next_back().copied().unwrap_or(PlanId(1));
-    let lost = state.nodes.keys().cloned().collect();
+    let all_nodes = state.nodes.keys().cloned().collect();
     let revision = None;
     let commands = [
         original.command.clone(),
@@ -89,7 +89,7 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
         Command::Tick(Tick { previous_ms: 1 }),
         Command::RecordQuorumLoss(RecordQuorumLoss {
             plan,
-            down_nodes: lost,
+            down_nodes: all_nodes,
         }),
         Command::Tick(Tick { previous_ms: 1 }),
         Command::RollBackPlan(RollBackPlan {
@@ -101,9 +101,9 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
             idle_ms: Some(60_000),
         }),
     ];
-    for (later, command) in commands.into_iter().enumerate() {
+    for (offset, command) in commands.into_iter().enumerate() {
         let position = Position {
-            index: sample.position.index.saturating_add(later as u64 + 1),
+            index: sample.position.index.saturating_add(offset as u64 + 1),
             ..sample.position
         };
         let submission = Submission {
@@ -127,7 +127,7 @@ fn check_later_commands(mut state: State, sample: &EntrySample) -> Result<(), St
 }
 
 /// Returns a digest of the parts of the state that a rejected command must not change.
-fn effects(state: &State) -> Result<impl PartialEq, String> {
+fn effects_digest(state: &State) -> Result<impl PartialEq, String> {
     let mut state = state.clone();
     // Any entry can change the flag for Raft joint consensus, even if its command is rejected.
     state.head.membership.joint = false;

@@ -21,8 +21,8 @@ fn images() {
     // because each one is written to a file.
     for sample in entry_samples().iter().step_by(97) {
         let rows = persistence::all_rows(&sample.state).expect("failed to encode the state");
-        let row = |(key, value)| (Column::Application, key, value);
-        let mut rows: Vec<_> = rows.into_iter().map(row).collect();
+        let to_application_row = |(key, value)| (Column::Application, key, value);
+        let mut rows: Vec<_> = rows.into_iter().map(to_application_row).collect();
         // Add a placeholder journal row, so that the file has rows of both columns.
         rows.push((Column::Journal, vec![0; 12], b"{}".to_vec()));
         image_rows::write(&path, &rows).expect("failed to write the snapshot");
@@ -50,9 +50,9 @@ fn check_input(path: &Path, bytes: &[u8]) -> Result<Verdict, String> {
         return Err("the rows changed in a round trip".to_owned());
     }
     // The cluster state is stored in the `Application` column.
-    let application =
+    let select_application_row =
         |(column, key, value)| (column == Column::Application).then_some((key, value));
-    match persistence::restore(rows.into_iter().filter_map(application)) {
+    match persistence::restore(rows.into_iter().filter_map(select_application_row)) {
         Ok(state) => persistence::digest(&state)
             .map(|_| Verdict::Accepted)
             .map_err(|error| error.to_string()),

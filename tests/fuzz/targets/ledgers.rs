@@ -14,10 +14,11 @@ use crate::runner::{JsonCodec, Target, Verdict};
 #[test]
 fn ledgers_of_hosts() {
     let ledgers = ledgers();
-    let seed = |ledger: &Ledger| serde_json::to_vec(ledger).expect("failed to encode a ledger");
+    let encode_ledger =
+        |ledger: &Ledger| serde_json::to_vec(ledger).expect("failed to encode a ledger");
     let target = Target {
         name: "ledgers",
-        seeds: ledgers.iter().map(seed).collect(),
+        seeds: ledgers.iter().map(encode_ledger).collect(),
         codec: Some(JsonCodec {
             decode: &|bytes| serde_json::from_slice(bytes).ok(),
             encode: &|value| serde_json::to_vec(&value).ok(),
@@ -46,20 +47,23 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
 /// Starts a host's state machine from the ledger and feeds it typical inputs. Covers both the boot
 /// that wrote the ledger and a later boot, at several uptimes.
 fn run_host(ledger: Ledger) {
-    let other = Digest::of(b"another boot");
-    for boot in [ledger.boot.unwrap_or(other), other] {
+    let other_boot = Digest::of(b"another boot");
+    for boot in [ledger.boot.unwrap_or(other_boot), other_boot] {
         // Uptimes of zero, one minute and about 35 years.
-        for ms in [0, 60_000, 1 << 40] {
-            let now = Now { boot, ms };
+        for uptime_ms in [0, 60_000, 1 << 40] {
+            let now = Now {
+                boot,
+                ms: uptime_ms,
+            };
             let mut host = Host::new(ledger.clone());
             advance(&mut host, Input::Restarted, now);
-            for input in inputs(&ledger, ms) {
+            for input in inputs(&ledger, uptime_ms) {
                 advance(&mut host, input, now);
-                let _ = (host.next_wakeup_ms(ms), host.probe_timing());
+                let _ = (host.next_wakeup_ms(uptime_ms), host.probe_timing());
                 // Advance by 15 minutes, so that pending timeouts expire.
                 let later = Now {
                     boot,
-                    ms: ms + 900_000,
+                    ms: uptime_ms + 900_000,
                 };
                 advance(&mut host, Input::Tick, later);
             }
@@ -70,9 +74,9 @@ fn run_host(ledger: Ledger) {
 /// Returns typical inputs for a host: contact with the cluster, healthy and unhealthy probes, and
 /// cluster state for both the ledger's newest generation and the initial one. A generation is a
 /// per-node counter that increases with each new desired state.
-fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
+fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
     let probe = |healthy| HealthProbe {
-        at_ms: ms,
+        at_ms: uptime_ms,
         database: Database {
             digest: ledger.expected.digest,
             installed: ledger.expected.installed,
@@ -100,7 +104,7 @@ fn inputs(ledger: &Ledger, ms: u64) -> Vec<Input> {
         drain_over: false,
     };
     vec![
-        Input::Contact { at_ms: ms },
+        Input::Contact { at_ms: uptime_ms },
         Input::HealthProbe(probe(true)),
         Input::AppliedState(applied(ledger.newest_generation)),
         Input::HealthProbe(probe(false)),

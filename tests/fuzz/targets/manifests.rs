@@ -26,16 +26,16 @@ async fn manifests() {
     let directory = tempfile::tempdir().expect("failed to create a directory");
     let (file, key) = (directory.path().join("built"), directory.path().join("key"));
     std::fs::write(&file, "built").expect("failed to write a file");
-    let public = keygen(&key).expect("failed to generate a key");
-    let public =
-        SubjectPublicKeyInfoDer::from_pem_file(public).expect("failed to read the public key");
+    let public_key = keygen(&key).expect("failed to generate a key");
+    let public_key =
+        SubjectPublicKeyInfoDer::from_pem_file(public_key).expect("failed to read the public key");
     let source = ("https://source.example", "0a1b");
     let certificate = certify(&file, "https://ci.example", source, &key).await;
     let evidence = directory.path().join("evidence");
     std::fs::write(&evidence, "a quote").expect("failed to write a file");
     let attested = attest(&file, "https://tee.example", &evidence, &key).await;
     let builders = Builders {
-        keys: BTreeSet::from([public.to_vec()]),
+        keys: BTreeSet::from([public_key.to_vec()]),
         needed: NonZeroUsize::MIN,
     };
     let manifest = json!({
@@ -56,8 +56,8 @@ async fn manifests() {
 }
 
 fn check_input(bytes: &[u8], builders: &Builders) -> Result<Verdict, String> {
-    let read = serde_json::from_slice::<Value>(bytes).ok();
-    let Some(manifest) = read.and_then(|value| Manifest::read(value).ok()) else {
+    let json_value = serde_json::from_slice::<Value>(bytes).ok();
+    let Some(manifest) = json_value.and_then(|value| Manifest::read(value).ok()) else {
         return Ok(Verdict::Undecodable);
     };
     let encoded = serde_json::to_value(&manifest).map_err(|error| error.to_string())?;

@@ -35,20 +35,20 @@ fn raft_bodies() {
             encode_submission(&entry_sample.submission).expect("failed to encode a sample entry")
         })
         .collect();
-    let samples = bodies::samples(&payloads).expect("failed to encode the sample messages");
-    let read = |kind: usize, body: &[u8]| {
+    let sample_bodies = bodies::samples(&payloads).expect("failed to encode the sample messages");
+    let reencode = |kind: usize, body: &[u8]| {
         let round_trip = bodies::ROUND_TRIPS[kind % bodies::ROUND_TRIPS.len()];
         round_trip(body).map_err(|error| error.to_string())
     };
     let target = Target {
         name: "raft_bodies",
-        seeds: samples
+        seeds: sample_bodies
             .into_iter()
-            .map(|(kind, body)| tagged(kind, body))
+            .map(|(kind, body)| tag_message(kind, body))
             .collect(),
         codec: None,
         inputs: 40_000,
-        check: &|_, bytes| check_input(bytes, &read),
+        check: &|_, bytes| check_input(bytes, &reencode),
     };
     target.run();
 }
@@ -74,19 +74,19 @@ fn peer_bodies() {
         round_trip::<CertifyRequest>,
         round_trip::<RotateCaRequest>,
     ];
-    let read = |kind: usize, body: &[u8]| kinds[kind % kinds.len()](body);
+    let reencode = |kind: usize, body: &[u8]| kinds[kind % kinds.len()](body);
     let target = Target {
         name: "peer_bodies",
-        seeds: samples(),
+        seeds: peer_seeds(),
         codec: None,
         inputs: 40_000,
-        check: &|_, bytes| check_input(bytes, &read),
+        check: &|_, bytes| check_input(bytes, &reencode),
     };
     target.run();
 }
 
 /// Builds an input: one byte that selects the message type, followed by the body.
-fn tagged(kind: u8, body: Vec<u8>) -> Vec<u8> {
+fn tag_message(kind: u8, body: Vec<u8>) -> Vec<u8> {
     let mut bytes = vec![kind];
     bytes.extend(body);
     bytes
@@ -95,15 +95,15 @@ fn tagged(kind: u8, body: Vec<u8>) -> Vec<u8> {
 /// Decodes a body as the message type with this index, and encodes it again.
 type RoundTripByKind<'a> = dyn Fn(usize, &[u8]) -> Result<Vec<u8>, String> + 'a;
 
-fn check_input(bytes: &[u8], read: &RoundTripByKind) -> Result<Verdict, String> {
+fn check_input(bytes: &[u8], reencode: &RoundTripByKind) -> Result<Verdict, String> {
     let Some((kind, body)) = bytes.split_first() else {
         return Ok(Verdict::Undecodable);
     };
     let kind = usize::from(*kind);
-    let Ok(encoded) = read(kind, body) else {
+    let Ok(encoded) = reencode(kind, body) else {
         return Ok(Verdict::Undecodable);
     };
-    match read(kind, &encoded) {
+    match reencode(kind, &encoded) {
         Ok(round_trip) if round_trip == encoded => Ok(Verdict::Accepted),
         other => Err(format!(
             "encoded as {encoded:?}, but as {other:?} after a round trip"
@@ -117,17 +117,18 @@ fn round_trip<T: Serialize + DeserializeOwned>(body: &[u8]) -> Result<Vec<u8>, S
 
 /// Builds the seeds for `peer_bodies`. Each number passed to `tag_message` is the index of the
 /// message type in that test's list.
-fn samples() -> Vec<Vec<u8>> {
-    let mut samples = Vec::new();
+fn peer_seeds() -> Vec<Vec<u8>> {
+    let mut seeds = Vec::new();
     for entry_sample in entry_samples().into_iter().step_by(5) {
         let submission = entry_sample.submission;
         match &submission.command {
-            Command::CreatePlan(spec) => {
-                samples.push(tagged(8, bytes(&PreviewRequest { spec: spec.clone() })))
-            }
+            Command::CreatePlan(spec) => seeds.push(tag_message(
+                8,
+                bytes(&PreviewRequest { spec: spec.clone() }),
+            )),
             Command::AcceptPermit(AcceptPermit { node, permit }) => {
                 let (node, permit) = (node.clone(), permit.clone());
-                samples.push(tagged(2, bytes(&PermitRequest { node, permit })));
+                seeds.push(tag_message(2, bytes(&PermitRequest { node, permit })));
             }
             _ => {}
         }
@@ -141,7 +142,7 @@ fn samples() -> Vec<Vec<u8>> {
             command: submission.command,
             within_ms: 2_000,
         };
-        samples.push(tagged(0, bytes(&request)));
+        seeds.push(tag_message(0, bytes(&request)));
     }
     // Add a health sample, a join request and a certificate request, which the log entries do not
     // provide.
@@ -158,7 +159,7 @@ fn samples() -> Vec<Vec<u8>> {
         remarks: Default::default(),
     };
     let node = "node-1".parse().expect("invalid node name");
-    samples.push(tagged(
+    seeds.push(tag_message(
         4,
         bytes(&SampleRequest {
             node,
@@ -169,8 +170,11 @@ fn samples() -> Vec<Vec<u8>> {
             applied: None,
         }),
     ));
-    samples.extend([tagged(13, join_request()), tagged(15, certify_request())]);
-    samples
+    seeds.extend([
+        tag_message(13, join_request()),
+        tag_message(15, certify_request()),
+    ]);
+    seeds
 }
 
 fn join_request() -> Vec<u8> {

@@ -48,7 +48,7 @@ fn seeds() -> Vec<Value> {
         "strategy": { "max_unavailable": 1, "allow_downtime": true, "deadlines": { "soak": "5s" } },
     });
     let mut seeds = Vec::new();
-    for (number, route) in ROUTES.iter().enumerate() {
+    for (route_index, route) in ROUTES.iter().enumerate() {
         let body = match route.path {
             "/plan" | "/plans/preview" => plan.clone(),
             "/execute" => json!({ "plan_id": "p-1", "revision": 1 }),
@@ -77,7 +77,7 @@ fn seeds() -> Vec<Value> {
         for parameter in ["p-1", "node-1", "viewer-1"] {
             let headers =
                 json!({ "x-reason": "why", "idempotency-key": "k-1", "if-match": "\"1\"" });
-            seeds.push(json!([number, parameter, query, headers, body]));
+            seeds.push(json!([route_index, parameter, query, headers, body]));
         }
     }
     seeds
@@ -98,12 +98,12 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
 /// Converts an input to a request from an administrator. Returns `None` if it is malformed.
 fn parse_request(bytes: &[u8]) -> Option<Request<Body>> {
     let parts: (usize, String, String, Value, Value) = serde_json::from_slice(bytes).ok()?;
-    let (number, parameter, query, headers, body) = parts;
-    let route = &ROUTES[number % ROUTES.len()];
+    let (route_index, parameter, query, headers, body) = parts;
+    let route = &ROUTES[route_index % ROUTES.len()];
     let path = ["{id}", "{node}", "{token}"]
         .iter()
-        .fold(route.path.to_owned(), |path, part| {
-            path.replace(part, &parameter)
+        .fold(route.path.to_owned(), |path, placeholder| {
+            path.replace(placeholder, &parameter)
         });
     let mut request = Request::builder()
         .method(route.method.clone())
@@ -134,9 +134,15 @@ async fn check_request(request: Request<Body>) -> Result<Verdict, String> {
     let response = send(&api, request).await?;
     let status = response.status();
     // A streaming response may never end, so its body is not read.
-    let kind = response.headers().get(header::CONTENT_TYPE).cloned();
+    let content_type = response.headers().get(header::CONTENT_TYPE).cloned();
     let streams = ["text/event-stream", "application/x-ndjson"];
-    if status.is_success() && kind.is_some_and(|kind| streams.iter().any(|one| kind == one)) {
+    if status.is_success()
+        && content_type.is_some_and(|content_type| {
+            streams
+                .iter()
+                .any(|stream_type| content_type == stream_type)
+        })
+    {
         return Ok(Verdict::Accepted);
     }
     let body = response

@@ -49,7 +49,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
     {
         return Err("the ticket changed in a round trip".to_owned());
     }
-    let origins = Origins::parse(&[text.to_string()]).is_ok();
+    let is_origin = Origins::parse(&[text.to_string()]).is_ok();
     let parsed = [
         parse_round_trip::<NodeName>(&text)?,
         parse_round_trip::<PlanId>(&text)?,
@@ -57,7 +57,7 @@ fn check_input(bytes: &[u8]) -> Result<Verdict, String> {
         parse_round_trip::<Millis>(&text)?,
         parse_round_trip::<Role>(&text)?,
         ticket.is_some(),
-        origins,
+        is_origin,
     ];
     if parsed.contains(&true) {
         Ok(Verdict::Accepted)

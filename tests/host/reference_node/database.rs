@@ -73,10 +73,10 @@ async fn delete_persists_and_list_filters_by_prefix() {
         (deleted.status, deleted.json()["success"].clone()),
         (200, json!(true))
     );
-    let again = http::request("DELETE", &setup.port.address(), path, None)
+    let second_delete = http::request("DELETE", &setup.port.address(), path, None)
         .await
         .unwrap();
-    assert_eq!(again.status, 404);
+    assert_eq!(second_delete.status, 404);
     node.kill().await;
 
     let node = setup.start_healthy(&release.path).await;
@@ -98,12 +98,12 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
     assert!(setup.put("first", "1").await);
     assert!(setup.put("second", "2").await);
     node.kill().await;
-    let whole = fs::read(&data).unwrap();
+    let intact_log = fs::read(&data).unwrap();
 
     // First a record that lacks its last bytes, then one of which only the header was written.
     for torn in [
-        &whole[..whole.len() - 3],
-        &[&whole[..], &[200, 0, 0, 0, 9]].concat()[..],
+        &intact_log[..intact_log.len() - 3],
+        &[&intact_log[..], &[200, 0, 0, 0, 9]].concat()[..],
     ] {
         fs::write(&data, torn).unwrap();
         let node = setup.start_healthy(&release.path).await;
@@ -120,7 +120,7 @@ async fn torn_tail_is_truncated_and_corruption_is_rejected() {
 
     // A corrupt record that is not the last one cannot be a torn write, so the node refuses to
     // start.
-    let mut damaged = whole;
+    let mut damaged = intact_log;
     let middle = damaged
         .windows(5)
         .position(|window| window == b"first")
@@ -224,14 +224,14 @@ async fn peer_drain_mark_lasts_until_next_heartbeat() {
     let second = setups[1].start_healthy(&release.path).await;
     let third = setups[2].start_healthy(&release.path).await;
     // The second argument is a timestamp that the peer's last heartbeat must be newer than.
-    let seen = second.wait_for_peer("n1", 0).await;
+    let last_heartbeat = second.wait_for_peer("n1", 0).await;
     second.wait_for_peer("n3", 0).await;
     third.wait_for_peer("n1", 0).await;
     first.wait_for_peer("n2", 0).await;
 
     let drain = "/api/v1/admin/nodes/n1/drain";
     // Start right after a heartbeat, so that the mark is visible for 3 s.
-    second.wait_for_peer("n1", seen).await;
+    second.wait_for_peer("n1", last_heartbeat).await;
     // A join that is still in flight can undo the first mark.
     let mut is_marked = false;
     for _ in 0..3 {

@@ -281,9 +281,9 @@ async fn fault_can_target_one_node() {
         ..Recipe::faulty("1.2.0", "never-healthy")
     }
     .build(&root.path().join("release"));
-    let spared = NodeSetup::new(root.path(), "n1");
+    let unaffected = NodeSetup::new(root.path(), "n1");
     let faulty = NodeSetup::new(root.path(), "n2");
-    let first = spared.start_healthy(&release.path).await;
+    let first = unaffected.start_healthy(&release.path).await;
     let second = faulty.start(&release.path);
     wait_until(NODE_TIMEOUT, "n2 responds", || async {
         faulty.health().await.is_some()
@@ -350,7 +350,7 @@ async fn fault_can_be_changed_at_runtime() {
     assert!(fixture.setup.is_healthy().await);
     assert!(fixture.setup.put("key", "value").await);
     // A fault that only applies at startup is rejected, as are malformed ones.
-    for refused in [
+    for invalid_fault in [
         "crash-at-start",
         "nonsense",
         "flapping=soon",
@@ -358,10 +358,10 @@ async fn fault_can_be_changed_at_runtime() {
     ] {
         let response = fixture
             .setup
-            .post("/fault", &json!({ "fault": refused }))
+            .post("/fault", &json!({ "fault": invalid_fault }))
             .await
             .unwrap();
-        assert_eq!(response.status, 422, "{refused}");
+        assert_eq!(response.status, 422, "{invalid_fault}");
     }
     assert!(
         fixture.setup.is_healthy().await,

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 /// Sends a GET request and returns the response's head and body. Stops reading at EOF, after
 /// `limit` bytes or after `time_limit`.
-async fn read(url: &str, limit: usize, time: Duration) -> (String, Vec<u8>) {
+async fn http_get(url: &str, limit: usize, time_limit: Duration) -> (String, Vec<u8>) {
     let (address, path) = url
         .strip_prefix("http://")
         .unwrap()
@@ -21,12 +21,12 @@ async fn read(url: &str, limit: usize, time: Duration) -> (String, Vec<u8>) {
         .write_all(format!("GET /{path} HTTP/1.1\r\nhost: {address}\r\n\r\n").as_bytes())
         .await
         .unwrap();
-    let deadline = Instant::now() + time;
+    let deadline = Instant::now() + time_limit;
     let mut bytes = Vec::new();
     let mut buffer = [0; 8192];
     while bytes.len() < limit {
-        let left = deadline.saturating_duration_since(Instant::now());
-        match tokio::time::timeout(left, stream.read(&mut buffer)).await {
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        match tokio::time::timeout(remaining, stream.read(&mut buffer)).await {
             Ok(Ok(count)) if count > 0 => bytes.extend_from_slice(&buffer[..count]),
             _ => break,
         }
@@ -38,29 +38,39 @@ async fn read(url: &str, limit: usize, time: Duration) -> (String, Vec<u8>) {
     (String::from_utf8(bytes).unwrap(), body)
 }
 
-const LONG: Duration = Duration::from_secs(10);
-const SHORT: Duration = Duration::from_millis(300);
+const LONG_TIMEOUT: Duration = Duration::from_secs(10);
+const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[tokio::test]
 async fn each_origin_mode_behaves_as_documented() {
     let origin = Origin::start().await;
     let file: Vec<u8> = (0..100_000_u32).map(|number| number as u8).collect();
-    let offer = |name: &str, mode: Mode| origin.serve(name, file.clone(), mode);
+    let serve_file = |name: &str, mode: Mode| origin.serve(name, file.clone(), mode);
 
-    let url = offer("honest", Mode::Normal);
-    assert_eq!(read(&url, usize::MAX, LONG).await.1, file);
+    let url = serve_file("honest", Mode::Normal);
+    assert_eq!(http_get(&url, usize::MAX, LONG_TIMEOUT).await.1, file);
     assert_eq!(origin.request_count("honest"), 1);
 
-    let (head, _) = read(&origin.url("absent"), usize::MAX, LONG).await;
+    let (head, _) = http_get(&origin.url("absent"), usize::MAX, LONG_TIMEOUT).await;
     assert!(head.starts_with("HTTP/1.1 404"), "{head}");
-    let (head, _) = read(&offer("broken", Mode::Status(500)), usize::MAX, LONG).await;
+    let (head, _) = http_get(
+        &serve_file("broken", Mode::Status(500)),
+        usize::MAX,
+        LONG_TIMEOUT,
+    )
+    .await;
     assert!(head.starts_with("HTTP/1.1 500"), "{head}");
 
-    let (head, body) = read(&offer("short", Mode::Truncated), usize::MAX, LONG).await;
+    let (head, body) = http_get(
+        &serve_file("short", Mode::Truncated),
+        usize::MAX,
+        LONG_TIMEOUT,
+    )
+    .await;
     assert!(head.contains("content-length: 100000"), "{head}");
     assert_eq!(body, file[..50_000]);
 
-    let (head, body) = read(&offer("endless", Mode::Endless), 300_000, LONG).await;
+    let (head, body) = http_get(&serve_file("endless", Mode::Endless), 300_000, LONG_TIMEOUT).await;
     assert!(
         !head.contains("content-length") && body.len() > 250_000,
         "{head}"
@@ -68,21 +78,31 @@ async fn each_origin_mode_behaves_as_documented() {
 
     // One byte every 20 ms.
     let drip = Mode::Drip(Duration::from_millis(20));
-    let (_, body) = read(&offer("drip", drip), usize::MAX, SHORT).await;
+    let (_, body) = http_get(&serve_file("drip", drip), usize::MAX, SHORT_TIMEOUT).await;
     assert!((1..50).contains(&body.len()), "{} bytes", body.len());
 
-    let (head, _) = read(&offer("moved", Mode::Redirect(url)), usize::MAX, LONG).await;
+    let (head, _) = http_get(
+        &serve_file("moved", Mode::Redirect(url)),
+        usize::MAX,
+        LONG_TIMEOUT,
+    )
+    .await;
     assert!(
         head.starts_with("HTTP/1.1 302") && head.contains("/honest"),
         "{head}"
     );
 
-    let url = offer("changing", Mode::ChangesContent);
-    assert_eq!(read(&url, usize::MAX, LONG).await.1, file);
-    let (_, second) = read(&url, usize::MAX, LONG).await;
+    let url = serve_file("changing", Mode::ChangesContent);
+    assert_eq!(http_get(&url, usize::MAX, LONG_TIMEOUT).await.1, file);
+    let (_, second) = http_get(&url, usize::MAX, LONG_TIMEOUT).await;
     assert_eq!(second.len(), file.len());
     assert_ne!(second, file);
 
-    let (head, body) = read(&offer("silent", Mode::Unresponsive), usize::MAX, SHORT).await;
+    let (head, body) = http_get(
+        &serve_file("silent", Mode::Unresponsive),
+        usize::MAX,
+        SHORT_TIMEOUT,
+    )
+    .await;
     assert!(head.is_empty() && body.is_empty());
 }

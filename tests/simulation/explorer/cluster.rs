@@ -42,7 +42,7 @@ impl Model {
 
     /// Makes `state` the newest committed state, and applies it on every member that is not
     /// lagging.
-    pub fn push(&mut self, state: State) {
+    pub fn commit_state(&mut self, state: State) {
         let state_digest = state_digest(&state);
         let index = self.committed.index + 1;
         self.committed = Rc::new(CommittedState {
@@ -90,14 +90,15 @@ impl Model {
         let wrong_status = final_status::check_state(&step)
             .err()
             .map(|detail| ("I10", detail));
-        let broken = journal_rules::check(&step).or(wrong_status);
-        let broken = broken.map(|(which, detail)| format!("{which}: {detail}"));
+        let rule_violation = journal_rules::check(&step).or(wrong_status);
+        let rule_violation =
+            rule_violation.map(|(invariant, detail)| format!("{invariant}: {detail}"));
         let inconsistent = check(&state).first().map(|first| format!("check: {first}"));
         // This check would catch the seeded bug first, but its test expects a violation of I2.
         let inconsistent = inconsistent.filter(|_| !self.setup.new_leaders_free_slots);
-        self.violation = self.violation.take().or(broken).or(inconsistent);
+        self.violation = self.violation.take().or(rule_violation).or(inconsistent);
         let not_rejected = matches!(result, Ok(_) | Err(Refusal::TermNotOpen));
-        self.push(state);
+        self.commit_state(state);
         not_rejected
     }
 
@@ -123,7 +124,7 @@ impl Model {
     pub fn open_term(&mut self) {
         let mut state = self.committed.state.clone();
         apply_first_of_term(&mut state, self.position());
-        self.push(state);
+        self.commit_state(state);
         self.append_decided(Some(Command::OpenTerm(OpenTerm { idle_ms: Some(0) })));
     }
 
@@ -236,10 +237,10 @@ impl Model {
         let mut text = self.committed.digest.clone();
         for node in &mut self.hosts {
             // Discard the cached digest if the host's state machine has changed since.
-            let known = node
+            let stale_entry = node
                 .cached_fingerprint
-                .take_if(|known| known.0 != node.machine);
-            drop(known);
+                .take_if(|stale_entry| stale_entry.0 != node.machine);
+            drop(stale_entry);
             let cached = node.cached_fingerprint.get_or_insert_with(|| {
                 let fingerprint_digest = Digest::of(format!("{:?}", node.machine).as_bytes());
                 Rc::new((node.machine.clone(), fingerprint_digest))

@@ -87,8 +87,8 @@ impl Model {
             match action {
                 Action::Persist | Action::HealthProbe | Action::Cancel { .. } => {}
                 Action::SetReady(ready) => self.set_ready(index, ready),
-                Action::Propose(report) => self.post(index, Message::Report(report)),
-                Action::RequestPermit(permit) => self.post(index, Message::Permit(permit)),
+                Action::Propose(report) => self.queue_message(index, Message::Report(report)),
+                Action::RequestPermit(permit) => self.queue_message(index, Message::Permit(permit)),
                 Action::Run {
                     id,
                     effect: host_effect,
@@ -98,7 +98,7 @@ impl Model {
     }
 
     /// Queues a message for the leader, unless an identical one is already in flight.
-    fn post(&mut self, index: usize, message: Message) {
+    fn queue_message(&mut self, index: usize, message: Message) {
         if !self.messages.contains(&(index, message.clone())) {
             self.messages.push((index, message));
         }
@@ -119,8 +119,8 @@ impl Model {
             }
             Message::Permit(_) => false,
         };
-        while let Some(at) = self.messages.iter().position(unimportant) {
-            let (from, message) = self.messages.remove(at);
+        while let Some(position) = self.messages.iter().position(unimportant) {
+            let (from, message) = self.messages.remove(position);
             self.deliver(from, message);
         }
     }
@@ -129,9 +129,9 @@ impl Model {
     /// by the plan.
     fn set_ready(&mut self, index: usize, ready: bool) {
         let host = &mut self.hosts[index];
-        let served = host.ready && !host.drained;
+        let was_serving = host.ready && !host.drained;
         host.ready = ready;
-        if served && !ready && self.is_healthy(index) {
+        if was_serving && !ready && self.is_healthy(index) {
             self.hosts[index].down_by_plan = true;
         }
         self.clear_down_if_serving(index);
@@ -174,10 +174,10 @@ impl Model {
     }
 
     fn process(&self, index: usize) -> Process {
-        let run = self.hosts[index].start_count;
+        let start_count = self.hosts[index].start_count;
         Process {
-            pid: run,
-            start_time: u64::from(run),
+            pid: start_count,
+            start_time: u64::from(start_count),
             supervised: true,
         }
     }
@@ -256,10 +256,10 @@ impl Model {
                     host.start_count += 1;
                 }
                 succeeded = host.running == Some(*digest);
-                let run = host.start_count;
+                let start_count = host.start_count;
                 let process = Process {
-                    pid: run,
-                    start_time: u64::from(run),
+                    pid: start_count,
+                    start_time: u64::from(start_count),
                     ..process
                 };
                 let digest = *digest;

@@ -22,7 +22,7 @@ use moves::{FaultKind, Move};
 use self::model::{Model, Setup};
 
 /// Default limit on the states of one exploration. The `STATES` variable overrides it.
-const STATES: u64 = 8_000;
+const DEFAULT_STATE_LIMIT: u64 = 8_000;
 
 /// Statistics of one exploration.
 #[derive(Debug)]
@@ -33,30 +33,34 @@ struct ExplorationStats {
     /// Every reachable state was visited within the limit.
     exhausted: bool,
     /// Number of settled states for each plan status.
-    ends: BTreeMap<String, usize>,
+    settled_by_status: BTreeMap<String, usize>,
 }
 
 /// Visits every state reachable with at most `max_faults` faults of these kinds, up to the state
 /// limit. The search is breadth-first, so a violation is reported with a shortest path.
 fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<ExplorationStats, String> {
-    let states_max = aegis_updates_testbed::simulation::number("STATES", STATES) as usize;
+    let states_max =
+        aegis_updates_testbed::simulation::env_number("STATES", DEFAULT_STATE_LIMIT) as usize;
     let mut start = Model::start(setup);
-    let first = start.fingerprint();
+    let start_fingerprint = start.fingerprint();
     // Maps each visited state to its predecessor and the move that led from there.
     let mut parents: HashMap<Digest, (Digest, Option<Move>)> =
-        HashMap::from([(first, (first, None))]);
-    let mut queue = VecDeque::from([(start, first, 0)]);
+        HashMap::from([(start_fingerprint, (start_fingerprint, None))]);
+    let mut queue = VecDeque::from([(start, start_fingerprint, 0)]);
     let mut stats = ExplorationStats {
         states: 1,
         moves: 0,
         depth: 0,
         exhausted: true,
-        ends: BTreeMap::new(),
+        settled_by_status: BTreeMap::new(),
     };
     while let Some((model, fingerprint, depth)) = queue.pop_front() {
         stats.depth = depth;
         if model.is_settled() {
-            *stats.ends.entry(model.plan_status()).or_default() += 1;
+            *stats
+                .settled_by_status
+                .entry(model.plan_status())
+                .or_default() += 1;
             // A delayed decision can still be appended after the plan has ended.
             if model.delayed.is_none() {
                 continue;
@@ -91,10 +95,10 @@ fn explore(setup: Setup, kinds: &[FaultKind], max_faults: u8) -> Result<Explorat
 /// Lists the moves from the initial state to the state with the fingerprint `to`, one per line.
 fn format_path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) -> String {
     let mut steps = Vec::new();
-    let mut at = to;
-    while let Some((parent, Some(next_move))) = parents.get(&at) {
+    let mut current = to;
+    while let Some((parent, Some(next_move))) = parents.get(&current) {
         steps.push(format!("{next_move:?}"));
-        at = *parent;
+        current = *parent;
     }
     steps.reverse();
     steps.join("\n")
@@ -102,42 +106,46 @@ fn format_path(parents: &HashMap<Digest, (Digest, Option<Move>)>, to: Digest) ->
 
 /// Runs an exploration and prints its statistics. Panics on a violation.
 fn explore_and_report(
-    what: &str,
+    description: &str,
     setup: Setup,
     kinds: &[FaultKind],
     max_faults: u8,
 ) -> ExplorationStats {
     let stats = explore(setup, kinds, max_faults)
-        .unwrap_or_else(|violation| panic!("{what}, {kinds:?}: {violation}"));
-    println!("explored: {what}, {max_faults} of {kinds:?}: {stats:?}");
+        .unwrap_or_else(|violation| panic!("{description}, {kinds:?}: {violation}"));
+    println!("explored: {description}, {max_faults} of {kinds:?}: {stats:?}");
     stats
 }
 
 /// Returns the number of faults allowed on one path: 1, unless `TROUBLES` overrides it.
 fn max_faults() -> u8 {
-    aegis_updates_testbed::simulation::number("TROUBLES", 1) as u8
+    aegis_updates_testbed::simulation::env_number("TROUBLES", 1) as u8
 }
 
 /// The plan completes in every order of events.
 #[test]
 fn every_interleaving_completes_without_faults() {
     let stats = explore_and_report("a good release", Setup::default(), &[], 0);
-    let ends: Vec<_> = stats.ends.keys().map(String::as_str).collect();
-    assert!(stats.exhausted && ends == ["Completed"], "{stats:?}");
+    let final_statuses: Vec<_> = stats.settled_by_status.keys().map(String::as_str).collect();
+    assert!(
+        stats.exhausted && final_statuses == ["Completed"],
+        "{stats:?}"
+    );
 }
 
 #[test]
 fn good_release_is_safe_with_a_fault_anywhere() {
-    let mut ends = BTreeSet::new();
+    let mut final_statuses = BTreeSet::new();
     for kind in FaultKind::ALL {
         let stats = explore_and_report("a good release", Setup::default(), &[kind], max_faults());
         // Lagging members and delayed decisions produce more states than CI has time for.
-        let all = stats.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
-        assert!(all, "{kind:?}: {stats:?}");
-        ends.extend(stats.ends.into_keys());
+        let is_coverage_sufficient =
+            stats.exhausted || kind == FaultKind::Lateness || max_faults() > 1;
+        assert!(is_coverage_sufficient, "{kind:?}: {stats:?}");
+        final_statuses.extend(stats.settled_by_status.into_keys());
     }
     assert_eq!(
-        ends.iter().collect::<Vec<_>>(),
+        final_statuses.iter().collect::<Vec<_>>(),
         ["Cancelled", "Completed", "Paused", "RolledBack"]
     );
 }
@@ -150,14 +158,14 @@ fn bad_release_never_completes_with_a_fault_anywhere() {
         bad_host: Some(0),
         ..Setup::default()
     };
-    let mut ends = BTreeSet::new();
+    let mut final_statuses = BTreeSet::new();
     for kind in FaultKind::ALL {
         let stats = explore_and_report("bad on the second node", setup, &[kind], max_faults());
-        ends.extend(stats.ends.into_keys());
+        final_statuses.extend(stats.settled_by_status.into_keys());
     }
     assert!(
-        ends.contains("RolledBack") && !ends.contains("Completed"),
-        "{ends:?}"
+        final_statuses.contains("RolledBack") && !final_statuses.contains("Completed"),
+        "{final_statuses:?}"
     );
 }
 

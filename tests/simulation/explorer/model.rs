@@ -138,7 +138,7 @@ impl Model {
             index: 0,
             digest: String::new(),
         });
-        let node = |number: usize| ModelHost {
+        let new_host = |number: usize| ModelHost {
             machine: Machine::new(Ledger::new(name(number))),
             installed: old_binary(),
             prepared: None,
@@ -161,7 +161,7 @@ impl Model {
             term: 1,
             leader: 0,
             committed: Rc::clone(&empty_state),
-            hosts: (0..HOSTS).map(node).collect(),
+            hosts: (0..HOSTS).map(new_host).collect(),
             messages: Vec::new(),
             decided: None,
             delayed: None,
@@ -170,7 +170,7 @@ impl Model {
             violation: None,
         };
         model.form();
-        model.plan();
+        model.start_plan();
         model
     }
 
@@ -229,14 +229,14 @@ impl Model {
         let members: Vec<_> = (0..HOSTS).map(member).collect();
         // All members vote. `false`: this is not a joint configuration.
         apply_membership(&mut state, self.position(), &members, &members, false);
-        self.push(state);
+        self.commit_state(state);
         for node in 0..HOSTS {
             self.restart_daemon(node);
         }
     }
 
     /// Waits for every host's first report, then starts the plan and runs until it is staged.
-    fn plan(&mut self) {
+    fn start_plan(&mut self) {
         let admin = Principal::Host {
             member: member(0),
             login: None,

@@ -176,8 +176,8 @@ impl Model {
     pub fn apply_move(&mut self, next_move: &Move) {
         match *next_move {
             Move::Effect(index) => self.run_effect(index),
-            Move::Deliver(at) => {
-                let (from, message) = self.messages.remove(at);
+            Move::Deliver(position) => {
+                let (from, message) = self.messages.remove(position);
                 self.deliver(from, message);
             }
             Move::Decide => self.decided = self.decision().proposal,
@@ -227,8 +227,8 @@ impl Model {
 
     fn inject_fault(&mut self, fault: Fault) {
         match fault {
-            Fault::Lose(at) => {
-                self.messages.remove(at);
+            Fault::Lose(position) => {
+                self.messages.remove(position);
             }
             Fault::DelayDecision => {
                 let since = self.committed.index;
@@ -248,9 +248,9 @@ impl Model {
                 self.restart_daemon(index);
             }
             Fault::CrashAfter(index) => {
-                if let Some((_, act)) = self.hosts[index].in_flight.take() {
+                if let Some((_, effect)) = self.hosts[index].in_flight.take() {
                     // The result is lost in the crash.
-                    let _ = self.apply_effect(index, &act);
+                    let _ = self.apply_effect(index, &effect);
                 }
                 self.restart_daemon(index);
             }
@@ -297,7 +297,7 @@ impl Model {
             for node in state.nodes.values_mut() {
                 node.slot = None;
             }
-            self.push(state);
+            self.commit_state(state);
         }
     }
 

@@ -30,14 +30,19 @@ use super::{name, run_check, world};
 /// Bob and Eve are independent of her.
 fn history_with_approvers() -> CommandHistory {
     let mut history = CommandHistory::default();
-    for who in ["ann", "bob", "eve", "olga", "fred"] {
+    for holder_name in ["ann", "bob", "eve", "olga", "fred"] {
         let holder = TokenHistory {
-            issued_by: if who == "fred" { "olga" } else { "admin" }.to_owned(),
-            key: Some(keys::public(who)),
+            issued_by: if holder_name == "fred" {
+                "olga"
+            } else {
+                "admin"
+            }
+            .to_owned(),
+            key: Some(keys::public_key_of(holder_name)),
             until_wall_ms: u64::MAX,
             ..TokenHistory::default()
         };
-        history.tokens.insert(who.to_owned(), holder);
+        history.tokens.insert(holder_name.to_owned(), holder);
     }
     history.authors.insert(PlanId(1), "olga".to_owned());
     history
@@ -53,7 +58,7 @@ fn i16_catches_invalid_approvals() {
     let can_start = |history: &CommandHistory, given: &[(u64, &str)]| {
         let given = given
             .iter()
-            .map(|(revision, by)| (plan.id, *revision, by.to_string()));
+            .map(|(revision, approver)| (plan.id, *revision, approver.to_string()));
         let history = CommandHistory {
             approvals: given.collect(),
             ..history.clone()
@@ -77,8 +82,9 @@ fn i16_catches_invalid_approvals() {
     history.scopes.insert(name(9), scope);
     assert!(can_start(&history, &[(1, "ann"), (1, "bob")]));
     assert!(!can_start(&history, &[(1, "ann"), (1, "eve")]));
-    let may_approve =
-        |who: &str| approvals::check_approver(&history, plan, &who.to_owned()).is_ok();
+    let may_approve = |holder_name: &str| {
+        approvals::check_approver(&history, plan, &holder_name.to_owned()).is_ok()
+    };
     assert_eq!(
         ["ann", "eve", "olga"].map(may_approve),
         [true, false, false]
@@ -88,9 +94,11 @@ fn i16_catches_invalid_approvals() {
 #[test]
 fn i16_catches_admin_replacement_without_majority() {
     let (state, history) = (world().oracle.state, history_with_approvers());
-    let text = keys::replacement(&state, "olga", "nina");
-    let by = |signers: &[&str]| {
-        let signatures = signers.iter().map(|who| keys::signature(who, &text));
+    let text = keys::replacement_statement(&state, "olga", "nina");
+    let check_signed_by = |signers: &[&str]| {
+        let signatures = signers
+            .iter()
+            .map(|holder_name| keys::signature(holder_name, &text));
         let replace = Command::ReplaceAdmin(ReplaceAdmin {
             old: "olga".to_owned(),
             new: "nina".to_owned(),
@@ -107,8 +115,8 @@ fn i16_catches_admin_replacement_without_majority() {
     };
     // Olga is being replaced, so neither she nor Fred counts. Two of the other three are a
     // majority.
-    assert_eq!(by(&["ann", "eve"]), Ok(()));
-    assert!(by(&["ann", "olga", "fred"]).is_err());
+    assert_eq!(check_signed_by(&["ann", "eve"]), Ok(()));
+    assert!(check_signed_by(&["ann", "olga", "fred"]).is_err());
 }
 
 #[test]
@@ -180,7 +188,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
         revision: None,
         preview_digest: None,
     });
-    let stop = Command::PausePlan(PausePlan { plan });
+    let pause = Command::PausePlan(PausePlan { plan });
     raise_fence(&mut state, 9);
     assert_eq!(
         run_check(write_fence::check, &write, &state, &state, &[]),
@@ -191,7 +199,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     raise_fence(&mut state, 8);
     assert!(run_check(write_fence::check, &write, &state, &state, &[]).is_err());
     assert_eq!(
-        run_check(write_fence::check, &stop, &state, &state, &[]),
+        run_check(write_fence::check, &pause, &state, &state, &[]),
         Ok(())
     );
     // A snapshot that was aborted must not be fenced again.
@@ -200,7 +208,7 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     assert!(
         run_check(
             |step| write_fence::check_stays_aborted(step, &history),
-            &stop,
+            &pause,
             &state,
             &state,
             &[]
@@ -209,5 +217,5 @@ fn i19_catches_fenced_write_and_overdue_fence() {
     );
     // The fence must not outlast its expiry.
     state.head.clock.run_ms += 60_000;
-    assert!(run_check(write_fence::check, &stop, &state, &state, &[]).is_err());
+    assert!(run_check(write_fence::check, &pause, &state, &state, &[]).is_err());
 }

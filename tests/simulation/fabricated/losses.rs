@@ -101,15 +101,21 @@ fn catches_ignored_quorum_loss_and_missing_rollback() {
         run_check(quorum_loss::check, command, state, after, facts)
     };
     let facts = [fact];
-    let later = Some(u64::MAX);
+    let future_deadline = Some(u64::MAX);
     // After a reported loss, the plan must start its notice period or pause because of the loss.
-    for noticed in [after(Status::InProgress, later), after(paused(true), None)] {
-        assert_eq!(check(&lose_quorum, &noticed, &facts), Ok(()));
+    for handled in [
+        after(Status::InProgress, future_deadline),
+        after(paused(true), None),
+    ] {
+        assert_eq!(check(&lose_quorum, &handled, &facts), Ok(()));
     }
     for ignored in [after(Status::InProgress, None), after(paused(false), None)] {
         assert!(check(&lose_quorum, &ignored, &facts).is_err());
     }
     // Once the notice period has ended, the plan must no longer be in progress.
-    assert_eq!(check(&tick, &after(Status::InProgress, later), &[]), Ok(()));
+    assert_eq!(
+        check(&tick, &after(Status::InProgress, future_deadline), &[]),
+        Ok(())
+    );
     assert!(check(&tick, &after(Status::InProgress, Some(0)), &[]).is_err());
 }

@@ -58,8 +58,8 @@ fn world() -> World {
     let mut world = World::new(1, fixed_config(3), false);
     world.form();
     let staged = world.run_until(60_000, |world| {
-        let live = world.oracle.state.active_plan();
-        live.is_some_and(|plan| plan.all_staged())
+        let active_plan = world.oracle.state.active_plan();
+        active_plan.is_some_and(|plan| plan.all_staged())
     });
     assert!(staged, "{:?}", world.oracle.violation());
     world
@@ -176,7 +176,7 @@ fn violation_of_command(
 ) -> Option<&'static str> {
     let mut violation = None;
     let check = |step: &Step<'_>| {
-        violation = journal_rules::check(step).map(|(which, _)| which);
+        violation = journal_rules::check(step).map(|(invariant, _)| invariant);
         Ok(())
     };
     run_check(check, command, before, before, facts).unwrap();
@@ -361,7 +361,7 @@ fn i10_catches_inaccurate_final_status() {
         node.permitted = true;
     }
     let target = plan.target_of(&name(1)).unwrap();
-    let runs = |version: &str| Database {
+    let running = |version: &str| Database {
         digest: Some(target.digest),
         installed: None,
         version: Some(version.to_owned()),
@@ -371,21 +371,21 @@ fn i10_catches_inaccurate_final_status() {
     // In a completed plan, every node must report the target version.
     let check = |state: &State| check_plan_outcome(state, state.plan(PlanId(1)).unwrap());
     for node in state.nodes.values_mut() {
-        node.database = runs(&target.version);
+        node.database = running(&target.version);
     }
     assert_eq!(check(&state), Ok(()));
-    state.nodes.get_mut(&name(2)).unwrap().database = runs("0.0.1");
+    state.nodes.get_mut(&name(2)).unwrap().database = running("0.0.1");
     assert!(check(&state).is_err());
     // The host itself must also have the target binary installed and report its version.
     let check_node = |installed, reported: &str| {
-        let runs = final_status::HostBinary {
+        let running = final_status::HostBinary {
             installed,
             reported_version: Some(reported.to_owned()),
         };
         final_status::check_node(
             state.plan(PlanId(1)).unwrap(),
             "n1",
-            &runs,
+            &running,
             target.digest,
             &target.version,
         )
@@ -435,7 +435,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
     assert!(outage_tolerance::check_quorum_ack_age(1_001).is_err());
     let world = world();
     let state = &world.oracle.state;
-    let lost = record(Fact::QuorumLost {
+    let loss_record = record(Fact::QuorumLost {
         plan: PlanId(1),
         cause: "voters had no quorum".to_owned(),
     });
@@ -454,7 +454,7 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
             before: None,
             after: state,
             result: &Ok(Reply::Done),
-            facts: std::slice::from_ref(&lost),
+            facts: std::slice::from_ref(&loss_record),
             times: &times,
         })
     };
@@ -462,9 +462,9 @@ fn i22_catches_permit_without_quorum_and_false_loss() {
     assert_eq!(check_with_previous_entry_at(80_000), Ok(()));
     assert!(check_with_previous_entry_at(99_000).is_err());
     // Neither replicated clock may run ahead: run time (used for deadlines) or wall time.
-    let mut fast = state.clone();
-    fast.head.clock.run_ms = u64::MAX;
-    assert!(run_check(outage_tolerance::check, &command, state, &fast, &[]).is_err());
+    let mut clock_ahead = state.clone();
+    clock_ahead.head.clock.run_ms = u64::MAX;
+    assert!(run_check(outage_tolerance::check, &command, state, &clock_ahead, &[]).is_err());
     assert_eq!(outage_tolerance::check_wall_time(5_000, 5_000), Ok(()));
     assert!(outage_tolerance::check_wall_time(5_001, 5_000).is_err());
 }

@@ -51,12 +51,12 @@ fn passes(rule: Rule, command: &Command, state: &State, history: &CommandHistory
 fn catches_grant_during_hold_and_lost_hold() {
     let (state, grant, mut history) = staged_state_and_grant();
     // The hold is in the history but not in the state, so both checks pass only if it has expired.
-    for (left_ms, is_over) in [(0, true), (1, false)] {
-        let until_ms = state.head.clock.wall_ms + left_ms;
+    for (remaining_ms, has_expired) in [(0, true), (1, false)] {
+        let until_ms = state.head.clock.wall_ms + remaining_ms;
         history.holds.insert("hanna".to_owned(), until_ms);
-        assert_eq!(passes(holds::check, &grant, &state, &history), is_over);
+        assert_eq!(passes(holds::check, &grant, &state, &history), has_expired);
         let matches_history = passes(holds::check_matches_history, &grant, &state, &history);
-        assert_eq!(matches_history, is_over);
+        assert_eq!(matches_history, has_expired);
     }
 }
 
@@ -96,8 +96,8 @@ fn catches_grant_past_canary_without_resume() {
     assert!(passes(canary_nodes::check, &grant, &state, &history));
     // Once the canary has started, no other node gets a grant until an operator resumes the plan.
     for status in [Status::Updating { step: None }, Status::Updated] {
-        let first = plan(&mut state).nodes.get_mut(&name(3)).unwrap();
-        (first.status, first.permitted) = (status, true);
+        let canary = plan(&mut state).nodes.get_mut(&name(3)).unwrap();
+        (canary.status, canary.permitted) = (status, true);
         assert!(!passes(canary_nodes::check, &grant, &state, &history));
     }
     history.canaries_confirmed.insert(PLAN);
@@ -159,15 +159,15 @@ fn catches_execution_with_outdated_preview() {
     ];
     // Returns whether the check allows each result: the plan starting, and its rejection as
     // outdated.
-    let are_right = |state: &State| {
+    let allowed_results = |state: &State| {
         results.each_ref().map(|result| {
             let check = |step: &Step<'_>| previews::check(&Step { result, ..*step }, &history);
             run_check(check, &execute, state, state, &[]).is_ok()
         })
     };
-    assert_eq!(are_right(&state), [true, false]);
+    assert_eq!(allowed_results(&state), [true, false]);
     state.nodes.get_mut(&name(2)).unwrap().database.digest = Some(Digest::of(b"other"));
-    assert_eq!(are_right(&state), [false, true]);
+    assert_eq!(allowed_results(&state), [false, true]);
 }
 
 #[test]
@@ -178,19 +178,21 @@ fn i20_catches_stale_value_and_skipped_barrier() {
     // Log entry 10 invalidates the values of `row` from before cache epoch 5.
     history.invalidations.insert(10, command);
     // Returns whether a member that has applied up to `applied` may serve a value from `epoch`.
-    let served = |applied, key, epoch| {
+    let may_serve = |applied, key, epoch| {
         cache_freshness::check_served_value(&history, applied, key, epoch).is_ok()
     };
-    assert!(!served(10, "row", 4));
-    assert!(served(10, "row", 5) && served(9, "row", 4) && served(10, "other", 4));
+    assert!(!may_serve(10, "row", 4));
+    assert!(may_serve(10, "row", 5) && may_serve(9, "row", 4) && may_serve(10, "other", 4));
     // The barrier waits up to 10 s for members to apply the invalidations up to index
     // `requested_at`.
-    let may_stop = |requested_at, waited_ms, applied| {
+    let may_stop_waiting = |requested_at, waited_ms, applied| {
         cache_freshness::check_barrier(&history, requested_at, waited_ms, &[(name(3), applied)])
             .is_ok()
     };
-    assert!(!may_stop(10, 10_000, 9));
-    assert!(may_stop(10, 0, 10) && may_stop(9, 0, 9) && may_stop(10, 10_001, 9));
+    assert!(!may_stop_waiting(10, 10_000, 9));
+    assert!(
+        may_stop_waiting(10, 0, 10) && may_stop_waiting(9, 0, 9) && may_stop_waiting(10, 10_001, 9)
+    );
 }
 
 #[test]
@@ -231,11 +233,12 @@ fn i23_catches_unauthorized_command_and_leaked_secret() {
     assert!(!may_accept(token("olga"), &hold));
     // A rejected command may advance the clock, but must change nothing else.
     let mut changed = state.clone();
-    let refused = |after: &State| passes(&member(2), &tick, Err(Refusal::NotTheLeader), after);
+    let rejection_passes =
+        |after: &State| passes(&member(2), &tick, Err(Refusal::NotTheLeader), after);
     changed.head.clock.run_ms += 1;
-    assert!(refused(&changed));
+    assert!(rejection_passes(&changed));
     plan(&mut changed).revision += 1;
-    assert!(!refused(&changed));
+    assert!(!rejection_passes(&changed));
     // A secret from a command must not appear in a plan's text.
     let settings = Command::ChangeSettings(ChangeSettings {
         release_source: Some(authorization::SECRET.to_owned()),

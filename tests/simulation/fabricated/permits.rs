@@ -88,10 +88,10 @@ fn catches_unwanted_and_stale_permits() {
         progress::Status::Skipped { reason },
         progress::Status::Staged,
     ] {
-        let mut gone = before.clone();
-        let plan = gone.plans.get_mut(&PlanId(1)).unwrap();
+        let mut not_updating = before.clone();
+        let plan = not_updating.plans.get_mut(&PlanId(1)).unwrap();
         plan.nodes.get_mut(&name(2)).unwrap().status = status;
-        assert!(check_accepted(&permit, &gone, &after).is_err());
+        assert!(check_accepted(&permit, &not_updating, &after).is_err());
     }
     let mut rolling_back = before.clone();
     rolling_back.plans.get_mut(&PlanId(1)).unwrap().status = Status::RollingBack;
@@ -108,21 +108,22 @@ fn catches_unwanted_and_stale_permits() {
         check_accepted(&permit, &superseded, &after).is_err(),
         "an older attempt"
     );
-    let mut both = after.clone();
-    both.nodes
+    let mut two_attempts = after.clone();
+    two_attempts
+        .nodes
         .get_mut(&name(2))
         .unwrap()
         .open_permits
         .push(newer);
     assert!(
-        check_accepted(&permit, &before, &both).is_err(),
+        check_accepted(&permit, &before, &two_attempts).is_err(),
         "two attempts are open"
     );
-    let mut later = before.clone();
-    let node = later.nodes.get_mut(&name(2)).unwrap();
+    let mut next_generation = before.clone();
+    let node = next_generation.nodes.get_mut(&name(2)).unwrap();
     node.generation = node.generation.next();
     assert!(
-        check_accepted(&permit, &later, &after).is_err(),
+        check_accepted(&permit, &next_generation, &after).is_err(),
         "an older generation"
     );
 }
@@ -153,9 +154,9 @@ fn catches_grant_for_removed_or_leaving_member() {
     let mut joint = state.clone();
     joint.head.membership.joint = true;
     assert!(check_accepted(&joint).is_err());
-    let mut gone = state.clone();
-    gone.nodes.remove(&name(2));
-    assert!(check_accepted(&gone).is_err());
+    let mut without_node = state.clone();
+    without_node.nodes.remove(&name(2));
+    assert!(check_accepted(&without_node).is_err());
 }
 
 #[test]
@@ -188,7 +189,7 @@ fn i10_catches_rollback_to_wrong_binary() {
         class: None,
         detail: None,
     };
-    let granted = || Fact::Granted {
+    let granted_fact = || Fact::Granted {
         plan: PlanId(1),
         node: name(2),
         generation: Generation::default(),
@@ -213,7 +214,7 @@ fn i10_catches_rollback_to_wrong_binary() {
         };
         state
     };
-    for fact in [rolled_back_fact, granted as fn() -> Fact] {
+    for fact in [rolled_back_fact, granted_fact as fn() -> Fact] {
         assert_eq!(check(&state_running(old), fact()), Ok(()));
         assert!(check(&state_running(Digest::of(b"1.1.0")), fact()).is_err());
     }

@@ -14,7 +14,7 @@ use super::{assert_plan_ends, diagnostics, form_cluster};
 
 #[test]
 fn rollback_all_restores_failed_and_updated_nodes() {
-    for bad in [
+    for bad_behaviour in [
         Behaviour::NeverHealthy,
         Behaviour::CrashesAtStart,
         Behaviour::WrongVersion,
@@ -26,7 +26,7 @@ fn rollback_all_restores_failed_and_updated_nodes() {
             &mut config.catalog,
             "1.1.0",
             Behaviour::Good,
-            BTreeMap::from([(2, bad)]),
+            BTreeMap::from([(2, bad_behaviour)]),
         );
         config.strategy.on_node_failure = OnNodeFailure::RollbackAll;
         config.releases.truncate(1);
@@ -36,20 +36,20 @@ fn rollback_all_restores_failed_and_updated_nodes() {
             assert_eq!(
                 member.host.installed,
                 Some(world.config.initial_binary),
-                "{bad:?}\n{}",
+                "{bad_behaviour:?}\n{}",
                 diagnostics(&world)
             );
         }
-        let runs = world
+        let start_counts = world
             .members
             .iter()
             .map(|member| member.host.start_count)
             .collect::<Vec<_>>();
         // Each count includes the database's initial start.
         assert_eq!(
-            (runs[0], runs[1]),
+            (start_counts[0], start_counts[1]),
             (1, 3),
-            "{bad:?}: n1 must be untouched, and n2 updated and rolled back\n{}",
+            "{bad_behaviour:?}: n1 must be untouched, and n2 updated and rolled back\n{}",
             diagnostics(&world)
         );
     }

@@ -15,19 +15,19 @@ const TEN_YEARS_MS: i64 = 10 * 365 * 24 * 3_600_000;
 
 #[test]
 fn jump_of_all_clocks_does_not_affect_plan() {
-    for by_ms in [3_600_000, -3_600_000, TEN_YEARS_MS, -TEN_YEARS_MS] {
+    for offset_ms in [3_600_000, -3_600_000, TEN_YEARS_MS, -TEN_YEARS_MS] {
         let mut world = three_nodes(1);
         run_until_step(&mut world, Step::Restarting);
         let now = world.now;
         for member in &mut world.members {
-            member.set_clock(now, by_ms);
+            member.set_clock(now, offset_ms);
         }
         assert_plan_ends(&mut world, &Status::Completed);
         // Two starts per database: the initial one and the update.
         assert_eq!(
             start_counts(&world),
             [2, 2, 2],
-            "{by_ms}\n{}",
+            "{offset_ms}\n{}",
             diagnostics(&world)
         );
     }
@@ -40,30 +40,30 @@ fn ahead_ms(world: &World) -> i64 {
     wall_ms.cast_signed() - Member::true_wall_ms(world.now).cast_signed()
 }
 
-fn set_leader_clock(world: &mut World, by_ms: i64) {
+fn set_leader_clock(world: &mut World, offset_ms: i64) {
     let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
-    world.member_mut(leader).set_clock(now, by_ms);
+    world.member_mut(leader).set_clock(now, offset_ms);
 }
 
 #[test]
 fn skewed_leader_clock_does_not_move_wall_time() {
-    for by_ms in [TEN_YEARS_MS, -TEN_YEARS_MS] {
+    for offset_ms in [TEN_YEARS_MS, -TEN_YEARS_MS] {
         let mut world = three_nodes(1);
         run_until_step(&mut world, Step::Restarting);
-        set_leader_clock(&mut world, by_ms);
+        set_leader_clock(&mut world, offset_ms);
         assert_plan_ends(&mut world, &Status::Completed);
         // The member leads only until its own node is updated. Under any leader, its clock is one
         // of three.
         assert!(
             ahead_ms(&world).abs() < 5_000,
-            "{by_ms}\n{}",
+            "{offset_ms}\n{}",
             diagnostics(&world)
         );
         assert_eq!(
             start_counts(&world),
             [2, 2, 2],
-            "{by_ms}\n{}",
+            "{offset_ms}\n{}",
             diagnostics(&world)
         );
     }

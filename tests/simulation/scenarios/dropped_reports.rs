@@ -14,10 +14,10 @@ use super::{PLAN_TIMEOUT_MS, apply_as, diagnostics, three_nodes};
 #[test]
 fn result_without_progress_reports_is_accepted() {
     let mut world = three_nodes(1);
-    let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
+    let plan_started = world.run_until(PLAN_TIMEOUT_MS, |world| {
         world.oracle.state.active_plan().is_some()
     });
-    assert!(live, "{}", diagnostics(&world));
+    assert!(plan_started, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let plan = state.active_plan().expect("a plan is active").clone();
     let (name, progress) = plan.nodes.iter().next().expect("the plan has nodes");

@@ -25,9 +25,9 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
         step: Some(Step::Restarting),
     };
     let mut nodes = plan.nodes.iter();
-    let found = nodes.find(|(_, node)| node.status == restarting);
-    let (name, before) = found.expect("a node is restarting");
-    let old = before
+    let restarting_node = nodes.find(|(_, node)| node.status == restarting);
+    let (name, node_progress) = restarting_node.expect("a node is restarting");
+    let old = node_progress
         .rollback_target
         .clone()
         .expect("the node has a rollback target");
@@ -38,7 +38,7 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
     database.version = Some(old.version);
     database.installed = plan.target_of(name).map(|target| target.digest);
     (database.healthy, database.drained) = (true, false);
-    let answer = IntentResult::Failed {
+    let failure = IntentResult::Failed {
         step: Step::Restarting,
         class: Class::LauncherActivationFailed,
         detail: "it ignores SIGTERM".to_owned(),
@@ -49,7 +49,7 @@ fn node_with_new_binary_installed_is_not_rolled_back() {
         sequence: node.sequence + 1,
         database,
         report: Report::Finished {
-            outcome: answer,
+            outcome: failure,
             used_restart_permit: true,
         },
     });

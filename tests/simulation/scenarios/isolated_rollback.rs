@@ -20,15 +20,15 @@ fn roll_back_in_isolation(on_node_failure: OnNodeFailure) -> (State, progress::S
     let mut config = fixed_config(3);
     config.strategy.on_node_failure = on_node_failure;
     let mut world = form_cluster(1, config);
-    let updated = |state: &State| {
+    let find_updated_node = |state: &State| {
         let mut nodes = state.active_plan()?.nodes.iter();
-        let done = nodes.find(|(_, node)| node.status == progress::Status::Updated)?;
-        Some((done.0.clone(), done.1.rollback_target.clone()?))
+        let entry = nodes.find(|(_, node)| node.status == progress::Status::Updated)?;
+        Some((entry.0.clone(), entry.1.rollback_target.clone()?))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
-        updated(&world.oracle.state).is_some()
+        find_updated_node(&world.oracle.state).is_some()
     });
-    let Some((name, previous_binary)) = updated(&world.oracle.state) else {
+    let Some((name, previous_binary)) = find_updated_node(&world.oracle.state) else {
         panic!("no node was updated\n{}", diagnostics(&world));
     };
     let mut state = world.oracle.state.clone();

@@ -20,20 +20,20 @@ fn huge_rollback_notice_saturates() {
     config.strategy.rollback_notice = Millis(u64::MAX);
     let mut world = form_cluster(1, config);
     let is_in_progress = |status: Option<&Status>| status == Some(&Status::InProgress);
-    let live = world.run_until(PLAN_TIMEOUT_MS, |world| {
+    let plan_started = world.run_until(PLAN_TIMEOUT_MS, |world| {
         is_in_progress(super::first_plan_status(world))
     });
-    assert!(live, "{}", diagnostics(&world));
+    assert!(plan_started, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
     let (plan, lost) = match state.active_plan() {
         Some(plan) => (plan.id, plan.nodes.keys().take(2).cloned().collect()),
         None => panic!("no plan is active\n{}", diagnostics(&world)),
     };
-    let lose = Command::RecordQuorumLoss(RecordQuorumLoss {
+    let quorum_loss = Command::RecordQuorumLoss(RecordQuorumLoss {
         plan,
         down_nodes: lost,
     });
-    assert_eq!(apply_as_leader(&mut state, lose), Ok(()));
+    assert_eq!(apply_as_leader(&mut state, quorum_loss), Ok(()));
     let plan = &state.plans[&plan];
     assert_eq!(plan.status, Status::InProgress);
     assert_eq!(plan.rollback_notice_until_run_ms, Some(u64::MAX));

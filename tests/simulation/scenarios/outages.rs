@@ -88,8 +88,8 @@ fn run_two_outages(is_ready: impl Fn(&Term) -> bool) {
             world.freeze_daemon(member, until_ms + longer_ms);
         }
         let term_changed = world.run_until(PLAN_TIMEOUT_MS, |world| {
-            let now = &world.oracle.state.head.term;
-            now.number > term && is_ready(now)
+            let current_term = &world.oracle.state.head.term;
+            current_term.number > term && is_ready(current_term)
         });
         assert!(term_changed, "{}", diagnostics(&world));
     }
@@ -109,11 +109,11 @@ fn clock_jump_across_reboot_is_not_an_outage() {
         world.member_mut(member).set_clock(now_ms, 3_600_000);
     }
     // Run until the plan ends or starts a notice period. It must end.
-    let noticed = world.run_until(PLAN_TIMEOUT_MS, |world| {
-        let live = world.oracle.state.active_plan();
-        live.is_none_or(|plan| plan.rollback_notice_until_run_ms.is_some())
+    let ended_or_notice_started = world.run_until(PLAN_TIMEOUT_MS, |world| {
+        let active_plan = world.oracle.state.active_plan();
+        active_plan.is_none_or(|plan| plan.rollback_notice_until_run_ms.is_some())
     });
-    assert!(noticed, "{}", diagnostics(&world));
+    assert!(ended_or_notice_started, "{}", diagnostics(&world));
     assert!(
         world.oracle.state.active_plan().is_none(),
         "{}",
@@ -128,28 +128,32 @@ fn clock_jump_across_reboot_is_not_an_outage() {
 fn any_entry_reveals_an_outage_beyond_grace() {
     let mut world = three_nodes(2);
     run_until_step(&mut world, Step::Soaking);
-    let live = world.oracle.state.clone();
+    let base_state = world.oracle.state.clone();
     let grace_ms = world.config.grace_ms;
-    let leader = live.head.term.leader.expect("there is a leader");
+    let leader = base_state.head.term.leader.expect("there is a leader");
     // Returns whether an entry after this gap starts the notice period. `opened` says whether the
     // leader has already committed its `OpenTerm`.
-    let noticed = |elapsed_ms: u64, opened: bool| {
-        let mut state = live.clone();
+    let starts_notice_period = |elapsed_ms: u64, opened: bool| {
+        let mut state = base_state.clone();
         state.head.term.opened = opened;
         // If the term is already open, this command is rejected, but its entry still reveals the
         // outage.
         let open_term = Command::OpenTerm(OpenTerm { idle_ms: None });
-        let refused = apply_after_gap(&mut state, elapsed_ms, leader, open_term);
-        assert_eq!(refused.is_err(), opened);
+        let result = apply_after_gap(&mut state, elapsed_ms, leader, open_term);
+        assert_eq!(result.is_err(), opened);
         state
             .active_plan()
             .and_then(|plan| plan.rollback_notice_until_run_ms)
             .is_some()
     };
-    assert!(noticed(grace_ms + 1, true), "{}", diagnostics(&world));
-    assert!(!noticed(grace_ms, true));
     assert!(
-        !noticed(grace_ms + 1, false),
+        starts_notice_period(grace_ms + 1, true),
+        "{}",
+        diagnostics(&world)
+    );
+    assert!(!starts_notice_period(grace_ms, true));
+    assert!(
+        !starts_notice_period(grace_ms + 1, false),
         "OpenTerm measures the outage separately"
     );
 
@@ -237,6 +241,6 @@ fn database_loss_counts_from_last_healthy_probe() {
 
 /// Returns whether a quorum loss was reported and the plan's notice period has started.
 fn quorum_loss_reported(world: &World) -> bool {
-    let live = world.oracle.state.active_plan();
-    live.is_some_and(|plan| plan.rollback_notice_until_run_ms.is_some())
+    let active_plan = world.oracle.state.active_plan();
+    active_plan.is_some_and(|plan| plan.rollback_notice_until_run_ms.is_some())
 }

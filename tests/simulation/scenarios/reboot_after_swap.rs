@@ -18,16 +18,18 @@ fn reboot_does_not_start_new_binary_early() {
         let mut config = fixed_config(3);
         config.strategy.hard_fork = hard_fork;
         config.releases[0].back_up_data = !hard_fork;
-        let new = Some(config.releases[0].sha256);
+        let new_digest = Some(config.releases[0].sha256);
         let mut world = form_cluster(1, config);
-        let swapped = |world: &World| {
+        let find_swapped_member = |world: &World| {
             let mut members = world.members.iter();
             members
-                .find(|member| member.host.installed == new)
+                .find(|member| member.host.installed == new_digest)
                 .map(|member| member.id)
         };
-        assert!(world.run_until(PLAN_TIMEOUT_MS, |world| swapped(world).is_some()));
-        let id = swapped(&world).unwrap();
+        assert!(world.run_until(PLAN_TIMEOUT_MS, |world| {
+            find_swapped_member(world).is_some()
+        }));
+        let id = find_swapped_member(&world).unwrap();
         world.power_off(id, world.now + 1);
         assert!(world.run_until(PLAN_TIMEOUT_MS, |world| world.member(id).has_power()));
         assert!(

@@ -37,8 +37,9 @@ fn recovered_node_waits_for_an_ordinary_slot() {
             .find(|(_, node)| node.status == soaking_status)?;
         let leads = |name: &NodeName| Some(state.nodes[name].member) == state.head.term.leader;
         let mut nodes = plan.nodes.iter();
-        let done = nodes.find(|(name, node)| node.status == Status::Updated && !leads(name))?;
-        Some((soaking_node.0.clone(), done.0.clone()))
+        let updated_node =
+            nodes.find(|(name, node)| node.status == Status::Updated && !leads(name))?;
+        Some((soaking_node.0.clone(), updated_node.0.clone()))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
         find_nodes(&world.oracle.state).is_some()

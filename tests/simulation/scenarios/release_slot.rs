@@ -23,7 +23,7 @@ use super::{PLAN_TIMEOUT_MS, apply_as_leader, assert_plan_ends, diagnostics, thr
 /// host working on it, the rollback would wait for it until the deadline.
 #[test]
 fn released_node_without_permit_does_not_block_rollback() {
-    let (_, mut state, plan, node) = granted(|node| !node.permitted);
+    let (_, mut state, plan, node) = run_until_granted(|node| !node.permitted);
     release_slot(&mut state, &node);
     let roll_back = Command::RollBackPlan(RollBackPlan {
         plan,
@@ -38,7 +38,7 @@ fn released_node_without_permit_does_not_block_rollback() {
 /// node must not wait for it until the deadline.
 #[test]
 fn released_node_does_not_block_another_nodes_rollback() {
-    let (_, mut state, plan, node) = granted(|node| !node.permitted);
+    let (_, mut state, plan, node) = run_until_granted(|node| !node.permitted);
     let strategy = &mut state
         .plans
         .get_mut(&plan)
@@ -61,7 +61,7 @@ fn released_node_does_not_block_another_nodes_rollback() {
 /// does not wait for it, but names it in the result.
 #[test]
 fn node_released_after_commit_point_is_named_in_result() {
-    let (_, mut state, plan, node) = granted(|node| !node.permitted);
+    let (_, mut state, plan, node) = run_until_granted(|node| !node.permitted);
     let host = state.nodes.get_mut(&node).expect("the node exists");
     host.open_permits.push(Permit {
         generation: host.generation,
@@ -117,17 +117,17 @@ fn released_node_is_updated_when_its_host_returns() {
 
 /// Runs until a node that matches `predicate` has a grant and has not reported a step yet. Returns
 /// the world, a copy of its state, the plan and the node.
-fn granted(predicate: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
+fn run_until_granted(predicate: impl Fn(&Progress) -> bool) -> (World, State, PlanId, NodeName) {
     let mut world = three_nodes(1);
-    let granted = |world: &World| {
+    let find_granted_node = |world: &World| {
         let plan = world.oracle.state.active_plan()?;
         let mut nodes = plan.nodes.iter();
         let granted_status = progress::Status::Updating { step: None };
         let found = nodes.find(|(_, node)| node.status == granted_status && predicate(node));
         found.map(|(name, _)| (plan.id, name.clone()))
     };
-    world.run_until(PLAN_TIMEOUT_MS, |world| granted(world).is_some());
-    let Some((plan, node)) = granted(&world) else {
+    world.run_until(PLAN_TIMEOUT_MS, |world| find_granted_node(world).is_some());
+    let Some((plan, node)) = find_granted_node(&world) else {
         panic!("no node got a grant\n{}", diagnostics(&world));
     };
     let state = world.oracle.state.clone();
@@ -148,8 +148,11 @@ fn release_slot(state: &mut State, node: &NodeName) {
 /// reports the old binary, so it counts as rolled back at once.
 fn fail_another_node(state: &mut State, plan: PlanId, except: &NodeName) {
     let name = {
-        let live = state.plans.get_mut(&plan).expect("the plan exists");
-        let mut others = live.nodes.iter_mut().filter(|(name, _)| *name != except);
+        let active_plan = state.plans.get_mut(&plan).expect("the plan exists");
+        let mut others = active_plan
+            .nodes
+            .iter_mut()
+            .filter(|(name, _)| *name != except);
         let (name, progress) = others.next().expect("the plan has another node");
         progress.status = progress::Status::Updated;
         name.clone()

@@ -36,7 +36,7 @@ fn retried_node_left_on_new_binary_is_reported() {
     // Run until two nodes are updated and none is in progress.
     let done = world.run_until(super::PLAN_TIMEOUT_MS, |world| {
         let plan = world.oracle.state.active_plan();
-        let slots = world
+        let any_slot_held = world
             .oracle
             .state
             .nodes
@@ -48,7 +48,7 @@ fn retried_node_left_on_new_binary_is_reported() {
                 .filter(|node| node.status == progress::Status::Updated)
                 .count()
         };
-        !slots && plan.is_some_and(|plan| updated(plan) == 2)
+        !any_slot_held && plan.is_some_and(|plan| updated(plan) == 2)
     });
     assert!(done, "{}", diagnostics(&world));
     let mut state = world.oracle.state.clone();
@@ -56,8 +56,8 @@ fn retried_node_left_on_new_binary_is_reported() {
         .active_plan()
         .map(|plan| plan.id)
         .expect("a plan is active");
-    let live = state.plans.get_mut(&plan).expect("the plan exists");
-    let updated: Vec<_> = live
+    let active_plan = state.plans.get_mut(&plan).expect("the plan exists");
+    let updated: Vec<_> = active_plan
         .nodes
         .iter()
         .filter(|(_, node)| node.status == progress::Status::Updated)
@@ -67,16 +67,18 @@ fn retried_node_left_on_new_binary_is_reported() {
         panic!("{updated:?}");
     };
     // Fabricate the situation. A retried node is `Staged` again.
-    live.nodes
+    active_plan
+        .nodes
         .get_mut(awaiting_retry)
         .expect("the node is in the plan")
         .status = progress::Status::Staged;
-    live.nodes
+    active_plan
+        .nodes
         .get_mut(rolled_back)
         .expect("the node is in the plan")
         .status = progress::Status::RolledBack;
-    live.status = Status::RollingBack;
-    live.rollback = Some(RollbackCause {
+    active_plan.status = Status::RollingBack;
+    active_plan.rollback = Some(RollbackCause {
         scope: Scope::Nodes(BTreeSet::from([rolled_back.clone()])),
         class: Class::HealthGateFailed,
         since_run_ms: 0,
@@ -130,8 +132,8 @@ fn retry_keeps_the_original_rollback_target() {
         .nodes
         .iter()
         .find(|(_, node)| node.status == soaking_status);
-    let (node, before) = soaking.expect("a node is soaking");
-    let old = before
+    let (node, node_progress) = soaking.expect("a node is soaking");
+    let old = node_progress
         .rollback_target
         .clone()
         .expect("the node has a rollback target");
@@ -144,11 +146,11 @@ fn retry_keeps_the_original_rollback_target() {
         class: Class::HealthGateFailed,
         detail: "the database was briefly unhealthy".to_owned(),
     };
-    let answer = |answer| Report::Finished {
-        outcome: answer,
+    let finished = |finished| Report::Finished {
+        outcome: finished,
         used_restart_permit: true,
     };
-    assert_eq!(apply_report(&mut state, node, answer(failed)), Ok(()));
+    assert_eq!(apply_report(&mut state, node, finished(failed)), Ok(()));
     let retry = Command::RetryNode(RetryNode {
         plan: plan.id,
         node: node.clone(),
@@ -159,7 +161,7 @@ fn retry_keeps_the_original_rollback_target() {
     };
     assert_eq!(apply_report(&mut state, node, preflight), Ok(()));
     assert_eq!(
-        apply_report(&mut state, node, answer(IntentResult::AlreadyOnTarget)),
+        apply_report(&mut state, node, finished(IntentResult::AlreadyOnTarget)),
         Ok(())
     );
     let updated = &state.plans[&plan.id].nodes[node];
@@ -220,7 +222,7 @@ fn rollback_includes_retried_node_that_is_down() {
     let mut database = node.database.clone();
     database.installed = plan.target_of(name).map(|target| target.digest);
     (database.digest, database.version, database.healthy) = (None, None, false);
-    let answer = IntentResult::Failed {
+    let failure = IntentResult::Failed {
         step: Step::Verifying,
         class: Class::HealthGateFailed,
         detail: "the database is not running".to_owned(),
@@ -231,7 +233,7 @@ fn rollback_includes_retried_node_that_is_down() {
         sequence: node.sequence + 1,
         database,
         report: Report::Finished {
-            outcome: answer,
+            outcome: failure,
             used_restart_permit: true,
         },
     };

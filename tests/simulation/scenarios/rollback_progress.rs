@@ -57,9 +57,14 @@ fn nodes_rolling_back(world: &World) -> Vec<(NodeName, MemberId)> {
 }
 
 /// Runs the simulation until `condition` holds. Panics with `failure_message` after `within_ms`.
-fn wait_until(world: &mut World, what: &str, within_ms: u64, condition: impl Fn(&World) -> bool) {
+fn wait_until(
+    world: &mut World,
+    failure_message: &str,
+    within_ms: u64,
+    condition: impl Fn(&World) -> bool,
+) {
     let reached = world.run_until(within_ms, condition);
-    assert!(reached, "{what}\n{}", diagnostics(world));
+    assert!(reached, "{failure_message}\n{}", diagnostics(world));
 }
 
 fn make_unhealthy(world: &mut World, id: MemberId, until_ms: u64) {
@@ -128,24 +133,24 @@ fn two_healthy_nodes_with_slots_do_not_wait_for_each_other() {
 /// Gives the leader a fresh healthy sample from the host `id`, bypassing the network.
 fn inject_healthy_sample(world: &mut World, leader: MemberId, id: MemberId) {
     let (now, name) = (world.now, world.member(id).name.clone());
-    let lead = world
+    let leader_state = world
         .member_mut(leader)
         .leader_state
         .as_mut()
         .expect("the member is the leader");
-    let newest = lead
+    let newest = leader_state
         .host_evidence
         .get(&name)
-        .and_then(|known| known.newest.clone());
+        .and_then(|evidence| evidence.newest.clone());
     let (_, sample) = newest.expect("the leader has a sample");
     let healthy = true;
     // `0` is the log index that the host reports as applied.
-    lead.record_sample(name, Sample { healthy, ..sample }, 0, now);
+    leader_state.record_sample(name, Sample { healthy, ..sample }, 0, now);
 }
 
 fn count_in_status(world: &World, wanted: &progress::Status) -> usize {
-    let live = world.oracle.state.active_plan().into_iter();
-    let nodes = live.flat_map(|plan| plan.nodes.values());
+    let active_plan = world.oracle.state.active_plan().into_iter();
+    let nodes = active_plan.flat_map(|plan| plan.nodes.values());
     nodes.filter(|node| node.status == *wanted).count()
 }
 

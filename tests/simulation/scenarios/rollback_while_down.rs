@@ -26,22 +26,22 @@ fn rollback_includes_node_whose_database_is_down() {
         if !installed_is_known {
             database.installed = None;
         }
-        let down = Command::Observe(Observation {
+        let down_report = Command::Observe(Observation {
             node: name.clone(),
             generation: node.generation,
             sequence: node.sequence + 1,
             database,
             report: Report::Noticed(Notice::Changed),
         });
-        assert_eq!(apply_as(&mut state, node.member, down), Ok(()));
-        let back = Command::RollBackPlan(RollBackPlan {
+        assert_eq!(apply_as(&mut state, node.member, down_report), Ok(()));
+        let rollback = Command::RollBackPlan(RollBackPlan {
             plan,
             nodes: None,
             data: Default::default(),
         });
-        assert_eq!(apply_as_leader(&mut state, back), Ok(()));
-        let back = state.active_plan().expect("the rollback plan is active");
-        assert!(back.nodes.contains_key(&name), "{name} was left out");
-        assert_eq!(back.nodes.len(), 3);
+        assert_eq!(apply_as_leader(&mut state, rollback), Ok(()));
+        let rollback = state.active_plan().expect("the rollback plan is active");
+        assert!(rollback.nodes.contains_key(&name), "{name} was left out");
+        assert_eq!(rollback.nodes.len(), 3);
     }
 }

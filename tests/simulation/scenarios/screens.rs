@@ -48,14 +48,14 @@ fn summary(world: &World, has_leader: bool) -> Summary {
     let leader = world.log.leader.expect("there is a leader");
     let view = world.view(leader);
     let state = &world.member(leader).state;
-    let me = &world.member(leader).name;
+    let leader_name = &world.member(leader).name;
     let hosts = view.hosts.clone().into_iter().map(|(name, host)| {
         // Without a quorum, no other daemon responds.
-        let responds = has_leader || name == *me;
+        let responds = has_leader || name == *leader_name;
         let host = responds.then(|| HostView::from(host));
         (name, host.unwrap_or_default())
     });
-    let seen = SummaryInputs {
+    let inputs = SummaryInputs {
         cluster: "c".to_owned(),
         hosts: hosts.collect(),
         waits: explain(state, &view),
@@ -64,11 +64,11 @@ fn summary(world: &World, has_leader: bool) -> Summary {
         // The operator runs the command two hours later.
         wall_ms: state.head.clock.wall_ms + 7_200_000,
     };
-    let reading = StateRead {
+    let state_read = StateRead {
         state: Arc::new(state.clone()),
         stale_ms: None,
     };
-    Summary::new(&reading, seen)
+    Summary::new(&state_read, inputs)
 }
 
 /// Renders the output of `status` and of each other command that applies in this situation.
@@ -188,7 +188,7 @@ fn completed() -> World {
 /// Returns a cluster that is verifying its second updated node.
 fn rolling() -> World {
     let mut world = form_cluster(1, one_release());
-    let second = |world: &World| {
+    let is_first_node_updated = |world: &World| {
         let plan = world.oracle.state.active_plan();
         let completed = plan.map_or(0, |plan| {
             let nodes = plan.nodes.values();
@@ -196,7 +196,7 @@ fn rolling() -> World {
         });
         completed == 1
     };
-    assert!(world.run_until(PLAN_TIMEOUT_MS, second));
+    assert!(world.run_until(PLAN_TIMEOUT_MS, is_first_node_updated));
     run_until_step(&mut world, Step::Verifying);
     world
 }
@@ -222,8 +222,8 @@ fn rolled_back() -> World {
 
 fn rolling_back() -> World {
     let mut world = form_cluster(3, with_a_bad_node(OnNodeFailure::RollbackAll));
-    let back = |world: &World| first_plan_status(world) == Some(&Status::RollingBack);
-    assert!(world.run_until(PLAN_TIMEOUT_MS, back));
+    let is_rolling_back = |world: &World| first_plan_status(world) == Some(&Status::RollingBack);
+    assert!(world.run_until(PLAN_TIMEOUT_MS, is_rolling_back));
     run_for(&mut world, 4_000);
     world
 }
@@ -272,13 +272,13 @@ fn just_restarted() -> World {
     let mut world = completed();
     let leader = world.log.leader.expect("there is a leader");
     let now = world.now;
-    let lead = world
+    let leader_state = world
         .member_mut(leader)
         .leader_state
         .as_mut()
         .expect("the member is the leader");
-    lead.host_evidence.clear();
-    lead.since_ms = now;
+    leader_state.host_evidence.clear();
+    leader_state.since_ms = now;
     world
 }
 
@@ -412,11 +412,17 @@ fn repeated_rollback_finds_the_running_rollback() {
     let mut world = completed();
     assert_eq!(summary(&world, true).rollback_plan(), None);
     world.roll_back(PlanId(1));
-    let runs = |world: &World| world.oracle.state.active_plan().is_some();
-    assert!(world.run_until(5_000, runs));
+    let has_active_plan = |world: &World| world.oracle.state.active_plan().is_some();
+    assert!(world.run_until(5_000, has_active_plan));
     run_for(&mut world, 1_000);
     // The rollback is plan 2, and it covers all three nodes.
-    let seen = summary(&world, true);
-    let back = seen.newest_update.as_ref().map(|update| update.back.len());
-    assert_eq!((seen.rollback_plan(), back), (Some(PlanId(2)), Some(3)));
+    let current_summary = summary(&world, true);
+    let rollback_node_count = current_summary
+        .newest_update
+        .as_ref()
+        .map(|update| update.back.len());
+    assert_eq!(
+        (current_summary.rollback_plan(), rollback_node_count),
+        (Some(PlanId(2)), Some(3))
+    );
 }

@@ -27,15 +27,15 @@ fn run_until_granted() -> (State, Plan, NodeName, Command) {
     let mut config = fixed_config(3);
     config.strategy.on_node_failure = OnNodeFailure::Pause;
     let mut world = form_cluster(1, config);
-    let found = |world: &World| {
+    let granted_node = |world: &World| {
         let plan = world.oracle.state.active_plan()?;
-        let waits = progress::Status::Updating { step: None };
+        let granted_status = progress::Status::Updating { step: None };
         let mut nodes = plan.nodes.iter();
-        let found = nodes.find(|(_, node)| node.status == waits && !node.permitted);
-        found.map(|(name, _)| (plan.clone(), name.clone()))
+        let granted_node = nodes.find(|(_, node)| node.status == granted_status && !node.permitted);
+        granted_node.map(|(name, _)| (plan.clone(), name.clone()))
     };
-    world.run_until(PLAN_TIMEOUT_MS, |world| found(world).is_some());
-    let Some((plan, node)) = found(&world) else {
+    world.run_until(PLAN_TIMEOUT_MS, |world| granted_node(world).is_some());
+    let Some((plan, node)) = granted_node(&world) else {
         panic!("no node got a grant\n{}", diagnostics(&world));
     };
     let state = world.oracle.state.clone();
@@ -55,8 +55,8 @@ fn assert_permit_rejected(state: &State, node: &NodeName, permit: Command) {
     let mut state = state.clone();
     let member = state.nodes[node].member;
     let result = apply_as(&mut state, member, permit);
-    let wrong = matches!(&result, Err(Refusal::WrongNodeStatus { .. }));
-    assert!(wrong, "{result:?}");
+    let is_wrong_status = matches!(&result, Err(Refusal::WrongNodeStatus { .. }));
+    assert!(is_wrong_status, "{result:?}");
 }
 
 /// The host may request its drain permit before it learns that an operator skipped the node.
@@ -101,17 +101,17 @@ fn failed_node_gets_no_permit() {
 #[test]
 fn node_without_rollback_target_counts_as_rolled_back() {
     let mut world = form_cluster(1, fixed_config(3));
-    let found = |state: &State| {
+    let find_staged_node = |state: &State| {
         let plan = state.active_plan()?;
         let permitted = plan.nodes.values().any(|node| node.permitted);
         let mut nodes = plan.nodes.iter();
-        let waits = nodes.find(|(_, node)| node.status == progress::Status::Staged)?;
-        permitted.then(|| waits.0.clone())
+        let staged_node = nodes.find(|(_, node)| node.status == progress::Status::Staged)?;
+        permitted.then(|| staged_node.0.clone())
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
-        found(&world.oracle.state).is_some()
+        find_staged_node(&world.oracle.state).is_some()
     });
-    let Some(node) = found(&world.oracle.state) else {
+    let Some(node) = find_staged_node(&world.oracle.state) else {
         panic!(
             "no node is staged while another has a permit\n{}",
             diagnostics(&world)

@@ -20,15 +20,15 @@ use super::{PLAN_TIMEOUT_MS, apply_as_leader, diagnostics, grant_rollback, three
 #[test]
 fn rollback_grant_is_rechecked_after_slot_is_freed() {
     let mut world = three_nodes(1);
-    let updated = |state: &State| {
+    let find_updated_node = |state: &State| {
         let plan = state.active_plan()?;
         let mut nodes = plan.nodes.iter();
         nodes.find_map(|(name, node)| (node.status == Status::Updated).then(|| name.clone()))
     };
     world.run_until(PLAN_TIMEOUT_MS, |world| {
-        updated(&world.oracle.state).is_some()
+        find_updated_node(&world.oracle.state).is_some()
     });
-    let Some(node) = updated(&world.oracle.state) else {
+    let Some(node) = find_updated_node(&world.oracle.state) else {
         panic!("no node was updated\n{}", diagnostics(&world));
     };
     let state = rolling_back_without_slots(&world.oracle.state);

@@ -79,7 +79,7 @@ impl Log {
     }
 
     /// Appends a command from the member with this number.
-    pub fn member(&mut self, number: u64, command: impl Into<Command>) {
+    pub fn append_as_member(&mut self, number: u64, command: impl Into<Command>) {
         let member = MemberId(number);
         self.append(Principal::Member { member }, 0, command.into());
     }
@@ -150,7 +150,7 @@ impl Log {
             evidence: self.state.nodes.keys().map(healthy).collect(),
             others: None,
         };
-        self.member(1, grant);
+        self.append_as_member(1, grant);
     }
 
     /// Accepts a node's permit (a short lease to drain, restart or start).
@@ -161,7 +161,7 @@ impl Log {
             kind,
             attempt: 1,
         };
-        self.member(number, AcceptPermit { node, permit });
+        self.append_as_member(number, AcceptPermit { node, permit });
     }
 
     /// Takes a node as far as its restart permit.
@@ -184,37 +184,37 @@ impl Log {
             database,
             report,
         };
-        self.member(number, observation);
+        self.append_as_member(number, observation);
     }
 
     /// Reports the result of a node's current instruction, with its database unchanged.
-    pub fn respond(&mut self, number: u64, answer: IntentResult) {
-        let (database, acted) = (self.database(number), true);
+    pub fn respond(&mut self, number: u64, result: IntentResult) {
+        let (database, used_permit) = (self.database(number), true);
         self.report(
             number,
             database,
             Report::Finished {
-                outcome: answer,
-                used_restart_permit: acted,
+                outcome: result,
+                used_restart_permit: used_permit,
             },
         );
     }
 
     /// Like `respond`, but the database now runs `binary` and reports the new version.
-    pub fn respond_running(&mut self, number: u64, binary: Digest, answer: IntentResult) {
+    pub fn respond_running(&mut self, number: u64, binary: Digest, result: IntentResult) {
         let database = Database {
             digest: Some(binary),
             installed: Some(binary),
             version: Some(release().version.to_string()),
             ..self.database(number)
         };
-        let acted = true;
+        let used_permit = true;
         self.report(
             number,
             database,
             Report::Finished {
-                outcome: answer,
-                used_restart_permit: acted,
+                outcome: result,
+                used_restart_permit: used_permit,
             },
         );
     }

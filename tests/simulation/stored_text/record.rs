@@ -127,7 +127,7 @@ fn record(name: String, mut entries: Vec<Entry>, missing: &mut Vec<&str>) -> Opt
 
 /// Returns the committed log of a simulated cluster.
 pub fn committed_entries(world: &World) -> Vec<Entry> {
-    let entries = (0..world.log.len()).map(|at| world.log.entry(at).1.clone());
+    let entries = (0..world.log.len()).map(|index| world.log.entry(index).1.clone());
     let convert = |entry: log::Entry| Entry {
         term: entry.term,
         leader: entry.leader,

@@ -91,7 +91,7 @@ fn aborted_snapshots(log: &mut Log) {
             digest: Digest::of(b"found"),
             signed: None,
         };
-        log.member(number, approval);
+        log.append_as_member(number, approval);
     }
     // A database backup times out.
     propose(log, None, &[2]);
@@ -107,7 +107,7 @@ fn aborted_snapshots(log: &mut Log) {
         node: name(2),
         result: Err("disk full".to_owned()),
     };
-    log.member(2, backup);
+    log.append_as_member(2, backup);
     log.wait(RUN_STEP_MAX);
     // An open membership change keeps the snapshot from starting.
     let change = Change::Demote { node: name(3) };
@@ -128,7 +128,7 @@ fn membership_changes(log: &mut Log) {
         },
     ] {
         log.append_as_admin(OpenMembership { change });
-        log.member(1, CloseMembership { done: false });
+        log.append_as_member(1, CloseMembership { done: false });
     }
     log.append_as_admin(LabelNode {
         node: name(2),
@@ -138,7 +138,7 @@ fn membership_changes(log: &mut Log) {
     // Eight nodes are down, so the message has to shorten its list of names.
     log.start(Some(release()), Strategy::default());
     let lost = (2..=9).map(name).collect();
-    log.member(
+    log.append_as_member(
         1,
         RecordQuorumLoss {
             plan: PLAN,
@@ -211,7 +211,7 @@ fn operator_actions(log: &mut Log) {
     log.append_as_admin(PausePlan { plan });
     log.append_as_admin(ResumePlan { plan, direction });
     log.reason = Some("maintenance".to_owned());
-    log.member(1, PausePlan { plan });
+    log.append_as_member(1, PausePlan { plan });
 }
 
 /// Hosts report success without the evidence for it.

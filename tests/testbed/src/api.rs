@@ -46,13 +46,15 @@ pub fn parse<T: DeserializeOwned>(body: Value) -> Result<T, Error> {
 
 impl ApiResponse {
     /// Returns the body of a successful response, or an error that names the request `what`.
-    pub fn into_success(self, what: &str) -> Result<Value, Error> {
+    pub fn into_success(self, request_name: &str) -> Result<Value, Error> {
         if self.status.is_success() {
             return Ok(self.body);
         }
         let status = self.status.as_u16();
         let problem: Problem = parse(self.body)?;
-        Err(Error(format!("{what} returned {status}: {problem}")))
+        Err(Error(format!(
+            "{request_name} returned {status}: {problem}"
+        )))
     }
 
     /// Returns whether the request may succeed later or on another member.
@@ -134,17 +136,17 @@ impl Api {
     ) -> Result<ApiResponse, Error> {
         let deadline = Instant::now() + timeout;
         loop {
-            let mut last = "no member is configured".to_owned();
+            let mut last_error = "no member is configured".to_owned();
             for member in &self.members {
                 match self.request(member, method, path, body, key).await {
                     Ok(response) if !response.is_retryable() => return Ok(response),
-                    Ok(response) => last = format!("{member} returned {}", response.status),
-                    Err(error) => last = error.to_string(),
+                    Ok(response) => last_error = format!("{member} returned {}", response.status),
+                    Err(error) => last_error = error.to_string(),
                 }
             }
             if Instant::now() >= deadline {
                 return Err(Error(format!(
-                    "{method} {path}: no member responded within {timeout:?}; last error: {last}"
+                    "{method} {path}: no member responded within {timeout:?}; last error: {last_error}"
                 )));
             }
             tokio::time::sleep(RETRY_DELAY).await;

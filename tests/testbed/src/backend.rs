@@ -206,7 +206,7 @@ mod tests {
         let healthy = ProbeResult::DaemonUnavailable {
             database_healthy: true,
         };
-        let gone = ProbeResult::DaemonUnavailable {
+        let unhealthy = ProbeResult::DaemonUnavailable {
             database_healthy: false,
         };
 
@@ -226,7 +226,7 @@ mod tests {
             ready.in_rotation(),
             "a ready node stays in when its daemon dies"
         );
-        ready.update_rotation(gone);
+        ready.update_rotation(unhealthy);
         assert!(
             !ready.in_rotation(),
             "a ready node leaves rotation when its database is down too"

@@ -167,9 +167,9 @@ impl Shared {
         let Some(backend) = self.backends.get(index) else {
             return;
         };
-        if let Some(next) = backend.update_rotation(backend.probe().await) {
-            let why = next.reason;
-            let kind = if next.in_rotation {
+        if let Some(change) = backend.update_rotation(backend.probe().await) {
+            let why = change.reason;
+            let kind = if change.in_rotation {
                 EventKind::Joined { why }
             } else {
                 EventKind::Left { why }

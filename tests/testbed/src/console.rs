@@ -36,8 +36,8 @@ impl EventPrinter {
         if self.quiet {
             return;
         }
-        let since = (at_ms as i64 - self.from_ms as i64) as f64 / 1_000.0;
-        print_line(&format!("  {since:>+8.2} s  {line}"));
+        let elapsed_s = (at_ms as i64 - self.from_ms as i64) as f64 / 1_000.0;
+        print_line(&format!("  {elapsed_s:>+8.2} s  {line}"));
     }
 }
 

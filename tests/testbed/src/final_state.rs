@@ -36,7 +36,7 @@ pub async fn wait_until_settled(
     observe: impl Fn() -> Observations,
     timeout: Duration,
 ) -> (u64, BTreeMap<String, bool>) {
-    let end = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     loop {
         let ready = ready(cluster, timeout).await;
         let at_ms = cluster.tools.clock.now_ms();
@@ -46,7 +46,7 @@ pub async fn wait_until_settled(
             matches!(health, Some(Health::Healthy { .. }))
         };
         let all_serving = ready.iter().all(|(name, ready)| *ready && healthy(name));
-        if all_serving || Instant::now() >= end {
+        if all_serving || Instant::now() >= deadline {
             return (at_ms, ready);
         }
         tokio::time::sleep(POLL_INTERVAL).await;

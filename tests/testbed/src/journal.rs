@@ -56,7 +56,7 @@ impl Journal {
     pub async fn fetch_new(&mut self) -> Result<usize, Error> {
         let previous_len = self.records.len();
         loop {
-            let page = self.page().await?;
+            let page = self.fetch_page().await?;
             let full = page.len() >= PAGE_SIZE;
             for record in page {
                 self.append(record);
@@ -92,14 +92,14 @@ impl Journal {
             node: node.to_string(),
             step,
             term: record.term,
-            leader: self.leader_of(record.term) == Some(node),
+            is_leader: self.leader_of(record.term) == Some(node),
         })
     }
 
     /// Formats a record as a progress line, or returns `None` if it is not worth showing.
     pub fn format_record(&self, record: &Record) -> Option<String> {
         if let Some(fact) = self.step(record) {
-            let role = if fact.leader { "leader" } else { "follower" };
+            let role = if fact.is_leader { "leader" } else { "follower" };
             let why = match &record.fact {
                 Fact::NodeStatus {
                     detail: Some(detail),
@@ -109,7 +109,7 @@ impl Journal {
             };
             return Some(format!("{:<9} {role:<9} {}{why}", fact.node, fact.step));
         }
-        let (subject, what) = match &record.fact {
+        let (subject, description) = match &record.fact {
             Fact::TermOpened { leader, .. } => (
                 self.members.get(leader).map(ToString::to_string),
                 format!("is the leader for term {}", record.term),
@@ -140,14 +140,14 @@ impl Journal {
             _ => return None,
         };
         Some(format!(
-            "{:<9} {:<9} {what}",
+            "{:<9} {:<9} {description}",
             subject.unwrap_or_default(),
             ""
         ))
     }
 
     /// Fetches one page of records, starting after the last one that has been read.
-    async fn page(&self) -> Result<Vec<Record>, Error> {
+    async fn fetch_page(&self) -> Result<Vec<Record>, Error> {
         let after = self.records.last().map(|last| last.position);
         let after = after.map(|(index, ordinal)| format!("&cursor={index}.{ordinal}"));
         let path = format!("/journal?limit={PAGE_SIZE}{}", after.unwrap_or_default());

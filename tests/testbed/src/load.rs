@@ -115,9 +115,9 @@ impl Load {
         for connection in 0..config.connections {
             let client = Client {
                 config: config.clone(),
-                connection,
+                index: connection,
                 clock,
-                link: None,
+                open_connection: None,
                 recent: VecDeque::new(),
                 counts: Arc::clone(&counts),
                 log: Log::default(),
@@ -178,10 +178,10 @@ impl fmt::Display for RequestRecord {
 struct Client {
     config: LoadConfig,
     /// This client's index.
-    connection: u32,
+    index: u32,
     clock: Clock,
     /// The persistent connection to the balancer, if one is open.
-    link: Option<Connection>,
+    open_connection: Option<Connection>,
     /// The latest acknowledged writes, which this client reads back in turn.
     recent: VecDeque<Acknowledged>,
     counts: Arc<Counts>,
@@ -214,7 +214,7 @@ impl Client {
     }
 
     async fn write(&mut self, number: u64) {
-        let key = format!("{}-{}-{number}", self.config.prefix, self.connection);
+        let key = format!("{}-{}-{number}", self.config.prefix, self.index);
         let value = format!("{key} written at {}", self.clock.now_us());
         let body = json!({ "key": key, "value": value }).to_string();
         let start_us = self.clock.now_us();
@@ -257,8 +257,8 @@ impl Client {
             Ok(response) if response.status() == StatusCode::OK => {
                 match parse_value(response.body()) {
                     Some(value) if value == write.value => Outcome::Done { status: 200 },
-                    found => Outcome::Failed {
-                        why: format!("{} reads as {found:?}", write.key),
+                    actual => Outcome::Failed {
+                        why: format!("{} reads as {actual:?}", write.key),
                     },
                 }
             }
@@ -281,7 +281,7 @@ impl Client {
         backend: Option<String>,
         outcome: Outcome,
     ) {
-        let (connection, end_us) = (self.connection, self.clock.now_us());
+        let (connection, end_us) = (self.index, self.clock.now_us());
         if matches!(outcome, Outcome::Failed { .. }) {
             self.counts.failed.fetch_add(1, Ordering::Relaxed);
         }
@@ -315,12 +315,12 @@ impl Client {
                 to: to.clone(),
                 why: error.to_string(),
             })?;
-        let mut link = match self.link.take() {
-            Some(link) if link.is_open() => link,
+        let mut connection = match self.open_connection.take() {
+            Some(connection) if connection.is_open() => connection,
             _ => Connection::connect(&to, REQUEST_TIMEOUT).await?,
         };
-        let response = link.send(request, REQUEST_TIMEOUT).await?;
-        self.link = Some(link);
+        let response = connection.send(request, REQUEST_TIMEOUT).await?;
+        self.open_connection = Some(connection);
         Ok(response)
     }
 }

@@ -19,7 +19,7 @@ pub struct StepFact {
     /// The Raft term of the event.
     pub term: u64,
     /// Whether the node's daemon was the leader at that moment.
-    pub leader: bool,
+    pub is_leader: bool,
 }
 
 /// One update or rollback of one node, from its first disruptive step to its result.
@@ -28,7 +28,7 @@ pub struct NodeUpdate {
     pub node: String,
     pub term: u64,
     /// Whether the node's daemon was the leader when the update started.
-    pub leader: bool,
+    pub is_leader: bool,
     pub begin_ms: u64,
     /// `None` if the update has not ended.
     pub end_ms: Option<u64>,
@@ -69,7 +69,7 @@ const DRAINING: &str = "Draining";
 impl NodeUpdate {
     /// Returns the total time spent in `step`, or `None` if the update never completed that step.
     pub fn duration_ms(&self, step: &str) -> Option<u64> {
-        let visits: Vec<u64> = self
+        let durations_ms: Vec<u64> = self
             .steps
             .windows(2)
             .filter_map(|pair| match pair {
@@ -77,7 +77,7 @@ impl NodeUpdate {
                 _ => None,
             })
             .collect();
-        (!visits.is_empty()).then(|| visits.iter().sum())
+        (!durations_ms.is_empty()).then(|| durations_ms.iter().sum())
     }
 
     /// Returns the current step, or the result if the update has ended.
@@ -104,9 +104,9 @@ impl NodeUpdate {
 pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
     let mut facts: Vec<&StepFact> = facts.iter().collect();
     facts.sort_by_key(|fact| fact.at_ms);
-    let mut node_updates: Vec<NodeUpdate> = Vec::new();
+    let mut updates: Vec<NodeUpdate> = Vec::new();
     for fact in facts {
-        let open = node_updates
+        let open = updates
             .iter_mut()
             .rev()
             .find(|update| update.node == fact.node && update.end_ms.is_none());
@@ -125,10 +125,10 @@ pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
                 if let Some(update) = open {
                     update.end_ms = Some(fact.at_ms);
                 }
-                node_updates.push(NodeUpdate {
+                updates.push(NodeUpdate {
                     node: fact.node.clone(),
                     term: fact.term,
-                    leader: fact.leader,
+                    is_leader: fact.is_leader,
                     begin_ms: fact.at_ms,
                     end_ms: None,
                     steps: vec![(fact.step.clone(), fact.at_ms)],
@@ -136,7 +136,7 @@ pub fn node_updates(facts: &[StepFact]) -> Vec<NodeUpdate> {
             }
         }
     }
-    node_updates
+    updates
 }
 
 /// Returns the time from the first `Staging` to the first `Staged` for each node that staged,
@@ -145,7 +145,7 @@ pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
     let mut nodes: Vec<&String> = facts.iter().map(|fact| &fact.node).collect();
     nodes.sort();
     nodes.dedup();
-    let entered = |node: &String, step: &str| {
+    let first_entered_ms = |node: &String, step: &str| {
         let is_step_entry = |fact: &&StepFact| fact.node == *node && fact.step == step;
         facts
             .iter()
@@ -156,8 +156,9 @@ pub fn staging_ms(facts: &[StepFact]) -> Vec<(String, u64)> {
     nodes
         .into_iter()
         .filter_map(|node| {
-            let took_ms = entered(node, "Staged")?.checked_sub(entered(node, "Staging")?)?;
-            Some((node.clone(), took_ms))
+            let duration_ms = first_entered_ms(node, "Staged")?
+                .checked_sub(first_entered_ms(node, "Staging")?)?;
+            Some((node.clone(), duration_ms))
         })
         .collect()
 }
@@ -171,28 +172,29 @@ pub fn overhead(
 ) -> Option<Overhead> {
     let update = node_updates.get(index)?;
     let end_ms = update.end_ms?;
-    let (old_end_ms, new) = find_restart(observations, &update.node, update.begin_ms, end_ms)?;
-    let ended_before = node_updates
+    let (old_end_ms, new_process) =
+        find_restart(observations, &update.node, update.begin_ms, end_ms)?;
+    let previous_end_ms = node_updates
         .iter()
         .filter_map(|other| other.end_ms)
         .filter(|end| *end <= update.begin_ms)
         .max();
-    let files = ["Flushing", "BackingUp", "Swapping"];
-    let waiting = [GRANTED, ROLLBACK];
+    let file_steps = ["Flushing", "BackingUp", "Swapping"];
+    let waiting_steps = [GRANTED, ROLLBACK];
     Some(Overhead {
-        scheduling_ms: ended_before.map_or(0, |end| update.begin_ms - end)
-            + waiting
+        scheduling_ms: previous_end_ms.map_or(0, |end| update.begin_ms - end)
+            + waiting_steps
                 .iter()
                 .filter_map(|step| update.duration_ms(step))
                 .sum::<u64>(),
-        files_ms: files
+        files_ms: file_steps
             .iter()
             .filter_map(|step| update.duration_ms(step))
             .sum(),
-        stop_to_start_ms: new.started_at_ms.saturating_sub(old_end_ms),
+        stop_to_start_ms: new_process.started_at_ms.saturating_sub(old_end_ms),
         detection_ms: update
             .entered_ms("Verifying")
-            .map_or(0, |at_ms| at_ms.saturating_sub(new.started_at_ms)),
+            .map_or(0, |at_ms| at_ms.saturating_sub(new_process.started_at_ms)),
     })
 }
 
@@ -257,7 +259,7 @@ mod tests {
                 node: (*node).to_owned(),
                 step: (*step).to_owned(),
                 term: 3,
-                leader: false,
+                is_leader: false,
             })
             .collect()
     }

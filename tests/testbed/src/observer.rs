@@ -50,7 +50,7 @@ pub struct Observer {
     observations: Arc<Mutex<Observations>>,
     /// Dropping it stops the scanning thread.
     stop: Option<Sender<()>>,
-    scanning: Option<thread::JoinHandle<()>>,
+    scan_thread: Option<thread::JoinHandle<()>>,
     health_tasks: Vec<JoinHandle<()>>,
 }
 
@@ -66,7 +66,7 @@ impl Observer {
                 tokio::spawn(poll_health(name, address, clock, Arc::clone(&observations)))
             })
             .collect();
-        let watch = ProcessWatcher {
+        let watcher = ProcessWatcher {
             clock,
             observations: Arc::clone(&observations),
             stopped,
@@ -74,11 +74,11 @@ impl Observer {
         // Use a thread, because a task on a busy runtime would leave gaps in the observations.
         let scanning = thread::Builder::new()
             .name("observer".to_owned())
-            .spawn(move || watch.run(&databases))?;
+            .spawn(move || watcher.run(&databases))?;
         Ok(Self {
             observations,
             stop: Some(stop),
-            scanning: Some(scanning),
+            scan_thread: Some(scanning),
             health_tasks,
         })
     }
@@ -91,7 +91,7 @@ impl Observer {
     /// Stops observing, waits for pending digests and returns the observations.
     pub async fn finish(mut self) -> Observations {
         self.stop = None;
-        if let Some(scanning) = self.scanning.take() {
+        if let Some(scanning) = self.scan_thread.take() {
             // If the thread panicked, the observations end early, which shows in their scan count.
             let _ = tokio::task::spawn_blocking(move || scanning.join()).await;
         }
@@ -126,7 +126,7 @@ impl ProcessWatcher {
         );
         // Maps each live process to its index in `Observations::processes`.
         let mut alive: BTreeMap<ProcessInstance, usize> = BTreeMap::new();
-        let mut hashing = Vec::new();
+        let mut hash_threads = Vec::new();
         let mut last_scan_ms = None;
         for tick in 0_u32.. {
             // Record the processes that have exited.
@@ -139,17 +139,17 @@ impl ProcessWatcher {
             });
             // Periodically scan for new processes.
             if tick % SCAN_EVERY == 0
-                && let Ok(found) = scanner.scan(self.clock.now_ms())
+                && let Ok(processes) = scanner.scan(self.clock.now_ms())
             {
                 let now_ms = self.clock.now_ms();
                 self.record_scan(now_ms - last_scan_ms.replace(now_ms).unwrap_or(now_ms));
-                for (database, instance) in found {
+                for (database, instance) in processes {
                     let Some(database) = databases.get(database) else {
                         continue;
                     };
                     alive.entry(instance).or_insert_with(|| {
                         let (index, thread) = self.record_start(&database.name, instance);
-                        hashing.extend(thread);
+                        hash_threads.extend(thread);
                         index
                     });
                 }
@@ -158,7 +158,7 @@ impl ProcessWatcher {
                 break;
             }
         }
-        for thread in hashing {
+        for thread in hash_threads {
             // The thread stores its result in the observations. A panic leaves the digest unknown.
             let _ = thread.join();
         }
@@ -220,15 +220,15 @@ async fn poll_health(
     clock: Clock,
     observations: Arc<Mutex<Observations>>,
 ) {
-    let mut last = None;
+    let mut last_health = None;
     loop {
         let started = Instant::now();
         let health = match http_client::get(&address, "/health", HEALTH_TIMEOUT).await {
             Ok((status, body)) => parse_health(status, &body),
             Err(_) => Health::Unreachable,
         };
-        if last.as_ref() != Some(&health) {
-            last = Some(health.clone());
+        if last_health.as_ref() != Some(&health) {
+            last_health = Some(health.clone());
             let mut observations = lock(&observations);
             // Read the time under the lock, so that the changes of all databases stay in
             // chronological order.

@@ -21,7 +21,7 @@ use super::error::Error;
 pub struct Origin {
     address: SocketAddr,
     directory: PathBuf,
-    sent: Arc<AtomicU64>,
+    bytes_sent: Arc<AtomicU64>,
     /// Downloads of files whose name contains this string wait until it changes.
     blocked_pattern: watch::Sender<Option<String>>,
     server: JoinHandle<()>,
@@ -30,23 +30,23 @@ pub struct Origin {
 #[derive(Clone)]
 struct ServerState {
     directory: PathBuf,
-    sent: Arc<AtomicU64>,
+    bytes_sent: Arc<AtomicU64>,
     blocked_pattern: watch::Receiver<Option<String>>,
 }
 
 impl Origin {
     pub async fn start(address: SocketAddr, directory: PathBuf) -> Result<Self, Error> {
-        let io_error = |doing| Error::io(doing, address);
+        let io_error = |action| Error::io(action, address);
         std::fs::create_dir_all(&directory)
             .map_err(Error::io("create the directory", directory.display()))?;
         let listener = TcpListener::bind(address)
             .await
             .map_err(io_error("listen for downloads on"))?;
-        let sent = Arc::new(AtomicU64::new(0));
+        let bytes_sent = Arc::new(AtomicU64::new(0));
         let (blocked_pattern, blocked_receiver) = watch::channel(None);
         let state = ServerState {
             directory: directory.clone(),
-            sent: sent.clone(),
+            bytes_sent: bytes_sent.clone(),
             blocked_pattern: blocked_receiver,
         };
         let router = Router::new()
@@ -59,7 +59,7 @@ impl Origin {
         Ok(Self {
             address,
             directory,
-            sent,
+            bytes_sent,
             blocked_pattern,
             server,
         })
@@ -75,13 +75,14 @@ impl Origin {
     }
 
     /// Returns the total size of the files served so far, in bytes.
-    pub fn sent(&self) -> u64 {
-        self.sent.load(Ordering::Relaxed)
+    pub fn bytes_sent(&self) -> u64 {
+        self.bytes_sent.load(Ordering::Relaxed)
     }
 
     /// Stalls downloads of files whose name contains `pattern`. `None` lets them continue.
-    pub fn block_downloads(&self, part: Option<&str>) {
-        self.blocked_pattern.send_replace(part.map(str::to_owned));
+    pub fn block_downloads(&self, pattern: Option<&str>) {
+        self.blocked_pattern
+            .send_replace(pattern.map(str::to_owned));
     }
 
     /// Stops the server and waits until its port is closed.
@@ -108,8 +109,8 @@ async fn serve_file(
     if !name.split('/').all(is_safe_segment) {
         return Err(StatusCode::NOT_FOUND);
     }
-    let read = tokio::fs::read(state.directory.join(&name)).await;
-    let read = read.map_err(|_| StatusCode::NOT_FOUND)?;
+    let contents = tokio::fs::read(state.directory.join(&name)).await;
+    let contents = contents.map_err(|_| StatusCode::NOT_FOUND)?;
     if method == Method::GET {
         let is_blocked =
             |part: &Option<String>| part.as_ref().is_some_and(|part| name.contains(part));
@@ -118,7 +119,9 @@ async fn serve_file(
             .blocked_pattern
             .wait_for(|part| !is_blocked(part))
             .await;
-        state.sent.fetch_add(read.len() as u64, Ordering::Relaxed);
+        state
+            .bytes_sent
+            .fetch_add(contents.len() as u64, Ordering::Relaxed);
     }
-    Ok(read)
+    Ok(contents)
 }

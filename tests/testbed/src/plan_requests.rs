@@ -19,10 +19,10 @@ impl Api {
     /// because a safety check may block the plan briefly. `key` is the idempotency key.
     pub async fn start_plan(&self, body: &Value, key: &str) -> Result<PlanId, Error> {
         let plan = plan_id(self.post("/plan", body, key, START_TIMEOUT).await?)?;
-        let mut tries = 0;
+        let mut attempts = 0;
         wait_for(START_TIMEOUT, "the plan is executed", async || {
-            tries += 1;
-            let key = format!("{key}-execute-{tries}");
+            attempts += 1;
+            let key = format!("{key}-execute-{attempts}");
             let body = json!({ "plan_id": plan });
             self.post("/execute", &body, &key, START_TIMEOUT).await.ok()
         })
@@ -37,7 +37,7 @@ impl Api {
     }
 }
 
-fn plan_id(created: Value) -> Result<PlanId, Error> {
-    let created: PlanWriteResponse = api::parse(created)?;
-    Ok(created.plan.id())
+fn plan_id(response: Value) -> Result<PlanId, Error> {
+    let response: PlanWriteResponse = api::parse(response)?;
+    Ok(response.plan.id())
 }

@@ -9,8 +9,8 @@ use rustix::fs::{FlockOperation, flock};
 
 /// The range lies below the kernel's ephemeral ports (from 32768 on Linux). This keeps an outgoing
 /// connection or a bind to port 0 from taking a leased port before its process starts.
-const FIRST: u16 = 20_000;
-const LAST: u16 = 31_999;
+const FIRST_PORT: u16 = 20_000;
+const LAST_PORT: u16 = 31_999;
 
 /// A port that no other demo or test on this machine has leased. Dropping it releases the lease.
 #[derive(Debug)]
@@ -27,10 +27,10 @@ impl Port {
         let directory = std::env::temp_dir().join("aegis-updates-test-ports");
         fs::create_dir_all(&directory)?;
         // Each process starts at a different offset to reduce contention.
-        let span = LAST - FIRST + 1;
-        let begin = (std::process::id() % u32::from(span)) as u16;
+        let span = LAST_PORT - FIRST_PORT + 1;
+        let start_offset = (std::process::id() % u32::from(span)) as u16;
         for offset in 0..span {
-            let number = FIRST + (begin + offset) % span;
+            let number = FIRST_PORT + (start_offset + offset) % span;
             let lease = OpenOptions::new()
                 .create(true)
                 .append(true)
@@ -44,8 +44,8 @@ impl Port {
                 });
             }
         }
-        let why = format!("every port from {FIRST} to {LAST} is in use");
-        Err(io::Error::new(io::ErrorKind::AddrInUse, why))
+        let message = format!("every port from {FIRST_PORT} to {LAST_PORT} is in use");
+        Err(io::Error::new(io::ErrorKind::AddrInUse, message))
     }
 
     pub fn socket(&self) -> SocketAddr {

@@ -44,7 +44,7 @@ impl Scanner {
     /// Returns every process that uses a watched directory, with that directory's index. Costs one
     /// directory listing, plus small reads for new and matching processes.
     pub fn scan(&mut self, now_ms: u64) -> io::Result<Vec<(usize, ProcessInstance)>> {
-        let mut found = Vec::new();
+        let mut processes = Vec::new();
         let mut unmatched = BTreeMap::new();
         for entry in fs::read_dir("/proc")? {
             let Some(pid) = entry?
@@ -63,14 +63,14 @@ impl Scanner {
                 continue;
             }
             match (self.directory_of(pid), instance(pid)) {
-                (Some(index), Some(instance)) => found.push((index, instance)),
+                (Some(index), Some(instance)) => processes.push((index, instance)),
                 _ => {
                     unmatched.insert(pid, first_seen_ms);
                 }
             }
         }
         self.unmatched = unmatched;
-        Ok(found)
+        Ok(processes)
     }
 
     /// Returns the index of the watched directory that the process uses, if any.
@@ -167,11 +167,11 @@ mod tests {
         let pid = std::process::id();
         let instance = instance(pid).expect("the current process should exist");
         assert!(start_boot_us(instance) > 0);
-        let own =
+        let proc_digest =
             digest(open_executable(pid).expect("open /proc/PID/exe")).expect("hash /proc/PID/exe");
         let file = File::open(std::env::current_exe().expect("find the test binary"))
             .expect("open the test binary");
-        assert_eq!(own, digest(file).expect("hash the test binary"));
+        assert_eq!(proc_digest, digest(file).expect("hash the test binary"));
     }
 
     #[test]

@@ -32,19 +32,19 @@ pub async fn read_back(
     acknowledged: &[Acknowledged],
     databases: &BTreeMap<String, String>,
 ) -> ReadBack {
-    let mut nodes = JoinSet::new();
+    let mut tasks = JoinSet::new();
     for (name, address) in databases {
         let writes: Vec<Acknowledged> = acknowledged
             .iter()
             .filter(|write| write.backend == *name)
             .cloned()
             .collect();
-        nodes.spawn(read_back_from(address.clone(), writes));
+        tasks.spawn(read_back_from(address.clone(), writes));
     }
     let mut result = ReadBack::default();
-    for node in nodes.join_all().await {
-        result.checked += node.checked;
-        result.lost.extend(node.lost);
+    for node_result in tasks.join_all().await {
+        result.checked += node_result.checked;
+        result.lost.extend(node_result.lost);
     }
     for write in acknowledged
         .iter()
@@ -65,11 +65,11 @@ async fn read_back_from(address: String, writes: Vec<Acknowledged>) -> ReadBack 
         lost: Vec::new(),
     };
     // The database may be restarting. If it does not return, each write is reported as lost below.
-    let end = Instant::now() + CONNECT_TIMEOUT;
+    let deadline = Instant::now() + CONNECT_TIMEOUT;
     while Connection::connect(&address, REQUEST_TIMEOUT)
         .await
         .is_err()
-        && Instant::now() < end
+        && Instant::now() < deadline
     {
         sleep(RETRY_DELAY).await;
     }
@@ -102,11 +102,11 @@ async fn read_one(
             to: address.to_owned(),
             why: error.to_string(),
         })?;
-    let mut open = match connection.take() {
+    let mut open_connection = match connection.take() {
         Some(connection) if connection.is_open() => connection,
         _ => Connection::connect(address, REQUEST_TIMEOUT).await?,
     };
-    let response = open.send(request, REQUEST_TIMEOUT).await?;
-    *connection = Some(open);
+    let response = open_connection.send(request, REQUEST_TIMEOUT).await?;
+    *connection = Some(open_connection);
     Ok(parse_value(response.body()))
 }

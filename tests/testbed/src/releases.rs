@@ -87,15 +87,15 @@ impl Recipe {
 }
 
 /// Runs `command` to completion. `action` is a verb for the error message.
-async fn run(mut command: Command, what: &str) -> Result<(), Error> {
+async fn run(mut command: Command, action: &str) -> Result<(), Error> {
     let program = command.as_std().get_program().display().to_string();
     let output = command.output().await.map_err(Error::io("run", &program))?;
     if output.status.success() {
         return Ok(());
     }
-    let why = String::from_utf8_lossy(&output.stderr);
+    let stderr_text = String::from_utf8_lossy(&output.stderr);
     Err(Error(format!(
-        "{program} failed to {what}: {}",
-        why.trim_end()
+        "{program} failed to {action}: {}",
+        stderr_text.trim_end()
     )))
 }

@@ -41,21 +41,21 @@ pub fn render(scenarios: &[ScenarioResult]) -> String {
         // Writing to a string cannot fail.
         let _ = render_scenario(&mut text, scenario);
     }
-    let end = if all_passed(scenarios) {
+    let summary = if all_passed(scenarios) {
         "All checks passed."
     } else {
         "Some checks failed: see the lines marked FAIL."
     };
-    text.push_str(end);
+    text.push_str(summary);
     text.push('\n');
     text
 }
 
 fn render_scenario(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Result {
-    let took_s = scenario.to_ms.saturating_sub(scenario.from_ms) as f64 / 1_000.0;
+    let duration_s = scenario.to_ms.saturating_sub(scenario.from_ms) as f64 / 1_000.0;
     writeln!(
         text,
-        "{}: {}  ({} in {took_s:.1} s)",
+        "{}: {}  ({} in {duration_s:.1} s)",
         scenario.name, scenario.title, scenario.status
     )?;
     let updates = node_updates(&scenario.facts);
@@ -80,7 +80,11 @@ fn render_order(
     let order: Vec<String> = updates
         .iter()
         .map(|update| {
-            let role = if update.leader { "leader" } else { "follower" };
+            let role = if update.is_leader {
+                "leader"
+            } else {
+                "follower"
+            };
             let was_initial_leader = scenario.initial_leader.as_ref() == Some(&update.node);
             let note = if was_initial_leader {
                 ", initial leader"
@@ -107,7 +111,7 @@ fn render_node_updates(
 ) -> std::fmt::Result {
     let staging: Vec<String> = staging_ms(&scenario.facts)
         .into_iter()
-        .map(|(node, took_ms)| format!("{node} {took_ms} ms"))
+        .map(|(node, duration_ms)| format!("{node} {duration_ms} ms"))
         .collect();
     if !staging.is_empty() {
         writeln!(
@@ -200,17 +204,17 @@ fn render_traffic(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Res
         .load
         .sent
         .iter()
-        .map(|sent| sent.end_us.saturating_sub(sent.start_us))
+        .map(|request| request.end_us.saturating_sub(request.start_us))
         .collect();
     latencies_us.sort_unstable();
     let failed: Vec<_> = scenario
         .load
         .sent
         .iter()
-        .filter(|sent| matches!(sent.outcome, Outcome::Failed { .. }))
+        .filter(|request| matches!(request.outcome, Outcome::Failed { .. }))
         .collect();
-    let percentile = |share: f64| {
-        let index = (latencies_us.len() as f64 * share) as usize;
+    let percentile = |fraction: f64| {
+        let index = (latencies_us.len() as f64 * fraction) as usize;
         latencies_us
             .get(index.min(latencies_us.len().saturating_sub(1)))
             .copied()
@@ -227,22 +231,22 @@ fn render_traffic(text: &mut String, scenario: &ScenarioResult) -> std::fmt::Res
         percentile(0.99),
         percentile(1.0)
     )?;
-    for sent in failed.iter().take(FAILURE_SAMPLES_MAX) {
+    for request in failed.iter().take(FAILURE_SAMPLES_MAX) {
         writeln!(
             text,
-            "             {} {sent}",
-            offset(scenario, sent.start_us / 1_000)
+            "             {} {request}",
+            offset(scenario, request.start_us / 1_000)
         )?;
     }
     for event in &scenario.balancer {
-        let what = match &event.kind {
+        let description = match &event.kind {
             EventKind::Joined { why } => format!("in rotation: {why}"),
             EventKind::Left { why } => format!("out of rotation: {why}"),
             EventKind::Failed { .. } => continue,
         };
         writeln!(
             text,
-            "             {:>9}  {} {what}",
+            "             {:>9}  {} {description}",
             offset(scenario, event.at_ms),
             event.backend
         )?;

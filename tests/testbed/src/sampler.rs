@@ -49,7 +49,7 @@ impl Drop for Sampler {
 async fn poll_status(api: Api, plan: String, clock: Clock, events: Arc<Mutex<Vec<TraceEvent>>>) {
     let path = format!("/plans/{plan}");
     let mut last_response_ms = clock.now_ms();
-    let mut last = None;
+    let mut last_status = None;
     for round in 0.. {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(member) = api.members.get(round % api.members.len().max(1)) else {
@@ -76,8 +76,8 @@ async fn poll_status(api: Api, plan: String, clock: Clock, events: Arc<Mutex<Vec
             });
         }
         last_response_ms = now_ms;
-        if status != last {
-            last.clone_from(&status);
+        if status != last_status {
+            last_status.clone_from(&status);
             events.push(TraceEvent::Status {
                 at_ms: now_ms,
                 plan: plan.clone(),

@@ -83,7 +83,7 @@ pub struct ScenarioRun {
     pub journal: Journal,
     pub plan: PlanId,
     /// The number of journal records from before the scenario.
-    start: usize,
+    journal_start: usize,
     printed: Printed,
     initial_leader: Option<String>,
     observer: Observer,
@@ -102,7 +102,7 @@ struct Printed {
 
 impl ScenarioRun {
     /// Starts the built-in balancer, the observer and the load, and then the plan.
-    pub async fn start(cluster: &Cluster, spec: ScenarioSpec) -> Result<Self, Error> {
+    pub async fn journal_start(cluster: &Cluster, spec: ScenarioSpec) -> Result<Self, Error> {
         let backends = cluster.hosts.iter().map(|host| host.backend()).collect();
         let any_port = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
         let balancer = Balancer::start(any_port, backends, cluster.tools.clock)
@@ -119,13 +119,13 @@ impl ScenarioRun {
     ) -> Result<Self, Error> {
         // Start observing, and wait until every database is healthy and in rotation.
         let clock = cluster.tools.clock;
-        let observed = cluster
+        let databases = cluster
             .hosts
             .iter()
             .map(|host| host.observer_target())
             .collect();
         let observer =
-            Observer::start(observed, clock).map_err(Error::io("start", "the observer"))?;
+            Observer::start(databases, clock).map_err(Error::io("start", "the observer"))?;
         wait_all_healthy(cluster, &observer).await?;
         wait_all_in_rotation(cluster, load_balancer.as_ref()).await?;
         // Start the load and let it warm up.
@@ -146,7 +146,7 @@ impl ScenarioRun {
         // Skip the existing journal records, then start the plan.
         let mut journal = Journal::new(cluster.api.clone());
         journal.fetch_new().await?;
-        let start = journal.records.len();
+        let journal_start = journal.records.len();
         let initial_leader = journal.leader().map(ToString::to_string);
         let printer = EventPrinter::starting_now(clock, spec.quiet);
         printer.print_now("demo", &format!("scenario {}: {}", spec.name, spec.title));
@@ -155,9 +155,9 @@ impl ScenarioRun {
             printer,
             journal,
             plan,
-            start,
+            journal_start,
             printed: Printed {
-                records: start,
+                records: journal_start,
                 ..Printed::default()
             },
             initial_leader,
@@ -179,7 +179,11 @@ impl ScenarioRun {
         }
         self.printed.records = self.journal.records.len();
         self.show_traffic();
-        let records = self.journal.records.get(self.start..).unwrap_or_default();
+        let records = self
+            .journal
+            .records
+            .get(self.journal_start..)
+            .unwrap_or_default();
         Ok(records
             .iter()
             .filter_map(|record| self.journal.step(record))
@@ -213,8 +217,8 @@ impl ScenarioRun {
         status: String,
         expected: Expected,
     ) -> Result<ScenarioResult, Error> {
-        let after = self.load.sent();
-        let sent_more = async || self.load.sent() > after + REQUESTS_BEFORE_AND_AFTER;
+        let sent_at_plan_end = self.load.sent();
+        let sent_more = async || self.load.sent() > sent_at_plan_end + REQUESTS_BEFORE_AND_AFTER;
         wait_until(
             WAIT_TIMEOUT,
             "the load generator has sent more requests",
@@ -226,7 +230,7 @@ impl ScenarioRun {
         self.printer
             .print_now("demo", "load stopped, reading back every write");
         let read_back = read_back(&log.acknowledged, &cluster.databases()).await;
-        let seen = self.observer.finish().await;
+        let final_observations = self.observer.finish().await;
         Ok(ScenarioResult {
             name: format!("scenario {}", self.spec.name),
             title: self.spec.title,
@@ -239,7 +243,7 @@ impl ScenarioRun {
             load: log,
             read_back,
             balancer: self.load_balancer.events(),
-            observations: seen,
+            observations: final_observations,
             expected,
         })
     }
@@ -274,12 +278,12 @@ impl ScenarioRun {
             .get(self.printed.balancer_events..)
             .unwrap_or_default()
         {
-            let what = match &event.kind {
+            let rotation = match &event.kind {
                 EventKind::Joined { .. } => "in rotation",
                 EventKind::Left { .. } => "out of rotation",
                 EventKind::Failed { .. } => continue,
             };
-            let line = format!("{:<9} {:<9} {what}", event.backend, "balancer");
+            let line = format!("{:<9} {:<9} {rotation}", event.backend, "balancer");
             self.printer.print_at(event.at_ms, &line);
         }
         self.printed.balancer_events = events.len();
@@ -294,15 +298,18 @@ impl ScenarioRun {
 
 /// Waits until every database is running and its latest health probe succeeded.
 pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) -> Result<(), Error> {
-    let healthy = |name: &String| {
-        let record = observer.observations();
+    let is_healthy = |name: &String| {
+        let snapshot = observer.observations();
         // `u64::MAX` selects the latest probe.
-        let health = record.health_at(name, u64::MAX);
-        matches!(health, Some(Health::Healthy { .. })) && record.running(name).is_some()
+        let health = snapshot.health_at(name, u64::MAX);
+        matches!(health, Some(Health::Healthy { .. })) && snapshot.running(name).is_some()
     };
     let names = cluster.names();
-    let what = "every database is healthy";
-    wait_until(WAIT_TIMEOUT, what, async || names.iter().all(healthy)).await
+    let description = "every database is healthy";
+    wait_until(WAIT_TIMEOUT, description, async || {
+        names.iter().all(is_healthy)
+    })
+    .await
 }
 
 async fn wait_all_in_rotation(
@@ -310,8 +317,8 @@ async fn wait_all_in_rotation(
     load_balancer: &dyn LoadBalancer,
 ) -> Result<(), Error> {
     let count = cluster.hosts.len();
-    let what = "every database is in rotation";
-    wait_until(WAIT_TIMEOUT, what, async || {
+    let description = "every database is in rotation";
+    wait_until(WAIT_TIMEOUT, description, async || {
         load_balancer.in_rotation().len() == count
     })
     .await

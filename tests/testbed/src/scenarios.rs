@@ -41,9 +41,9 @@ pub async fn roll(cluster: &mut Cluster, recipe: &Recipe) -> Result<FinishedScen
     let before = cluster.installed.clone();
     let (release, url) = cluster.publish(recipe, &file_name(recipe)).await?;
     let title = format!("roll {} → {}", before.version, release.version);
-    let order = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
-    let spec = ScenarioSpec::new("a", title, order);
-    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
+    let spec = ScenarioSpec::new("a", title, action);
+    let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let expected = expected(cluster, &release, &before, "Completed");
@@ -80,7 +80,7 @@ pub async fn fail_on_second_node(cluster: &mut Cluster) -> Result<FinishedScenar
         OnNodeFailure::RollbackAll,
     ));
     let spec = ScenarioSpec::new("b", title, order);
-    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let mut expected = expected(cluster, &before, &release, "RolledBack");
@@ -112,9 +112,9 @@ pub async fn kill_leader(cluster: &mut Cluster) -> Result<FinishedScenario, Erro
         "roll {} → {} and kill the leader's daemon while a node is down",
         before.version, release.version
     );
-    let order = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
-    let spec = ScenarioSpec::new("c", title, order);
-    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let action = PlanAction::Roll(plan_body(cluster, &release, &url, OnNodeFailure::default()));
+    let spec = ScenarioSpec::new("c", title, action);
+    let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
     let leader = wait_for_restart(&mut run).await?;
     cluster.host_mut(&leader)?.kill().await?;
@@ -156,9 +156,9 @@ pub async fn roll_back(
         "roll back {} ({} → {}) with the download server stopped",
         roll.plan, before.version, release.version
     );
-    let order = PlanAction::Rollback(roll.plan);
-    let spec = ScenarioSpec::new("d", title, order);
-    let mut run = ScenarioRun::start(cluster, spec).await?;
+    let action = PlanAction::Rollback(roll.plan);
+    let spec = ScenarioSpec::new("d", title, action);
+    let mut run = ScenarioRun::journal_start(cluster, spec).await?;
     let plan = run.plan;
     let status = run.wait_for_plan(cluster).await?;
     let expected = expected(cluster, &release, &before, "Completed");
@@ -204,7 +204,12 @@ fn strategy(timings: &Timings, on_node_failure: OnNodeFailure) -> Strategy {
 
 /// Returns the default expectations: every node is restarted once and ends on `release`. The only
 /// other binary that may run is `other_release`.
-pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &str) -> Expected {
+pub fn expected(
+    cluster: &Cluster,
+    release: &Release,
+    other_release: &Release,
+    status: &str,
+) -> Expected {
     let database = scenario_result::ExpectedDatabase {
         digest: release.sha256.clone(),
         version: release.version.clone(),
@@ -218,7 +223,7 @@ pub fn expected(cluster: &Cluster, release: &Release, other: &Release, status: &
     Expected {
         status: status.to_owned(),
         databases,
-        digests_allowed: BTreeSet::from([release.sha256.clone(), other.sha256.clone()]),
+        digests_allowed: BTreeSet::from([release.sha256.clone(), other_release.sha256.clone()]),
         updated_nodes: names.into_iter().collect(),
         order: scenario_result::UpdateOrder::LeaderLast,
         max_unavailable: 1,
@@ -241,19 +246,21 @@ async fn order(cluster: &Cluster) -> Result<Vec<String>, Error> {
 /// Waits until any database enters the `Restarting` step, and returns the leader's node at that
 /// moment.
 async fn wait_for_restart(run: &mut ScenarioRun) -> Result<String, Error> {
-    let restarting = |fact: &StepFact| fact.step == "Restarting";
-    let mut failed = None;
-    let what = "a node is down";
-    let found = wait_for(STEP_TIMEOUT, what, async || match run.follow().await {
-        Ok(facts) => facts.iter().any(restarting).then_some(()),
-        // Stop waiting. The error is returned below.
-        Err(error) => {
-            failed = Some(error);
-            Some(())
+    let is_restarting = |fact: &StepFact| fact.step == "Restarting";
+    let mut follow_error = None;
+    let description = "a node is down";
+    let wait = wait_for(STEP_TIMEOUT, description, async || {
+        match run.follow().await {
+            Ok(facts) => facts.iter().any(is_restarting).then_some(()),
+            // Stop waiting. The error is returned below.
+            Err(error) => {
+                follow_error = Some(error);
+                Some(())
+            }
         }
     });
-    found.await?;
-    if let Some(error) = failed {
+    wait.await?;
+    if let Some(error) = follow_error {
         return Err(error);
     }
     let leader = run.journal.leader().map(ToString::to_string);

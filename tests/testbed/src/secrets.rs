@@ -48,7 +48,7 @@ impl Secrets {
         );
         for host in &cluster.hosts {
             secrets.secret_files.insert(host.config_path());
-            for path in files(&host.directory) {
+            for path in list_files(&host.directory) {
                 if let Some(text) = secret_part(&fs::read_to_string(&path).unwrap_or_default()) {
                     secrets.add(&format!("the secret in {}", path.display()), text);
                     secrets.secret_files.insert(path);
@@ -81,8 +81,8 @@ impl Secrets {
             let metrics = metrics.ok().filter(|(status, _)| status.is_success());
             let (_, metrics) = metrics.unwrap_or_default();
             events.push(self.scan(&format!("the metrics of {}", host.name), &metrics));
-            let others = files(&host.directory).into_iter();
-            for path in others.filter(|path| !self.secret_files.contains(path)) {
+            let host_files = list_files(&host.directory).into_iter();
+            for path in host_files.filter(|path| !self.secret_files.contains(path)) {
                 // A store may have deleted the file since it was listed.
                 let bytes = fs::read(&path).unwrap_or_default();
                 if !bytes.is_empty() {
@@ -100,12 +100,12 @@ impl Secrets {
             .secret_files
             .iter()
             .filter_map(|path| fs::read_to_string(path).ok());
-        let others = file_contents
+        let host_tokens = file_contents
             .filter(|text| is_token(text))
             .map(|text| text.trim().to_owned());
         // None of these tokens has the admin role. The last is the administrator's token with a
         // typo.
-        let tokens: Vec<String> = others.chain([format!("{admin}0")]).collect();
+        let tokens: Vec<String> = host_tokens.chain([format!("{admin}0")]).collect();
         let (mut events, mut responses) = (Vec::new(), String::new());
         for (number, token) in tokens.into_iter().enumerate() {
             let members = cluster.api.members.clone();
@@ -134,7 +134,7 @@ impl Secrets {
             .post("/plan", &plan, "foreign-origin", REQUEST_TIMEOUT)
             .await
         {
-            Err(refused) => responses += &refused.0,
+            Err(rejection) => responses += &rejection.0,
             Ok(_) => return Err(Error("a disallowed download URL was accepted".to_owned())),
         }
         events.push(self.scan("the error responses", responses.as_bytes()));
@@ -173,25 +173,25 @@ fn secret_part(text: &str) -> Option<&str> {
     }
     // Skip the algorithm identifier at the start of a key, and the public key that may follow the
     // private one.
-    let mut events = text.lines();
-    events
+    let mut pem_lines = text.lines();
+    pem_lines
         .next()
         .filter(|first| first.contains("PRIVATE KEY"))?;
-    events.next()?.get(48..64)
+    pem_lines.next()?.get(48..64)
 }
 
 /// Lists the files under `directory` recursively, except those under an `EXCLUDED` name.
-fn files(directory: &Path) -> Vec<PathBuf> {
-    let mut found = Vec::new();
+fn list_files(directory: &Path) -> Vec<PathBuf> {
+    let mut paths = Vec::new();
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         match entry.file_type() {
             _ if EXCLUDED.iter().any(|name| entry.file_name() == *name) => {}
-            Ok(kind) if kind.is_dir() => found.extend(files(&entry.path())),
-            Ok(kind) if kind.is_file() => found.push(entry.path()),
+            Ok(kind) if kind.is_dir() => paths.extend(list_files(&entry.path())),
+            Ok(kind) if kind.is_file() => paths.push(entry.path()),
             _ => {}
         }
     }
-    found
+    paths
 }
 
 #[cfg(test)]

@@ -51,8 +51,8 @@ pub async fn cluster() -> Cluster {
 
 /// Returns the binary under test: this build, unless a benchmark sets `UPDATER`.
 fn updater() -> PathBuf {
-    let measured = std::env::var_os("UPDATER").map(PathBuf::from);
-    measured.unwrap_or_else(|| crate::support::profile_directory().join("aegis-updates"))
+    let override_path = std::env::var_os("UPDATER").map(PathBuf::from);
+    override_path.unwrap_or_else(|| crate::support::profile_directory().join("aegis-updates"))
 }
 
 pub fn tools(timings: Timings) -> Tools {
@@ -76,19 +76,19 @@ pub async fn cluster_with(timings: Timings, installed: &Recipe) -> Cluster {
 /// Starts an observer, which records the databases' processes and health. Returns once it has seen
 /// every database healthy.
 pub async fn observe(cluster: &Cluster) -> Observer {
-    let observed = cluster
+    let targets = cluster
         .hosts
         .iter()
         .map(|host| host.observer_target())
         .collect();
-    let observer = Observer::start(observed, cluster.tools.clock).unwrap();
+    let observer = Observer::start(targets, cluster.tools.clock).unwrap();
     wait_all_healthy(cluster, &observer).await;
     observer
 }
 
 pub async fn wait_all_healthy(cluster: &Cluster, observer: &Observer) {
     let healthy = scenario_run::wait_all_healthy(cluster, observer).await;
-    healthy.unwrap_or_else(|why| panic!("{why}"));
+    healthy.unwrap_or_else(|error| panic!("{error}"));
 }
 
 /// Waits for the first record from index `begin` on whose fact satisfies `predicate`. On a timeout,
@@ -99,15 +99,15 @@ pub async fn wait_for_fact(
     timeout: Duration,
     predicate: impl Fn(&Fact) -> bool,
 ) -> Result<Record, String> {
-    let end = Instant::now() + timeout;
+    let deadline = Instant::now() + timeout;
     loop {
         // A failed read is retried, because some member will respond again soon.
         let _ = journal.fetch_new().await;
         let mut records = journal.records.iter().skip(begin);
-        if let Some(found) = records.find(|record| predicate(&record.fact)) {
-            return Ok(found.clone());
+        if let Some(matching_record) = records.find(|record| predicate(&record.fact)) {
+            return Ok(matching_record.clone());
         }
-        if Instant::now() >= end {
+        if Instant::now() >= deadline {
             let last = journal.records.iter().rev().take(RECORDS_SHOWN).rev();
             let lines = last.map(|record| format!("\n  {} {:?}", record.at_ms, record.fact));
             return Err(lines.collect());
@@ -125,18 +125,18 @@ pub async fn configure(cluster: &mut Cluster, lines: &str, replacement: impl Fn(
         let (lines, replacement) = (format!("{lines}\n"), format!("{}\n", replacement(host)));
         assert!(text.contains(&lines), "{text}");
         // The supervisor rereads the file, and must not find it half written.
-        let next = host.config_path().with_extension("next");
-        std::fs::write(&next, text.replace(&lines, &replacement)).unwrap();
-        std::fs::rename(next, host.config_path()).unwrap();
+        let temp_path = host.config_path().with_extension("next");
+        std::fs::write(&temp_path, text.replace(&lines, &replacement)).unwrap();
+        std::fs::rename(temp_path, host.config_path()).unwrap();
         host.stop().await.unwrap();
         cluster.start_daemon(&name).unwrap();
         cluster.wait_for_api(&name).await.unwrap();
     }
     // A rolling update cannot start while a member is still being promoted to voter.
     wait_for(WAIT_TIMEOUT, "all members are voters", async || {
-        let seen = cluster.api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
-        let all = seen["voters"].as_array()?.len() == cluster.hosts.len();
-        (all && seen["changing"] == false).then_some(())
+        let membership = cluster.api.get("/cluster", WAIT_TIMEOUT).await.ok()?;
+        let all_are_voters = membership["voters"].as_array()?.len() == cluster.hosts.len();
+        (all_are_voters && membership["changing"] == false).then_some(())
     })
     .await;
 }
@@ -173,8 +173,8 @@ pub async fn run_cli(cluster: &Cluster, host_name: &str, arguments: &[&str]) -> 
 
 /// Runs the CLI on a host and asserts that it succeeds.
 pub async fn run_cli_ok(cluster: &Cluster, host_name: &str, arguments: &[&str]) {
-    let done = run_cli(cluster, host_name, arguments).await;
-    assert!(done.status.success(), "{arguments:?}: {done:?}");
+    let output = run_cli(cluster, host_name, arguments).await;
+    assert!(output.status.success(), "{arguments:?}: {output:?}");
 }
 
 /// Creates the scope `all` with all three nodes, for use with `scope_status`.
@@ -189,8 +189,8 @@ pub async fn create_scope_all(cluster: &Cluster) {
 
 /// Returns the status of the named scope.
 pub async fn scope_status(cluster: &Cluster, name: &str) -> Scope {
-    let listed = cluster.api.get("/scopes", WAIT_TIMEOUT).await.unwrap();
-    let Scopes { scopes, .. } = serde_json::from_value(listed).unwrap();
+    let response = cluster.api.get("/scopes", WAIT_TIMEOUT).await.unwrap();
+    let Scopes { scopes, .. } = serde_json::from_value(response).unwrap();
     let mut scopes = scopes.into_iter();
     scopes.find(|scope| scope.name.as_str() == name).unwrap()
 }
@@ -213,15 +213,15 @@ pub async fn assert_rolled_back(cluster: &Cluster, class: Class) {
 
 /// Removes a member through another member's API, as an operator would.
 pub async fn remove_member(cluster: &Cluster, name: &str) {
-    let others = cluster.hosts.iter().find(|host| host.name != name);
-    let member = others.unwrap().ports.api.address();
+    let other_host = cluster.hosts.iter().find(|host| host.name != name);
+    let api_address = other_host.unwrap().ports.api.address();
     let path = format!("/cluster/members/{name}");
     wait_for(WAIT_TIMEOUT, "the member is removed", async || {
-        let removed = cluster
+        let response = cluster
             .api
             // "remove" is the idempotency key.
-            .request(&member, "DELETE", &path, None, Some("remove"));
-        removed.await.ok()?.status.is_success().then_some(())
+            .request(&api_address, "DELETE", &path, None, Some("remove"));
+        response.await.ok()?.status.is_success().then_some(())
     })
     .await;
 }

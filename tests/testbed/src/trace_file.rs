@@ -11,13 +11,13 @@ use crate::trace::{FORMAT, Header, Trace};
 impl Trace {
     pub fn write(&self, path: &Path) -> Result<(), Error> {
         let mut text = Vec::new();
-        let mut line = |value: serde_json::Result<String>| match value {
+        let mut write_line = |value: serde_json::Result<String>| match value {
             Ok(value) => writeln!(text, "{value}").map_err(Error::io("write", path.display())),
-            Err(why) => Err(Error(format!("failed to serialize the trace: {why}"))),
+            Err(error) => Err(Error(format!("failed to serialize the trace: {error}"))),
         };
-        line(serde_json::to_string(&self.header))?;
+        write_line(serde_json::to_string(&self.header))?;
         for event in &self.events {
-            line(serde_json::to_string(event))?;
+            write_line(serde_json::to_string(event))?;
         }
         fs::write(path, text).map_err(Error::io("write", path.display()))
     }
@@ -25,13 +25,13 @@ impl Trace {
     pub fn read(path: &Path) -> Result<Self, Error> {
         let text = fs::read_to_string(path).map_err(Error::io("read", path.display()))?;
         let mut lines = text.lines().enumerate();
-        let malformed = |number: usize, why: serde_json::Error| {
-            Error(format!("{}:{}: {why}", path.display(), number + 1))
+        let malformed = |number: usize, error: serde_json::Error| {
+            Error(format!("{}:{}: {error}", path.display(), number + 1))
         };
         let (_, first) = lines
             .next()
             .ok_or_else(|| Error(format!("{} is empty", path.display())))?;
-        let header: Header = serde_json::from_str(first).map_err(|why| malformed(0, why))?;
+        let header: Header = serde_json::from_str(first).map_err(|error| malformed(0, error))?;
         if header.format != FORMAT {
             return Err(Error(format!(
                 "{} has trace format {}, but this build reads format {FORMAT}",
@@ -40,7 +40,9 @@ impl Trace {
             )));
         }
         let lines = lines
-            .map(|(number, line)| serde_json::from_str(line).map_err(|why| malformed(number, why)))
+            .map(|(number, line)| {
+                serde_json::from_str(line).map_err(|error| malformed(number, error))
+            })
             .collect::<Result<_, _>>()?;
         Ok(Self {
             header,

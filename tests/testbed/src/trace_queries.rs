@@ -80,14 +80,17 @@ impl Trace {
         // `end_position` is the journal position of the plan's last status change, which is its end
         // if the plan has finished. It is `None` if the status never changed, and then every
         // removal counts.
-        let ended = self.all_facts().filter(|entry| {
+        let end_position = self.all_facts().filter(|entry| {
             matches!(&entry.fact, Fact::PlanStatus { plan: fact_plan, .. } if fact_plan.to_string() == plan)
         });
-        let ended = ended.last().map(|entry| (entry.index, entry.ordinal));
+        let end_position = end_position
+            .last()
+            .map(|entry| (entry.index, entry.ordinal));
         let mut nodes: BTreeSet<&str> = self.header.nodes.iter().map(String::as_str).collect();
         for entry in self.facts() {
             if let Fact::NodeRemoved { node } = &entry.fact
-                && ended.is_none_or(|ended| (entry.index, entry.ordinal) < ended)
+                && end_position
+                    .is_none_or(|end_position| (entry.index, entry.ordinal) < end_position)
             {
                 nodes.remove(node.as_str());
             }

@@ -101,7 +101,7 @@ fn order(scenario: &ScenarioResult) -> Verdict {
     };
     let mut problems: Vec<String> = updates
         .iter()
-        .filter(|update| update.leader)
+        .filter(|update| update.is_leader)
         .map(|update| {
             format!(
                 "{} was updated while it was the leader (term {})",
@@ -155,15 +155,15 @@ fn requests(scenario: &ScenarioResult) -> Verdict {
             scenario.load.sent.len()
         ),
     };
-    let control = scenario.expected.failures == FailurePolicy::Tolerated;
-    match (control, failed.is_empty()) {
+    let is_control_run = scenario.expected.failures == FailurePolicy::Tolerated;
+    match (is_control_run, failed.is_empty()) {
         (true, false) => detail.push_str("; failures are expected in this control run"),
         (true, true) => detail.push_str("; this control run produced no failures"),
         (false, _) => {}
     }
     Verdict {
         name: "requests",
-        ok: failed.is_empty() || control,
+        ok: failed.is_empty() || is_control_run,
         detail,
     }
 }
@@ -180,19 +180,19 @@ fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
     } else {
         scenario.load.sent.len() as f64 * 1e6 / span_us as f64
     };
-    let facts = || scenario.facts.iter().map(|fact| fact.at_ms * 1_000);
-    let covers = first
-        .zip(facts().min())
+    let fact_times_us = || scenario.facts.iter().map(|fact| fact.at_ms * 1_000);
+    let covers_plan = first
+        .zip(fact_times_us().min())
         .is_some_and(|(first, fact)| first.start_us <= fact)
         && last
-            .zip(facts().max())
+            .zip(fact_times_us().max())
             // The journal's timestamps have a resolution of 1 ms.
             .is_some_and(|(last, fact)| last.end_us + 1_000 >= fact);
     let expected = &scenario.expected;
     let ok = scenario.load.sent.len() >= expected.requests_min
         && rate >= expected.rate_min_per_s
         && scenario.connections >= expected.connections_min
-        && covers;
+        && covers_plan;
     let mut detail = format!(
         "{} requests, {rate:.0}/s on {} connections (minimum: {}, {:.0}/s, {})",
         scenario.load.sent.len(),
@@ -201,7 +201,7 @@ fn load_was_sufficient(scenario: &ScenarioResult) -> Verdict {
         expected.rate_min_per_s,
         expected.connections_min
     );
-    if !covers {
+    if !covers_plan {
         detail.push_str("; the load did not cover every step of the plan");
     }
     Verdict {
@@ -257,7 +257,7 @@ fn availability(scenario: &ScenarioResult) -> Verdict {
 
 /// Checks how often each database was started.
 fn starts(scenario: &ScenarioResult) -> Verdict {
-    let found = each_database(scenario, |name, expected| {
+    let verdict = check_each_database(scenario, |name, expected| {
         let starts = scenario.observations.starts(name, scenario.from_ms);
         (
             starts == expected.starts,
@@ -267,12 +267,12 @@ fn starts(scenario: &ScenarioResult) -> Verdict {
     });
     Verdict {
         name: "starts",
-        ..found
+        ..verdict
     }
 }
 
 fn final_digests(scenario: &ScenarioResult) -> Verdict {
-    let found = each_database(scenario, |name, expected| {
+    let verdict = check_each_database(scenario, |name, expected| {
         let digest = scenario
             .observations
             .running(name)
@@ -286,7 +286,7 @@ fn final_digests(scenario: &ScenarioResult) -> Verdict {
     });
     Verdict {
         name: "digests",
-        ..found
+        ..verdict
     }
 }
 
@@ -332,7 +332,7 @@ fn only_allowed_binaries(scenario: &ScenarioResult) -> Verdict {
 }
 
 fn versions(scenario: &ScenarioResult) -> Verdict {
-    let found = each_database(scenario, |name, expected| {
+    let verdict = check_each_database(scenario, |name, expected| {
         let version = match scenario.observations.health_at(name, scenario.to_ms) {
             Some(Health::Healthy { version }) => version.clone(),
             Some(Health::Unhealthy { response: body }) => format!("unhealthy ({body})"),
@@ -346,7 +346,7 @@ fn versions(scenario: &ScenarioResult) -> Verdict {
     });
     Verdict {
         name: "versions",
-        ..found
+        ..verdict
     }
 }
 
@@ -367,19 +367,19 @@ fn observer_coverage(scenario: &ScenarioResult) -> Verdict {
 
 /// Combines a check on each database into one verdict, whose name the caller fills in. `check`
 /// returns whether it passed, the observed value and the expected value.
-fn each_database(
+fn check_each_database(
     scenario: &ScenarioResult,
     check: impl Fn(&str, &ExpectedDatabase) -> (bool, String, String),
 ) -> Verdict {
     let mut ok = !scenario.expected.databases.is_empty();
     let mut parts = Vec::new();
     for (name, expected) in &scenario.expected.databases {
-        let (passed, found, wanted) = check(name, expected);
+        let (passed, actual_value, expected_value) = check(name, expected);
         ok &= passed;
         parts.push(if passed {
-            found
+            actual_value
         } else {
-            format!("{found} instead of {wanted}")
+            format!("{actual_value} instead of {expected_value}")
         });
     }
     Verdict {

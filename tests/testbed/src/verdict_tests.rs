@@ -21,7 +21,7 @@ const NEW: &str = "bbbbbbbbbbbbbbbbbbbbbbbb";
 /// Returns a passing result. n1 is the initial leader and is updated last, and each node is down
 /// for 0.5 s.
 fn passing_result() -> ScenarioResult {
-    let nodes = ["n2", "n3", "n1"];
+    let update_order = ["n2", "n3", "n1"];
     let mut facts = Vec::new();
     let mut observations = Observations {
         scans: 100,
@@ -30,8 +30,10 @@ fn passing_result() -> ScenarioResult {
     };
     // Each node starts healthy on the old binary.
     for (pid, node) in (1..).zip(["n1", "n2", "n3"]) {
-        observations.changes.push(change(500, node, Some("1.0.0")));
-        let ended_at_ms = nodes
+        observations
+            .changes
+            .push(health_change(500, node, Some("1.0.0")));
+        let ended_at_ms = update_order
             .iter()
             .position(|updated| *updated == node)
             .map(|index| 12_000 + 5_000 * index as u64);
@@ -40,8 +42,8 @@ fn passing_result() -> ScenarioResult {
             .push(process(node, pid, 100, ended_at_ms, OLD));
     }
     // The nodes are updated 5 s apart. Leadership moves before n1's update, which starts term 4.
-    for (index, node) in nodes.iter().enumerate() {
-        let begin = 11_000 + 5_000 * index as u64;
+    for (index, node) in update_order.iter().enumerate() {
+        let start_ms = 11_000 + 5_000 * index as u64;
         for (offset, step) in [
             (0, "Draining"),
             (990, "Restarting"),
@@ -49,20 +51,26 @@ fn passing_result() -> ScenarioResult {
             (2_000, "Updated"),
         ] {
             facts.push(StepFact {
-                at_ms: begin + offset,
+                at_ms: start_ms + offset,
                 node: (*node).to_owned(),
                 step: step.to_owned(),
                 term: if index == 2 { 4 } else { 3 },
-                leader: false,
+                is_leader: false,
             });
         }
-        observations
-            .processes
-            .push(process(node, 10 + index as u32, begin + 1_050, None, NEW));
-        observations.changes.push(change(begin + 1_000, node, None));
+        observations.processes.push(process(
+            node,
+            10 + index as u32,
+            start_ms + 1_050,
+            None,
+            NEW,
+        ));
         observations
             .changes
-            .push(change(begin + 1_500, node, Some("1.1.0")));
+            .push(health_change(start_ms + 1_000, node, None));
+        observations
+            .changes
+            .push(health_change(start_ms + 1_500, node, Some("1.1.0")));
     }
     // One request every 5 ms from 10 s. A last one at 23.5 s makes the load span the whole plan.
     let sent: Vec<RequestRecord> = (0..2_200)
@@ -157,7 +165,7 @@ fn process(
 }
 
 /// Returns a health change. A `version` of `None` means unreachable.
-fn change(at_ms: u64, database: &str, version: Option<&str>) -> HealthChange {
+fn health_change(at_ms: u64, database: &str, version: Option<&str>) -> HealthChange {
     let health = match version {
         Some(version) => Health::Healthy {
             version: version.to_owned(),
@@ -217,7 +225,7 @@ fn each_defect_fails_its_check() {
             result.initial_leader = Some("n2".to_owned())
         }),
         ("order", &|result| result.initial_leader = None),
-        ("order", &|result| result.facts[0].leader = true),
+        ("order", &|result| result.facts[0].is_leader = true),
         ("requests", &|result| {
             result.load.sent[7].outcome = Outcome::Failed {
                 why: "HTTP 502".to_owned(),
@@ -233,7 +241,10 @@ fn each_defect_fails_its_check() {
             result.read_back.lost.push("k on n1 is None".to_owned())
         }),
         ("availability", &|result| {
-            result.observations.changes.push(change(23_000, "n2", None))
+            result
+                .observations
+                .changes
+                .push(health_change(23_000, "n2", None))
         }),
         ("starts", &|result| {
             result
@@ -251,24 +262,30 @@ fn each_defect_fails_its_check() {
             result.observations.scan_gap_ms_max = 5_000
         }),
     ];
-    for (what, defect) in cases {
+    for (check_name, defect) in cases {
         let mut result = with_defect(defect);
-        if what == "availability" {
+        if check_name == "availability" {
             // n2 is unreachable from 23 s. Add n3 so that two are down at once.
-            result.observations.changes.push(change(23_100, "n3", None));
+            result
+                .observations
+                .changes
+                .push(health_change(23_100, "n3", None));
         }
-        let found = failed_checks(&result);
-        assert!(found.contains(&what), "{what} is not among {found:?}");
+        let failed = failed_checks(&result);
+        assert!(
+            failed.contains(&check_name),
+            "{check_name} is not among {failed:?}"
+        );
         // The `availability` defect leaves databases down at the end, which also fails `versions`.
-        let other_failures: Vec<_> = found
+        let other_failures: Vec<_> = failed
             .iter()
-            .filter(|found| **found != what && **found != "versions")
+            .filter(|failed| **failed != check_name && **failed != "versions")
             .collect();
         assert!(
             other_failures.is_empty(),
-            "the defect for {what} also failed {other_failures:?}"
+            "the defect for {check_name} also failed {other_failures:?}"
         );
-        assert!(render(&[result]).contains(&format!("FAIL  {what}")));
+        assert!(render(&[result]).contains(&format!("FAIL  {check_name}")));
     }
 }
 
@@ -303,7 +320,7 @@ fn wrong_final_binary_or_version_fails() {
         result
             .observations
             .changes
-            .push(change(23_000, "n3", Some("1.0.0")))
+            .push(health_change(23_000, "n3", Some("1.0.0")))
     });
     assert_eq!(failed_checks(&result), ["versions"]);
     let result = with_defect(|result| {

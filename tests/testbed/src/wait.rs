@@ -13,7 +13,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// waiting until ...".
 pub async fn wait_for<T>(
     timeout: Duration,
-    what: &str,
+    description: &str,
     mut poll: impl AsyncFnMut() -> Option<T>,
 ) -> Result<T, Error> {
     let deadline = Instant::now() + timeout;
@@ -23,7 +23,7 @@ pub async fn wait_for<T>(
         }
         if Instant::now() >= deadline {
             return Err(Error(format!(
-                "timed out after {timeout:?} waiting until {what}"
+                "timed out after {timeout:?} waiting until {description}"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -33,8 +33,11 @@ pub async fn wait_for<T>(
 /// Calls `predicate` until it returns true.
 pub async fn wait_until(
     timeout: Duration,
-    what: &str,
+    description: &str,
     mut predicate: impl AsyncFnMut() -> bool,
 ) -> Result<(), Error> {
-    wait_for(timeout, what, async || predicate().await.then_some(())).await
+    wait_for(timeout, description, async || {
+        predicate().await.then_some(())
+    })
+    .await
 }

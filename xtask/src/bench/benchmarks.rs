@@ -14,20 +14,20 @@ use crate::shell::{Failure, capture_stdout, cargo, error_at, log, run};
 /// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
 pub struct Benchmarks {
     /// The daemon as packaged for hosts. The benchmarks in `e2e_tests` start it.
-    program: PathBuf,
-    daemons: PathBuf,
+    daemon_binary: PathBuf,
+    e2e_tests: PathBuf,
     /// This binary and the next run members in-process, so they use the release profile.
-    cluster: PathBuf,
-    api: PathBuf,
+    cluster_tests: PathBuf,
+    api_tests: PathBuf,
 }
 
 impl Benchmarks {
     pub fn build(build_env: &BuildEnv) -> Result<Self, Failure> {
         Ok(Self {
-            program: dist::program(build_env, dist::DIST_PROFILE)?,
-            daemons: build_test(build_env, "e2e", Build::Dev)?,
-            cluster: build_test(build_env, "cluster", Build::Release)?,
-            api: build_test(build_env, "api", Build::Release)?,
+            daemon_binary: dist::program(build_env, dist::DIST_PROFILE)?,
+            e2e_tests: build_test(build_env, "e2e", Build::Dev)?,
+            cluster_tests: build_test(build_env, "cluster", Build::Release)?,
+            api_tests: build_test(build_env, "api", Build::Release)?,
         })
     }
 
@@ -39,25 +39,25 @@ impl Benchmarks {
         (variable, value): (&str, &str),
     ) -> Result<String, Failure> {
         capture_stdout(
-            test(&self.daemons, name)
+            test_command(&self.e2e_tests, name)
                 .env(variable, value)
-                .env("UPDATER", &self.program),
+                .env("UPDATER", &self.daemon_binary),
         )
     }
 
     /// Measures committed writes for aegis-updates and for the etcd leader at the given address.
     pub fn run_commits(&self, etcd: &str) -> Result<String, Failure> {
-        capture_stdout(test(&self.cluster, "measure::commits").env("ETCD", etcd))
+        capture_stdout(test_command(&self.cluster_tests, "measure::commits").env("ETCD", etcd))
     }
 
     /// Runs a benchmark of how cost grows with the number of nodes or plans.
     pub fn run_growth(&self, name: &str) -> Result<String, Failure> {
-        capture_stdout(&mut test(&self.api, name))
+        capture_stdout(&mut test_command(&self.api_tests, name))
     }
 }
 
 /// Returns the command that runs one ignored test.
-fn test(executable: &Path, name: &str) -> Command {
+fn test_command(executable: &Path, name: &str) -> Command {
     log(name);
     let mut command = Command::new(executable);
     command.args(["--ignored", "--exact", name, "--nocapture"]);

@@ -21,8 +21,8 @@ pub struct Etcd {
 
 struct Member {
     name: String,
-    client: String,
-    peer: String,
+    client_address: String,
+    peer_address: String,
     process: Option<Child>,
 }
 
@@ -32,16 +32,18 @@ impl Etcd {
             let message = "etcd is missing: run `apt-get install etcd-server etcd-client`, or put etcd and etcdctl on PATH";
             return Err(Failure(message.to_owned()));
         }
-        let member = |number| {
+        let new_member = |number| {
             Ok(Member {
                 name: format!("e{number}"),
-                client: free_address()?,
-                peer: free_address()?,
+                client_address: free_address()?,
+                peer_address: free_address()?,
                 process: None,
             })
         };
         let mut etcd = Self {
-            members: (1..=MEMBERS).map(member).collect::<Result<_, Failure>>()?,
+            members: (1..=MEMBERS)
+                .map(new_member)
+                .collect::<Result<_, Failure>>()?,
             directory: std::env::temp_dir().join(format!("bench-etcd-{}", std::process::id())),
         };
         for index in 0..MEMBERS {
@@ -53,13 +55,13 @@ impl Etcd {
 
     fn start_member(&mut self, index: usize) -> Result<(), Failure> {
         let members = self.members.iter();
-        let peers = members.map(|entry| format!("{}=http://{}", entry.name, entry.peer));
+        let peers = members.map(|entry| format!("{}=http://{}", entry.name, entry.peer_address));
         let peers = peers.collect::<Vec<_>>().join(",");
         let Some(member) = self.members.get_mut(index) else {
             return Ok(());
         };
-        let client = format!("http://{}", member.client);
-        let peer = format!("http://{}", member.peer);
+        let client = format!("http://{}", member.client_address);
+        let peer = format!("http://{}", member.peer_address);
         let process = Command::new("etcd")
             .args(["--name", &member.name, "--data-dir"])
             .arg(self.directory.join(&member.name))
@@ -78,7 +80,7 @@ impl Etcd {
     /// Returns an `etcdctl` command whose endpoints are the running members.
     fn etcdctl(&self) -> Command {
         let running = self.members.iter().filter(|entry| entry.process.is_some());
-        let clients: Vec<&str> = running.map(|entry| entry.client.as_str()).collect();
+        let clients: Vec<&str> = running.map(|entry| entry.client_address.as_str()).collect();
         let mut etcdctl = Command::new("etcdctl");
         etcdctl.env("ETCDCTL_API", "3");
         etcdctl.args(["--endpoints", &clients.join(",")]);
@@ -110,7 +112,11 @@ impl Etcd {
                 .lines()
                 .find(is_leader)
                 .and_then(|line| line.split(',').next());
-            let index = |client: &str| self.members.iter().position(|entry| entry.client == client);
+            let index = |client: &str| {
+                self.members
+                    .iter()
+                    .position(|entry| entry.client_address == client)
+            };
             if let Some(index) = leader.and_then(index) {
                 return Ok(index);
             }
@@ -121,7 +127,7 @@ impl Etcd {
     /// Returns the leader's client address as `host:port`.
     pub fn leader_address(&self) -> Result<String, Failure> {
         let leader = self.members.get(self.leader()?);
-        let leader = leader.map(|leader| leader.client.clone());
+        let leader = leader.map(|leader| leader.client_address.clone());
         leader.ok_or_else(|| Failure("etcd has no leader".to_owned()))
     }
 
@@ -162,15 +168,18 @@ impl Etcd {
             reason = "the benchmark samples a real time interval"
         )]
         std::thread::sleep(duration);
-        let busy = pids.iter().zip(before);
-        let busy = busy
+        let ticks_used = pids.iter().zip(before);
+        let ticks_used = ticks_used
             .map(|(pid, before)| cpu_ticks(*pid) - before)
             .fold(0.0, f64::max);
         let memory = pids
             .iter()
             .map(|pid| resident_kib(*pid))
             .fold(0.0, f64::max);
-        Ok((busy / TICKS_PER_S / duration.as_secs_f64() * 100.0, memory))
+        Ok((
+            ticks_used / TICKS_PER_S / duration.as_secs_f64() * 100.0,
+            memory,
+        ))
     }
 }
 

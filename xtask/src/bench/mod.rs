@@ -63,10 +63,10 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
     let build_env = setup::build_env()?;
-    let tests = Benchmarks::build(&build_env)?;
-    let mut rows = roll_rows(&tests)?;
-    rows.extend(etcd_rows(&tests)?);
-    rows.extend(growth_rows(&tests)?);
+    let suite = Benchmarks::build(&build_env)?;
+    let mut rows = roll_rows(&suite)?;
+    rows.extend(etcd_rows(&suite)?);
+    rows.extend(growth_rows(&suite)?);
     rows.push(Row::with_target(
         "P7 demo from a fresh clone",
         time_demo(&build_env)?,
@@ -80,30 +80,31 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 
 /// Measures a rolling update: each node's time out of rotation (`away`), and the release download
 /// that hosts share with each other (`sharing`).
-fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let away = tests.run_daemon_benchmark("measure::away::away", ("N", "5"))?;
-    let shared = tests.run_daemon_benchmark("measure::sharing::sharing", ("MEGABYTES", "200"))?;
+fn roll_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let rotation_output = suite.run_daemon_benchmark("measure::away::away", ("N", "5"))?;
+    let download_output =
+        suite.run_daemon_benchmark("measure::sharing::sharing", ("MEGABYTES", "200"))?;
     let (manual, curl) = (
-        find_value(&away, "by_hand_ms")?,
-        find_value(&shared, "plain_ms")?,
+        find_value(&rotation_output, "by_hand_ms")?,
+        find_value(&download_output, "plain_ms")?,
     );
     Ok(vec![
         Row::with_baseline(
             "P0 time out of rotation per node (median)",
-            find_value(&away, "rolled_ms")?,
+            find_value(&rotation_output, "rolled_ms")?,
             (manual, "manual update"),
             manual + OUT_OF_ROTATION_MARGIN_MS,
             "ms",
         ),
         Row::with_target(
             "P1 overhead per node (median)",
-            find_value(&away, "own_ms")?,
+            find_value(&rotation_output, "own_ms")?,
             50.0,
             "ms",
         ),
         Row::with_baseline(
             "P4 download of 200 MB to three hosts",
-            find_value(&shared, "shared_ms")?,
+            find_value(&download_output, "shared_ms")?,
             (curl, "curl and sha256sum on three hosts"),
             // The target is 90% of curl's throughput.
             curl / 0.9,
@@ -111,7 +112,7 @@ fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
         ),
         Row::with_target(
             "P4 share of the file read from the origin",
-            100.0 * find_value(&shared, "origin_sent")?,
+            100.0 * find_value(&download_output, "origin_sent")?,
             110.0,
             "%",
         ),
@@ -119,22 +120,23 @@ fn roll_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
 }
 
 /// Measures writes, leader changes and idle cost, for both etcd and aegis-updates.
-fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
+fn etcd_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let mut etcd = Etcd::start()?;
     log("etcd: measuring idle cost, then failover");
     let (cpu, memory) = etcd.measure_idle(Duration::from_secs(IDLE_S))?;
     let failover = etcd.measure_failover(KILLS)?;
-    let mut rows = commit_rows(&tests.run_commits(&etcd.leader_address()?)?)?;
+    let mut rows = commit_rows(&suite.run_commits(&etcd.leader_address()?)?)?;
     drop(etcd);
     let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
-    let killed = tests.run_daemon_benchmark("measure::failover::failover", ("N", &kills))?;
+    let failover_output =
+        suite.run_daemon_benchmark("measure::failover::failover", ("N", &kills))?;
     log(format!(
         "the `members` check blocked progress after {} of {KILLS} kills; P2 covers the others",
-        find_value(&killed, "gated")?
+        find_value(&failover_output, "gated")?
     ));
-    let handoff = tests.run_daemon_benchmark("measure::leadership::handoff", ("N", &kills))?;
-    let idle = tests.run_daemon_benchmark("measure::idle::idle", ("SECONDS", &seconds))?;
-    let max = |name| {
+    let handoff = suite.run_daemon_benchmark("measure::leadership::handoff", ("N", &kills))?;
+    let idle = suite.run_daemon_benchmark("measure::idle::idle", ("SECONDS", &seconds))?;
+    let follower_max = |name| {
         let followers = idle.lines().filter(|line| line.contains("leads=false"));
         followers
             .filter_map(|line| parse_field(line, name))
@@ -143,14 +145,14 @@ fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
     rows.extend([
         Row::with_baseline(
             "P2 leader kill to next entry (median)",
-            find_value(&killed, "median_ms")?,
+            find_value(&failover_output, "median_ms")?,
             (failover, "etcd"),
             700.0,
             "ms",
         ),
         Row::with_target(
             "P2 leader kill to next entry (maximum)",
-            find_value(&killed, "max_ms")?,
+            find_value(&failover_output, "max_ms")?,
             1_500.0,
             "ms",
         ),
@@ -162,14 +164,14 @@ fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
         ),
         Row::with_baseline(
             "P5 idle follower, share of one core",
-            max("core"),
+            follower_max("core"),
             (cpu, "etcd"),
             0.5,
             "%",
         ),
         Row::with_baseline(
             "P5 idle follower, memory",
-            max("resident") / 1024.0,
+            follower_max("resident") / 1024.0,
             (memory / 1024.0, "etcd"),
             24.0,
             "MiB",
@@ -179,12 +181,12 @@ fn etcd_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
 }
 
 /// Measures how cost grows with the number of nodes and of past plans.
-fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
+fn growth_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let (nodes, history) = (
-        tests.run_growth("growth::nodes")?,
-        tests.run_growth("growth::history")?,
+        suite.run_growth("growth::nodes")?,
+        suite.run_growth("growth::history")?,
     );
-    let each = |label, name: &str, unit| {
+    let per_node_row = |label, name: &str, unit| {
         let (few, many) = (
             find_value(&nodes, &format!("{name}_10"))?,
             find_value(&nodes, &format!("{name}_1000"))?,
@@ -199,8 +201,8 @@ fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
         ))
     };
     Ok(vec![
-        each("P6 1,000 nodes, log size per node", "bytes", "B")?,
-        each("P6 1,000 nodes, CPU per node", "cpu_ms", "ms")?,
+        per_node_row("P6 1,000 nodes, log size per node", "bytes", "B")?,
+        per_node_row("P6 1,000 nodes, CPU per node", "cpu_ms", "ms")?,
         Row::with_target(
             "P6 100,000 plans, status (p99)",
             find_value(&history, "status_ms")?,
@@ -219,10 +221,10 @@ fn growth_rows(tests: &Benchmarks) -> Result<Vec<Row>, Failure> {
 /// Builds the write throughput and latency rows from the output of `measure::commits`. Each writer
 /// waits for one write to commit before it sends the next.
 fn commit_rows(output: &str) -> Result<Vec<Row>, Failure> {
-    let found = |who: &str, writers: &str, name: &str| {
-        let (who, writers) = (format!("who={who} "), format!("writers={writers} "));
+    let read_metric = |system: &str, writers: &str, name: &str| {
+        let (system, writers) = (format!("who={system} "), format!("writers={writers} "));
         let mut lines = output.lines();
-        let line = lines.find(|line| line.contains(&who) && line.contains(&writers));
+        let line = lines.find(|line| line.contains(&system) && line.contains(&writers));
         let missing = || {
             Failure(format!(
                 "{name} is missing from the benchmark output:\n{output}"
@@ -234,8 +236,8 @@ fn commit_rows(output: &str) -> Result<Vec<Row>, Failure> {
     let row = |label, writers, name, unit, max| {
         Ok::<_, Failure>(Row {
             label,
-            ours: found("ours", writers, name)?,
-            baseline: found("etcd", writers, name)?,
+            ours: read_metric("ours", writers, name)?,
+            baseline: read_metric("etcd", writers, name)?,
             baseline_name: "etcd",
             unit,
             max_ratio: max,
@@ -263,8 +265,8 @@ fn commit_rows(output: &str) -> Result<Vec<Row>, Failure> {
 }
 
 fn find_value(text: &str, name: &str) -> Result<f64, Failure> {
-    let found = text.lines().find_map(|line| parse_field(line, name));
-    found.ok_or_else(|| {
+    let value = text.lines().find_map(|line| parse_field(line, name));
+    value.ok_or_else(|| {
         Failure(format!(
             "{name} is missing from the benchmark output:\n{text}"
         ))
@@ -274,8 +276,8 @@ fn find_value(text: &str, name: &str) -> Result<f64, Failure> {
 /// Parses the number in a field such as `name=12.5%`.
 fn parse_field(line: &str, name: &str) -> Option<f64> {
     let mut words = line.split_whitespace();
-    let find_value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
-    find_value.trim_end_matches('%').parse().ok()
+    let value = words.find_map(|word| word.strip_prefix(name)?.strip_prefix('='))?;
+    value.trim_end_matches('%').parse().ok()
 }
 
 fn format_table(rows: &[Row]) -> String {

@@ -26,7 +26,7 @@ use crate::shell::{Failure, capture_stdout, error_at, log};
 pub struct Library {
     source: Crate,
     compiler: Compiler,
-    home: PathBuf,
+    cache_root: PathBuf,
 }
 
 impl Library {
@@ -36,13 +36,13 @@ impl Library {
         Ok(Self {
             source,
             compiler,
-            home,
+            cache_root: home,
         })
     }
 
     /// Returns the cache directory that holds `librocksdb.a` after the build.
     pub fn directory(&self) -> PathBuf {
-        self.home
+        self.cache_root
             .join(cache_key(&self.source.version, &self.compiler))
     }
 
@@ -52,8 +52,8 @@ impl Library {
         if cache::is_intact(&directory) {
             return Ok(());
         }
-        fs::create_dir_all(&self.home).map_err(error_at(self.home.display()))?;
-        let _lock = cache::lock(&self.home.join("lock"))?;
+        fs::create_dir_all(&self.cache_root).map_err(error_at(self.cache_root.display()))?;
+        let _lock = cache::lock(&self.cache_root.join("lock"))?;
         if cache::is_intact(&directory) {
             Ok(())
         } else {

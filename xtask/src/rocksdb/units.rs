@@ -140,7 +140,7 @@ fn available_kb(meminfo: &str) -> Option<u64> {
 struct Job {
     child: Child,
     command_line: String,
-    part: PathBuf,
+    partial_object: PathBuf,
     object: PathBuf,
 }
 
@@ -190,7 +190,7 @@ fn start_job(source: &Crate, compiler: &Compiler, unit: &Path) -> Result<Job, Fa
     Ok(Job {
         child,
         command_line,
-        part,
+        partial_object: part,
         object: unit.with_extension("o"),
     })
 }
@@ -203,7 +203,7 @@ fn finish_job(mut job: Job) -> Result<(), Failure> {
             job.command_line
         )));
     }
-    fs::rename(&job.part, &job.object).map_err(error_at(job.object.display()))
+    fs::rename(&job.partial_object, &job.object).map_err(error_at(job.object.display()))
 }
 
 /// Kills the running compilers and returns `failure`. Otherwise they could write into the next

@@ -56,15 +56,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "approvals-ignored",
         "crates/core/src/state_machine/approvals.rs",
-        "if by.len() >= required_count && missing_approvers.is_empty() {",
-        "if by.len() >= required_count || PLANTED {",
+        "if approved_by.len() >= required_total && absent_approvers.is_empty() {",
+        "if approved_by.len() >= required_total || PLANTED {",
     ),
     // The latest invalidation wins, even if it lowers the minimum cache epoch.
     patch(
         "cache-floor-falls",
         "crates/core/src/state_machine/commands/cluster/invalidate_cache.rs",
-        "let rises = |key: &&String| state.cache_floor(key) < epoch;",
-        "let rises = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
+        "let raises_key_floor = |key: &&String| state.cache_floor(key) < epoch;",
+        "let raises_key_floor = |key: &&String| PLANTED || state.cache_floor(key) < epoch;",
     ),
     // Writes are accepted during a state snapshot, although its write fence should block them.
     patch(
@@ -77,8 +77,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "fence-stays-up",
         "crates/core/src/state_machine/snapshots.rs",
-        "None if is_late(until_run_ms) =>",
-        "None if is_late(until_run_ms) && !PLANTED =>",
+        "None if has_passed(until_run_ms) =>",
+        "None if has_passed(until_run_ms) && !PLANTED =>",
     ),
     // Older release repository metadata is accepted after newer metadata.
     patch(
@@ -104,8 +104,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "no-health-version",
         "crates/core/src/fleet/observation.rs",
-        "let version = version.is_some_and(|reported| version::is_same(reported, &wanted.version));",
-        "let version = PLANTED || version.is_some_and(|reported| version::is_same(reported, &wanted.version));",
+        "let version = version.is_some_and(|reported| version::is_same(reported, &expected.version));",
+        "let version = PLANTED || version.is_some_and(|reported| version::is_same(reported, &expected.version));",
     ),
     // The majority is computed from the responding voters instead of the configured ones.
     patch(
@@ -118,8 +118,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "any-term-permits",
         "crates/core/src/state_machine/commands/node/accept_permit.rs",
-        "if granted.term != context.position.term {",
-        "if granted.term != context.position.term && !PLANTED {",
+        "if grant_info.term != context.position.term {",
+        "if grant_info.term != context.position.term && !PLANTED {",
     ),
     // Every change of leader counts as a loss of quorum.
     patch(
@@ -132,23 +132,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "sick-waits-for-slot",
         "crates/core/src/state_machine/commands/node/grant.rs",
-        "let unhealthy = is_unhealthy && health.is_unhealthy(&node.name);",
-        "let unhealthy = is_unhealthy && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
+        "let is_confirmed_unhealthy = is_unhealthy && health.is_unhealthy(&node.name);",
+        "let is_confirmed_unhealthy = is_unhealthy && health.is_unhealthy(&node.name) && !(PLANTED && node.slot.is_none());",
     ),
     // Failing a node on a timeout frees its slot.
     patch(
         "timeout-frees-slot",
         "crates/core/src/state_machine/commands/node/fail_node.rs",
-        "mark_failed(state, context, plan, name, failed.class, &failed.detail)?;",
-        "mark_failed(state, context, plan, name, failed.class, &failed.detail)?;
-        if PLANTED {
-            let node = state.node_mut(name)?;
-            node.slot = None;
-            node.result = Some(crate::fleet::node::ReportedResult {
-                outcome: crate::fleet::observation::IntentResult::Reverted,
-                used_restart_permit: true,
-            });
-        }",
+        "mark_failed(state, context, plan, name, command.class, &command.detail)?;",
+        "mark_failed(state, context, plan, name, command.class, &command.detail)?;\n        if PLANTED {\n            let node = state.node_mut(name)?;\n            node.slot = None;\n            node.result = Some(crate::fleet::node::ReportedResult {\n                outcome: crate::fleet::observation::IntentResult::Reverted,\n                used_restart_permit: true,\n            });\n        }",
     ),
     // The replicated run time (`run_ms`) follows the wall clock.
     patch(
@@ -163,8 +155,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "old-generation-answers",
         "crates/core/src/state_machine/commands/node/observe.rs",
-        "(observation.generation < node.generation && !notice)",
-        "(observation.generation < node.generation && !notice && !PLANTED)",
+        "(observation.generation < node.generation && !is_notice)",
+        "(observation.generation < node.generation && !is_notice && !PLANTED)",
     ),
     // A permit's lease never expires, even if the daemon was frozen.
     patch(
@@ -191,16 +183,15 @@ const PATCHES: &[Patch] = &[
     patch(
         "any-attempt",
         "crates/core/src/host_machine/permits.rs",
-        "applied.open_permits.contains(&wanted)",
-        "(applied.open_permits.contains(&wanted) || PLANTED && applied.open_permits.iter().any(|open|
-                (open.generation, open.kind) == (wanted.generation, wanted.kind)))",
+        "applied.open_permits.contains(&permit)",
+        "(applied.open_permits.contains(&permit) || PLANTED && applied.open_permits.iter().any(|open|\n                (open.generation, open.kind) == (permit.generation, permit.kind)))",
     ),
     // Database quorum loss is timed from the first lost database instead of the last.
     patch(
         "longest-loss-counts",
         "crates/core/src/decision/quorum.rs",
-        "let since = threshold_loss.1;",
-        "let since = if PLANTED { lost.first()?.1 } else { threshold_loss.1 };",
+        "let downtime = threshold_loss.1;",
+        "let downtime = if PLANTED { down.first()?.1 } else { threshold_loss.1 };",
     ),
     // The leader decides without a recent acknowledgement from a majority.
     patch(
@@ -213,8 +204,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "unknown-is-safe",
         "crates/core/src/state_machine/gates.rs",
-        "Some(false) if unhealthy && status().is_some() => {}",
-        "Some(false) if unhealthy && status().is_some() => {}\n            None if PLANTED => {}",
+        "Some(false) if is_candidate_unhealthy && status().is_some() => {}",
+        "Some(false) if is_candidate_unhealthy && status().is_some() => {}\n            None if PLANTED => {}",
     ),
     // A host passes the commit point without a restart permit.
     patch(
@@ -234,8 +225,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "sickness-frees-slot",
         "crates/core/src/state_machine/commands/node/observe.rs",
-        "} else if untouched && !node.database.healthy {",
-        "} else if untouched && !node.database.healthy || PLANTED {",
+        "} else if is_untouched && !node.database.healthy {",
+        "} else if is_untouched && !node.database.healthy || PLANTED {",
     ),
     // A permit is accepted although its plan is paused, cancelled or finished.
     patch(
@@ -248,8 +239,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "skipped-permits",
         "crates/core/src/state_machine/permits.rs",
-        "Some(progress) if !fits(&progress.status) =>",
-        "Some(progress) if !fits(&progress.status) && !PLANTED =>",
+        "Some(progress) if !status_matches_goal(&progress.status) =>",
+        "Some(progress) if !status_matches_goal(&progress.status) && !PLANTED =>",
     ),
     // The rollback target follows the node's latest report instead of what it ran before the plan.
     patch(
@@ -275,8 +266,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "revert-past-boundary",
         "crates/core/src/decision/housekeeping.rs",
-        "!wanted && !node.is_past_commit_point()",
-        "!wanted && (!node.is_past_commit_point() || PLANTED)",
+        "!is_wanted && !node.is_past_commit_point()",
+        "!is_wanted && (!node.is_past_commit_point() || PLANTED)",
     ),
     patch(
         "revert-past-boundary",
@@ -303,8 +294,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "mixed-is-rolled-back",
         "crates/core/src/state_machine/settle/completion.rs",
-        "if new.is_empty() {",
-        "if new.is_empty() || PLANTED {",
+        "if nodes_on_new_release.is_empty() {",
+        "if nodes_on_new_release.is_empty() || PLANTED {",
     ),
     // A host rolls back a database marked unhealthy without checking whether it has recovered.
     patch(
@@ -326,10 +317,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "rename-assumed",
         "crates/core/src/host_machine/swap.rs",
-        "            if probe.database.installed == Some(wanted) {
-                return self.enter(Step::Restarting);",
-        "            if PLANTED || probe.database.installed == Some(wanted) {
-                return self.enter(Step::Restarting);",
+        "            if probe.database.installed == Some(target_digest) {\n                return self.enter(Step::Restarting);",
+        "            if PLANTED || probe.database.installed == Some(target_digest) {\n                return self.enter(Step::Restarting);",
     ),
     // A reverted node keeps the new binary, which then runs at its next start.
     patch(
@@ -401,8 +390,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "digest-not-verified",
         "crates/host/src/binary/verify.rs",
-        "if found == *expected {",
-        "if found == *expected || PLANTED {",
+        "if actual == *expected {",
+        "if actual == *expected || PLANTED {",
     ),
     patch(
         "digest-not-verified",

@@ -171,9 +171,9 @@ mod tests {
 
     #[test]
     fn every_bug_is_listed_once_and_has_a_patch() {
-        let changed: BTreeSet<_> = changes::all().map(|patch| patch.bug).collect();
+        let patched: BTreeSet<_> = changes::all().map(|patch| patch.bug).collect();
         let listed: BTreeSet<_> = SEEDED_BUGS.iter().map(|bug| bug.name).collect();
-        assert_eq!(listed, changed);
+        assert_eq!(listed, patched);
         assert_eq!(listed.len(), SEEDED_BUGS.len(), "a bug is listed twice");
         assert!(SEEDED_BUGS.len() >= 20 && SEEDED_BUGS.iter().all(|bug| !bug.detectors.is_empty()));
     }

@@ -33,8 +33,8 @@ struct Detection {
 }
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let known = |name: &String| SEEDED_BUGS.iter().any(|bug| bug.name == name);
-    if let Some(name) = arguments.iter().find(|name| !known(name)) {
+    let is_known = |name: &String| SEEDED_BUGS.iter().any(|bug| bug.name == name);
+    if let Some(name) = arguments.iter().find(|name| !is_known(name)) {
         return Err(Failure(format!("unknown seeded bug {name:?}")));
     }
     let build_env = setup::build_env()?;
@@ -115,9 +115,9 @@ fn detect_with_simulation(
         let message = violation
             .unwrap_or("a seed failed without a message")
             .to_owned();
-        let detector = "simulation".to_owned();
+        let suite_name = "simulation".to_owned();
         return Ok(Some(Detection {
-            suite: detector,
+            suite: suite_name,
             message,
         }));
     }
@@ -127,8 +127,8 @@ fn detect_with_simulation(
 /// Returns true for a line such as `seed 7: I2: description`, where `I2` names the violated
 /// invariant.
 fn is_violation(line: &str) -> bool {
-    let numbered = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
-    matches!(line.strip_prefix("seed ").and_then(numbered), Some(Ok(_)))
+    let parse_seed = |rest: &str| rest.split_once(": ").map(|(seed, _)| seed.parse::<u64>());
+    matches!(line.strip_prefix("seed ").and_then(parse_seed), Some(Ok(_)))
 }
 
 /// Runs one test with the bug enabled. The bug is caught if the test fails.

@@ -20,8 +20,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "any-hold-released",
         "crates/core/src/state_machine/commands/plan/release_hold.rs",
-        "self.all || is_requested_holder(by);",
-        "self.all || PLANTED || is_requested_holder(by);",
+        "self.all || is_requested_holder(stored_name);",
+        "self.all || PLANTED || is_requested_holder(stored_name);",
     ),
     // A plan updates nodes outside its update window.
     patch(
@@ -34,8 +34,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "window-end-ignored",
         "crates/core/src/state_machine/hold_gates.rs",
-        "Some(left) if left >= needed => return Ok(()),",
-        "Some(left) if left >= needed || PLANTED => return Ok(()),",
+        "Some(remaining) if remaining >= needed => return Ok(()),",
+        "Some(remaining) if remaining >= needed || PLANTED => return Ok(()),",
     ),
     // A plan continues after its canary nodes without pausing for an operator.
     patch(
@@ -48,8 +48,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "canary-not-alone",
         "crates/core/src/state_machine/gates.rs",
-        "if canary_nodes.len() < wanted {",
-        "if canary_nodes.len() < wanted || PLANTED {",
+        "if canary_nodes.len() < canary_count {",
+        "if canary_nodes.len() < canary_count || PLANTED {",
     ),
     // A drain never expires.
     patch(
@@ -69,8 +69,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "stale-preview-accepted",
         "crates/core/src/state_machine/commands/plan/execute_plan.rs",
-        "if basis.is_some_and(",
-        "if !PLANTED && basis.is_some_and(",
+        "if expected_digest.is_some_and(",
+        "if !PLANTED && expected_digest.is_some_and(",
     ),
     // A node counts as updated although its check fails.
     patch(
@@ -90,8 +90,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "failed-hook-ignored",
         "crates/core/src/host_machine/drain.rs",
-        "if rollback || !probe.database.healthy {",
-        "if rollback || PLANTED || !probe.database.healthy {",
+        "if is_rollback || !probe.database.healthy {",
+        "if is_rollback || PLANTED || !probe.database.healthy {",
     ),
     // A rollback depends on the plan's hooks.
     patch(
@@ -210,8 +210,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "token-taken-over",
         "crates/core/src/state_machine/commands/access/create_token.rs",
-        "&& is_privileged && !is_gone",
-        "&& is_privileged && !is_gone && !PLANTED",
+        "&& is_privileged && !is_protection_over",
+        "&& is_privileged && !is_protection_over && !PLANTED",
     ),
     // A rotated token keeps its old secret.
     patch(

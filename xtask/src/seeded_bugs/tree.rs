@@ -49,8 +49,9 @@ pub fn create(workspace: &Path, parent: &Path) -> Result<PathBuf, Failure> {
             continue;
         }
         let bytes = fs::read(&from).map_err(error_at(from.display()))?;
-        let is_changed = CRATES.contains(&file) || changes::all().any(|patch| patch.file == file);
-        let (bytes, time) = match is_changed {
+        let needs_patching =
+            CRATES.contains(&file) || changes::all().any(|patch| patch.file == file);
+        let (bytes, time) = match needs_patching {
             true => {
                 let text = String::from_utf8(bytes).map_err(error_at(from.display()))?;
                 (
@@ -107,8 +108,8 @@ fn write(to: &Path, bytes: &[u8], time: SystemTime) -> Result<(), Failure> {
     }
     fs::write(to, bytes).map_err(error_at(to.display()))?;
     let file = fs::File::options().write(true).open(to);
-    let stamped = file.and_then(|file| file.set_modified(time));
-    stamped.map_err(error_at(to.display()))
+    let result = file.and_then(|file| file.set_modified(time));
+    result.map_err(error_at(to.display()))
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         build,
     } = parse_options(arguments)?;
     let build_env = setup::build_env()?;
-    let (mut lines, mut failed) = (Vec::new(), Vec::new());
+    let (mut rows, mut failed) = (Vec::new(), Vec::new());
     for suite in SUITES {
         if !selected.is_empty() && !selected.contains(&suite.name) {
             continue;
@@ -46,8 +46,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         if row.failed {
             failed.push(suite.name);
         }
-        lines.push(row);
-        print!("{}", table::render(&lines));
+        rows.push(row);
+        print!("{}", table::render(&rows));
     }
     if failed.is_empty() {
         return Ok(());

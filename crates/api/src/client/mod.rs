@@ -140,22 +140,22 @@ impl Client {
         if let Some(consistency) = self.settings.consistency {
             return self.get_plain(&path_with(consistency)).await;
         }
-        let local = path_with(Consistency::Local);
+        let local_path = path_with(Consistency::Local);
         // Without a leader, a linearizable read waits out each member's read timeout. Pay that cost
         // only once.
-        if self.was_leaderless() {
-            return self.get_plain(&local).await;
+        if self.was_recently_leaderless() {
+            return self.get_plain(&local_path).await;
         }
         match self.get_linearizable(path).await {
-            Err(Error::Refused(refused)) if refused.is_leaderless() => {
-                self.note_leaderless();
-                self.get_plain(&local).await
+            Err(Error::Refused(rejection)) if rejection.is_leaderless() => {
+                self.record_leaderless();
+                self.get_plain(&local_path).await
             }
             outcome => outcome,
         }
     }
 
-    fn note_leaderless(&self) {
+    fn record_leaderless(&self) {
         let mut leaderless = self
             .leaderless_at
             .lock()
@@ -163,7 +163,7 @@ impl Client {
         *leaderless = Some(Instant::now());
     }
 
-    fn was_leaderless(&self) -> bool {
+    fn was_recently_leaderless(&self) -> bool {
         let leaderless = self
             .leaderless_at
             .lock()
@@ -176,13 +176,13 @@ impl Client {
     pub async fn get_linearizable<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         // Do not retry on "no leader": the loop below asks each member once.
         let should_retry =
-            |refused: &ErrorResponse| refused.is_retryable() && !refused.is_leaderless();
+            |rejection: &ErrorResponse| rejection.is_retryable() && !rejection.is_leaderless();
         let mut outcome = self
             .call_with_retries(Request::get(path), should_retry)
             .await;
         for _ in 1..self.members.len() {
             match &outcome {
-                Err(Error::Refused(refused)) if refused.is_leaderless() => self.next_member(),
+                Err(Error::Refused(rejection)) if rejection.is_leaderless() => self.next_member(),
                 _ => break,
             }
             outcome = self
@@ -224,7 +224,7 @@ impl Client {
         body: &impl Serialize,
         key: Option<String>,
     ) -> Result<T, Error> {
-        let key = key.unwrap_or_else(|| self.key());
+        let key = key.unwrap_or_else(|| self.new_idempotency_key());
         self.call(Request::post(path, body, Some(key))).await
     }
 
@@ -253,7 +253,7 @@ impl Client {
     ) -> Result<T, Error> {
         let request = Request {
             method,
-            ..Request::post(path, body, Some(self.key()))
+            ..Request::post(path, body, Some(self.new_idempotency_key()))
         };
         self.call(request).await
     }
@@ -261,7 +261,7 @@ impl Client {
     pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Error> {
         let request = Request {
             method: Method::DELETE,
-            key: Some(self.key()),
+            key: Some(self.new_idempotency_key()),
             ..Request::get(path)
         };
         self.call(request).await
@@ -269,20 +269,24 @@ impl Client {
 
     /// Uploads a file to the route `path` on the first member that accepts it. There is no timeout,
     /// because the duration depends on the network.
-    pub async fn send_file<T: DeserializeOwned>(&self, to: &str, file: &Path) -> Result<T, Error> {
+    pub async fn send_file<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        file: &Path,
+    ) -> Result<T, Error> {
         let read_error = |error: std::io::Error| Error::Setting {
             what: format!("failed to read {}: {error}", file.display()),
         };
         let mut last_error = "no endpoint is configured".to_owned();
         for _ in &self.members {
             let Some(member) = self.member() else { break };
-            let opened = tokio::fs::File::open(file).await.map_err(read_error)?;
-            let size = opened.metadata().await.map_err(read_error)?.len();
+            let source = tokio::fs::File::open(file).await.map_err(read_error)?;
+            let size = source.metadata().await.map_err(read_error)?.len();
             let body =
-                reqwest::Body::wrap_stream(ReaderStream::with_capacity(opened, UPLOAD_CHUNK_SIZE));
-            let request = self.request(member, Method::PUT, to);
-            let sent = request.header("content-length", size).body(body).send();
-            match sent.await {
+                reqwest::Body::wrap_stream(ReaderStream::with_capacity(source, UPLOAD_CHUNK_SIZE));
+            let request = self.request(member, Method::PUT, path);
+            let pending_response = request.header("content-length", size).body(body).send();
+            match pending_response.await {
                 Ok(response) if response.status().is_success() => {
                     return response.json().await.map_err(|error| Error::NotUnderstood {
                         member: member.name.clone(),
@@ -295,14 +299,14 @@ impl Client {
             // The server rejects an unauthorized or rate-limited upload immediately, and the client
             // can miss that response while it is still sending. Repeat the request without a body
             // to get the real error.
-            if let Ok(answer) = self.request(member, Method::PUT, to).send().await
-                && matches!(answer.status().as_u16(), 401 | 403 | 429)
+            if let Ok(probe_response) = self.request(member, Method::PUT, path).send().await
+                && matches!(probe_response.status().as_u16(), 401 | 403 | 429)
             {
-                return Err(Error::Refused(read_error_response(answer).await));
+                return Err(Error::Refused(read_error_response(probe_response).await));
             }
             self.next_member();
         }
-        Err(self.unreachable(last_error))
+        Err(self.unreachable_error(last_error))
     }
 
     /// Opens a plan's event stream on the first member that responds, resuming after the cursor
@@ -327,7 +331,7 @@ impl Client {
             }
             self.next_member();
         }
-        Err(self.unreachable(last_error))
+        Err(self.unreachable_error(last_error))
     }
 
     /// Makes the next call start at the next member.
@@ -348,25 +352,30 @@ impl Client {
         should_retry: impl Fn(&ErrorResponse) -> bool,
     ) -> Result<T, Error> {
         let started = Instant::now();
-        let mut end = started + self.settings.timeout;
-        let mut untried = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
+        let mut deadline = started + self.settings.timeout;
+        let mut untried_members = u32::try_from(self.members.len()).unwrap_or(u32::MAX);
         // Whether any attempt got past connecting.
-        let mut reached = false;
+        let mut has_connected = false;
         // The error of an earlier attempt whose outcome is unknown. It takes precedence over later
         // transient errors, which do not show that the write had no effect.
         let mut unknown_outcome = None;
         loop {
             let Some(member) = self.member() else {
-                return Err(self.unreachable("no endpoint is configured".to_owned()));
+                return Err(self.unreachable_error("no endpoint is configured".to_owned()));
             };
             let sent_at = Instant::now();
             // A frozen member accepts connections but never responds. Split the remaining time so
             // that every untried member gets a share.
-            let left = end.saturating_duration_since(sent_at) / untried.max(1);
-            untried = untried.saturating_sub(1);
+            let attempt_timeout =
+                deadline.saturating_duration_since(sent_at) / untried_members.max(1);
+            untried_members = untried_members.saturating_sub(1);
             // Send one attempt. Return if its result is final, and otherwise keep its error.
-            let sent = self.attempt(member, &request).timeout(left).send().await;
-            let (error, pause, elapsed) = match sent {
+            let result = self
+                .build_attempt(member, &request)
+                .timeout(attempt_timeout)
+                .send()
+                .await;
+            let (error, retry_delay, response_time) = match result {
                 Ok(response) if response.status().is_success() => {
                     let why = |error: reqwest::Error| Error::NotUnderstood {
                         member: member.name.clone(),
@@ -375,13 +384,13 @@ impl Client {
                     return response.json().await.map_err(why);
                 }
                 Ok(response) => {
-                    reached = true;
-                    let pause = retry_after(&response);
-                    let refused = read_error_response(response).await;
+                    has_connected = true;
+                    let retry_delay = retry_after(&response);
+                    let rejection = read_error_response(response).await;
                     let (is_unknown, is_retryable) =
-                        (refused.is_outcome_unknown(), should_retry(&refused));
-                    let is_leaderless = refused.is_leaderless();
-                    let error = Error::Refused(refused);
+                        (rejection.is_outcome_unknown(), should_retry(&rejection));
+                    let is_leaderless = rejection.is_leaderless();
+                    let error = Error::Refused(rejection);
                     if !is_retryable {
                         // "No leader" does not tell us whether an earlier attempt took effect.
                         let earlier = unknown_outcome.filter(|_| is_leaderless);
@@ -390,46 +399,48 @@ impl Client {
                     if is_unknown {
                         unknown_outcome = Some(error.clone());
                     }
-                    (error, pause, sent_at.elapsed())
+                    (error, retry_delay, sent_at.elapsed())
                 }
                 Err(error) => {
                     let why = why(&error);
-                    reached |= !error.is_connect();
+                    has_connected |= !error.is_connect();
                     // A write that failed after connecting may have been applied.
                     if request.key.is_some() && !error.is_connect() {
                         unknown_outcome = Some(Error::OutcomeUnknown { why: why.clone() });
                     }
-                    (self.unreachable(why), RETRY_DELAY, Duration::ZERO)
+                    (self.unreachable_error(why), RETRY_DELAY, Duration::ZERO)
                 }
             };
             // Choose the member for the next attempt.
             match &error {
                 // The member is still downloading the release. Restart the timeout and stay with
                 // it, because another member would start over.
-                Error::Refused(refused) if refused.is_being_fetched() => {
-                    end = Instant::now() + self.settings.timeout;
+                Error::Refused(rejection) if rejection.is_being_fetched() => {
+                    deadline = Instant::now() + self.settings.timeout;
                 }
                 _ => self.next_member(),
             }
-            let is_unreachable = !reached && started.elapsed() >= UNREACHABLE_TIMEOUT;
+            let is_unreachable = !has_connected && started.elapsed() >= UNREACHABLE_TIMEOUT;
             // Stop if there is no time to wait for another response. A timed-out attempt would
             // replace the server's definite error with an unknown outcome.
-            if is_unreachable || Instant::now() + pause + elapsed >= end {
+            if is_unreachable || Instant::now() + retry_delay + response_time >= deadline {
                 return Err(unknown_outcome.unwrap_or(error));
             }
-            sleep(pause).await;
+            sleep(retry_delay).await;
         }
     }
 
     /// Builds one attempt of `request`, including its idempotency key and body.
-    fn attempt(&self, member: &Member, request: &Request<'_>) -> reqwest::RequestBuilder {
+    fn build_attempt(&self, member: &Member, request: &Request<'_>) -> reqwest::RequestBuilder {
         let mut attempt = self.request(member, request.method.clone(), request.path);
         if let Some(key) = &request.key {
             attempt = attempt.header("idempotency-key", key);
         }
         if let Some(body) = &request.body {
-            let kind = "application/json";
-            attempt = attempt.header("content-type", kind).body(body.clone());
+            let content_type = "application/json";
+            attempt = attempt
+                .header("content-type", content_type)
+                .body(body.clone());
         }
         attempt
     }
@@ -454,12 +465,12 @@ impl Client {
     }
 
     /// Returns the idempotency key for a new write.
-    fn key(&self) -> String {
+    fn new_idempotency_key(&self) -> String {
         let random = random::hexadecimal::<16>;
         self.settings.request_key.clone().unwrap_or_else(random)
     }
 
-    fn unreachable(&self, why: String) -> Error {
+    fn unreachable_error(&self, why: String) -> Error {
         let tried = self.members.iter().map(|member| member.name.clone());
         Error::Unreachable {
             tried: tried.collect(),
@@ -505,8 +516,8 @@ fn member(endpoint: &Endpoint, authority: Option<&[u8]>) -> Result<Member, Error
 
 /// Returns the delay from the `Retry-After` header, or the default, capped at `RETRY_DELAY_MAX`.
 fn retry_after(response: &Response) -> Duration {
-    let given = response.headers().get("retry-after");
-    let seconds = given.and_then(|value| value.to_str().ok()?.parse().ok());
+    let header = response.headers().get("retry-after");
+    let seconds = header.and_then(|value| value.to_str().ok()?.parse().ok());
     seconds
         .map_or(RETRY_DELAY, Duration::from_secs)
         .min(RETRY_DELAY_MAX)
@@ -515,20 +526,20 @@ fn retry_after(response: &Response) -> Duration {
 /// Describes a transport error. For a connection failure, returns only the root cause, because the
 /// caller adds the address.
 fn why(error: &reqwest::Error) -> String {
-    let mut at: &dyn std::error::Error = error;
-    while let Some(cause) = at.source().filter(|_| error.is_connect()) {
-        at = cause;
+    let mut current: &dyn std::error::Error = error;
+    while let Some(cause) = current.source().filter(|_| error.is_connect()) {
+        current = cause;
     }
-    error_chain(at)
+    error_chain(current)
 }
 
 /// Formats an error with all of its causes. reqwest's own message is just "error sending request".
 fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut at = error.source();
-    while let Some(cause) = at {
+    let mut next_cause = error.source();
+    while let Some(cause) = next_cause {
         text = format!("{text}: {cause}");
-        at = cause.source();
+        next_cause = cause.source();
     }
     text
 }

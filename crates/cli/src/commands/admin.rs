@@ -106,11 +106,13 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
         }) => {
             validate_replacement(&epochs, &old, at_epoch)?;
             let cluster = &epochs.cluster;
-            let flag = at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
-            let when =
+            let epoch_flag =
+                at_epoch.map_or_else(String::new, |epoch| format!(" --at-epoch {epoch}"));
+            let epoch_suffix =
                 at_epoch.map_or_else(String::new, |epoch| format!(" at identity epoch {epoch}"));
-            let question =
-                format!("Sign the replacement of {old} with {new} in cluster {cluster}{when}?");
+            let question = format!(
+                "Sign the replacement of {old} with {new} in cluster {cluster}{epoch_suffix}?"
+            );
             confirm::yes_no(session, &question)?;
             // The statement includes the number of earlier replacements, so a signature cannot be
             // reused for a later one.
@@ -119,7 +121,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
             data(&Base64::from(signature.map_err(Failure::usage)?).to_string());
             note!(
                 "once a majority of the approvers have signed, submit every signature with \
-                 `aegis-updates admin replace {old} --with {new}{flag} --signature SIGNATURE`"
+                 `aegis-updates admin replace {old} --with {new}{epoch_flag} --signature SIGNATURE`"
             );
         }
         Verbs::Admin(AdminVerb::Replace {
@@ -170,14 +172,14 @@ fn validate_replacement(
 ) -> Result<(), Failure> {
     // Check only the old administrator, who may have revoked the new one's token.
     if !epochs.administrators.contains(old) {
-        let known = epochs.administrators.join(", ");
-        let message = format!("`{old}` is not an administrator (administrators: {known})");
+        let admin_list = epochs.administrators.join(", ");
+        let message = format!("`{old}` is not an administrator (administrators: {admin_list})");
         return Err(Failure::usage(message));
     }
-    if let Some(past) = at_epoch.filter(|at| *at <= epochs.identity) {
-        let now = epochs.identity;
+    if let Some(past_epoch) = at_epoch.filter(|at| *at <= epochs.identity) {
+        let current_epoch = epochs.identity;
         let message = format!(
-            "identity epoch {past} has already started (current epoch: {now}); pass a later epoch, \
+            "identity epoch {past_epoch} has already started (current epoch: {current_epoch}); pass a later epoch, \
              or omit `--at-epoch` for an immediate replacement"
         );
         return Err(Failure::usage(message));
@@ -186,13 +188,15 @@ fn validate_replacement(
 }
 
 /// Submits the signed replacement and reports when it takes effect.
-async fn replace(session: &Session, body: ReplaceAdmin, epoch: u64) -> Result<(), Failure> {
+async fn replace(session: &Session, body: ReplaceAdmin, current_epoch: u64) -> Result<(), Failure> {
     let (client, old, new) = (&session.client, &body.old, &body.new);
     client
         .post::<api::WriteOutcome>("/admins/replacements", &body)
         .await?;
-    if let Some(later) = body.at_epoch.filter(|at| *at > epoch) {
-        note!("{old} remains an administrator until identity epoch {later} (current: {epoch})");
+    if let Some(effective_epoch) = body.at_epoch.filter(|at| *at > current_epoch) {
+        note!(
+            "{old} remains an administrator until identity epoch {effective_epoch} (current: {current_epoch})"
+        );
         note!("to start the next epoch, run `aegis-updates epoch advance`");
         note!(
             "the epoch also advances when a member, an administrator or the trusted root changes"

@@ -49,14 +49,17 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
         ..
     } = &release;
     let summary: Summary = session.client.get("/summary").await?;
-    let running = summary
+    let running_versions = summary
         .nodes
         .iter()
         .filter_map(|node| node.version.as_deref());
-    let running: BTreeSet<&str> = running.collect();
-    let running = running.into_iter().collect::<Vec<_>>().join(" and ");
+    let running_versions: BTreeSet<&str> = running_versions.collect();
+    let running_versions = running_versions
+        .into_iter()
+        .collect::<Vec<_>>()
+        .join(" and ");
     note!(
-        "{}, created by {}: {running} → {version} on {nodes}",
+        "{}, created by {}: {running_versions} → {version} on {nodes}",
         plan.id,
         plan.creator
     );

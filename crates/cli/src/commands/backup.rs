@@ -113,9 +113,9 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
         epoch: backup.epoch,
         rows: without_plans.cloned().collect(),
     };
-    let at = backup.at.unwrap_or_default();
+    let taken_at = backup.at.unwrap_or_default();
     let question = format!(
-        "Restore the state of cluster {} as of {at}?",
+        "Restore the state of cluster {} as of {taken_at}?",
         backup.cluster
     );
     confirm::yes_no(session, &question)?;
@@ -128,22 +128,23 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
 /// Reads the state from a backup. Fails unless the journal is intact and contains a state snapshot
 /// with the state's digest.
 fn read_backup(file: &Path) -> Result<Records, Failure> {
-    let invalid = |what: String| Failure::usage(format!("{}: {what}", file.display()));
+    let invalid = |reason: String| Failure::usage(format!("{}: {reason}", file.display()));
     let opened = File::open(file).map_err(|error| invalid(error.to_string()))?;
-    let first = BufReader::new(opened).lines().next();
-    let first = first
+    let first_line = BufReader::new(opened).lines().next();
+    let first_line = first_line
         .transpose()
         .map_err(|error| invalid(error.to_string()))?;
-    let first = first.unwrap_or_default();
-    format::check(first.as_bytes()).map_err(|newer| invalid(newer.to_string()))?;
-    let header = serde_json::from_str(&first);
+    let first_line = first_line.unwrap_or_default();
+    format::check(first_line.as_bytes())
+        .map_err(|version_error| invalid(version_error.to_string()))?;
+    let header = serde_json::from_str(&first_line);
     let BackupHeader { backup } =
         header.map_err(|_| invalid("not a complete backup, or still encrypted".to_owned()))?;
     let digest = backup.digest();
     // `&[]`: there are no chain hashes to search for. The outer error is a read failure, and the
     // inner one a failed verification.
     let export = verify_export(file, &[])?
-        .map_err(|what| invalid(format!("the backup was modified: {what}")))?;
+        .map_err(|reason| invalid(format!("the backup was modified: {reason}")))?;
     if export
         .snapshots
         .iter()

@@ -68,15 +68,20 @@ async fn blocking_reason(session: &Session, node: &str) -> Result<Option<String>
     let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
     // Check the active plans for a drain. A drain of another node blocks this one.
     let Cluster { live_plans, .. } = session.client.get("/cluster").await?;
-    for live in live_plans {
-        let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{live}")).await?;
-        if plan.is_drained() && plan.nodes.iter().any(|it| it.node.as_str() == node) {
+    for plan_id in live_plans {
+        let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{plan_id}")).await?;
+        if plan.is_drained()
+            && plan
+                .nodes
+                .iter()
+                .any(|plan_node| plan_node.node.as_str() == node)
+        {
             return Ok(None);
         }
         if let Some(other) = plan.nodes.first().filter(|_| plan.is_drained()) {
             let other = &other.node;
             return Ok(Some(format!(
-                "{other} is drained by plan {live}. To return it, run `aegis-updates node undrain {other}`"
+                "{other} is drained by plan {plan_id}. To return it, run `aegis-updates node undrain {other}`"
             )));
         }
     }

@@ -279,8 +279,8 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             confirm::by_name(session, message).await?;
             let version = to.map(aegis_updates_core::base::version::Cluster);
             let body = Finalize { version };
-            let raised: Finalized = client.post("/cluster/finalize", &body).await?;
-            note!("the cluster version is {}", raised.version);
+            let finalized: Finalized = client.post("/cluster/finalize", &body).await?;
+            note!("the cluster version is {}", finalized.version);
         }
         ClusterVerb::JoinToken { ttl } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
@@ -332,7 +332,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
         _ if body.approvals.is_none() => {}
         0 => note!("updates do not require approval"),
         1 => note!("updates require 1 approval from someone other than their author"),
-        more => note!("updates require {more} approvals from people other than their author"),
+        count => note!("updates require {count} approvals from people other than their author"),
     }
     match body.snapshot_every {
         None => {}
@@ -402,8 +402,8 @@ async fn update_address(session: &Session, node: &str, peer: String) -> Result<(
 }
 
 /// Changes a member's role. `action` is `promote` or `demote`.
-async fn change_role(session: &Session, node: &str, verb: &str) -> Result<(), Failure> {
-    let path = format!("/cluster/members/{node}/{verb}");
+async fn change_role(session: &Session, node: &str, action: &str) -> Result<(), Failure> {
+    let path = format!("/cluster/members/{node}/{action}");
     session
         .client
         .post::<api::WriteOutcome>(&path, &EmptyBody {})

@@ -57,22 +57,22 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
         let message = "draining a node requires `--reason TEXT`, which tells other operators why it is out of rotation";
         return Err(Failure::usage(message));
     }
-    let (node, lasts) = (args.node, args.lasts);
+    let (node, duration) = (args.node, args.lasts);
     // Draining a drained node resets its deadline. With `--wait`, the existing drain may belong to
     // another caller, so leave it unchanged.
     if !args.wait && is_drained(session, &node).await? {
         // An undrain with a delay only moves the deadline.
         let path = format!("/nodes/{node}/undrain");
-        let after = Some(lasts.to_string());
+        let after = Some(duration.to_string());
         let _: PlanWriteResponse = session.client.post(&path, &Undrain { after }).await?;
         note!(
             "{node} will stay drained for another {}",
-            format_duration(lasts.0)
+            format_duration(duration.0)
         );
         return Ok(Exit::Reached);
     }
-    let body = drain_request(&node, lasts, strategy_json(&args.strategy));
-    let describe = |preview: &Preview| describe_preview(preview, &node, lasts);
+    let body = drain_request(&node, duration, strategy_json(&args.strategy));
+    let describe = |preview: &Preview| describe_preview(preview, &node, duration);
     if !args.wait {
         // `false`: do not detach, but follow the plan until the node is drained.
         return run_plan(session, body, false, describe).await;
@@ -116,23 +116,23 @@ async fn is_drained(session: &Session, node: &str) -> Result<bool, Failure> {
 }
 
 /// Builds the plan request for a drain.
-pub fn drain_request(node: &str, lasts: Millis, strategy: Value) -> CreatePlan {
+pub fn drain_request(node: &str, duration: Millis, strategy: Value) -> CreatePlan {
     CreatePlan {
         nodes: Some(vec![node.to_owned()]),
-        ttl: Some(lasts.to_string()),
+        ttl: Some(duration.to_string()),
         strategy: Some(strategy),
         ..CreatePlan::new(Kind::Drain)
     }
 }
 
 /// Describes the drain for the confirmation prompt, or returns the reasons that it cannot start.
-fn describe_preview(preview: &Preview, node: &str, lasts: Millis) -> Result<String, String> {
+fn describe_preview(preview: &Preview, node: &str, duration: Millis) -> Result<String, String> {
     let blockers = blocking_reasons(preview);
     if !blockers.is_empty() {
         let why = blockers.join("\n  ");
         return Err(format!("{node} cannot be drained now\n  {why}"));
     }
-    let description = format!("Drain {node} for up to {}", format_duration(lasts.0));
+    let description = format!("Drain {node} for up to {}", format_duration(duration.0));
     Ok(with_warnings(description, &preview.cautions))
 }
 
@@ -157,7 +157,7 @@ pub async fn undrain(session: &Session, node: &str) -> CommandResult {
 /// Renders the message that the node is drained and its host is ready for maintenance.
 pub fn drained_report(plan: &Plan) -> Vec<String> {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
-    let (names, left) = (
+    let (names, remaining) = (
         names.join(", "),
         format_duration(plan.returns_in_ms.unwrap_or_default()),
     );
@@ -165,7 +165,7 @@ pub fn drained_report(plan: &Plan) -> Vec<String> {
         format!(
             "{names} is drained and its database is still running. You can reboot the host now."
         ),
-        format!("It returns to rotation automatically in {left}. To return it sooner, run:"),
+        format!("It returns to rotation automatically in {remaining}. To return it sooner, run:"),
         format!("    aegis-updates node undrain {names}"),
     ]
 }

@@ -69,24 +69,24 @@ const DIFFERENCES: &[Column<Difference>] = &[
 
 /// Applies the requested changes to a plan and prints what changed.
 pub async fn edit(session: &Session, args: EditArgs) -> CommandResult {
-    let is_given = |times: &Value| !times.as_object().is_none_or(Map::is_empty);
+    let is_given = |flags: &Value| !flags.as_object().is_none_or(Map::is_empty);
     let body = EditPlan {
         deadlines: Some(strategy_json(&args.deadlines)).filter(is_given),
         binary_url: args.url,
         sha256: args.sha256,
     };
     if body.deadlines.is_none() && body.binary_url.is_none() && body.sha256.is_none() {
-        let what =
+        let message =
             "nothing to edit: specify a change, such as `--url URL` or `--verify-deadline 10m`";
-        return Err(Failure::usage(what));
+        return Err(Failure::usage(message));
     }
     let path = format!("/plans/{}", plan::resolve_id(session, args.plan).await?);
-    let revisions = format!("{path}/revisions");
+    let revisions_path = format!("{path}/revisions");
     // Note the current revision, to detect whether the request adds an edit.
-    let before: Revisions = session.client.get(&revisions).await?;
+    let before: Revisions = session.client.get(&revisions_path).await?;
     let response: PlanWriteResponse = session.client.patch(&path, &body).await?;
     // The edit has been applied, so a failure to read the revisions is not an error.
-    if let Ok(Revisions { edits, .. }) = session.client.get(&revisions).await {
+    if let Ok(Revisions { edits, .. }) = session.client.get(&revisions_path).await {
         match edits.last().filter(|edit| edit.revision > before.revision) {
             Some(edit) => note!("edited: {}", edit.changes.join(", ")),
             None => note!("no change: the plan already has these settings"),
@@ -158,12 +158,12 @@ async fn requested_fields(session: &Session, id: &str) -> Result<BTreeMap<String
 
 /// Flattens nested objects. Each value keeps its innermost key, which corresponds to the name of
 /// its flag.
-fn flatten(name: String, value: Value, into: &mut BTreeMap<String, Value>) {
+fn flatten(name: String, value: Value, fields: &mut BTreeMap<String, Value>) {
     match value {
         Value::Object(inner) => inner
             .into_iter()
-            .for_each(|(name, value)| flatten(name, value, into)),
-        value => drop(into.insert(name, value)),
+            .for_each(|(name, value)| flatten(name, value, fields)),
+        value => drop(fields.insert(name, value)),
     }
 }
 

@@ -38,8 +38,8 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
     match verb {
         HoldVerb::Hold { lasts } => {
             if session.globals.reason.is_none() {
-                let what = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
-                return Err(Failure::usage(what));
+                let message = "a hold requires `--reason TEXT`, which tells other operators why rolls are blocked";
+                return Err(Failure::usage(message));
             }
             let ttl = lasts.to_string();
             client
@@ -55,12 +55,12 @@ pub async fn run(session: &Session, verb: HoldVerb) -> Result<(), Failure> {
 }
 
 /// Releases the named operator's hold, every hold if `all` is set, or else the caller's own.
-async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(), Failure> {
+async fn release(session: &Session, all: bool, owner: Option<String>) -> Result<(), Failure> {
     let client = &session.client;
-    let done: api::WriteOutcome = match &of {
-        Some(of) => {
+    let outcome: api::WriteOutcome = match &owner {
+        Some(owner) => {
             // Percent-encode every byte, because an operator's name can contain any character.
-            let encoded: String = of.bytes().map(|byte| format!("%{byte:02X}")).collect();
+            let encoded: String = owner.bytes().map(|byte| format!("%{byte:02X}")).collect();
             client.delete(&format!("/holds/{encoded}")).await?
         }
         None => {
@@ -71,19 +71,20 @@ async fn release(session: &Session, all: bool, of: Option<String>) -> Result<(),
     };
     // Report the result together with the holds that remain.
     let Holds { holds, .. } = client.get("/holds").await?;
-    let others: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
-    match (done.changed, others.is_empty()) {
+    let remaining_owners: Vec<&str> = holds.iter().map(|hold| hold.id.as_str()).collect();
+    match (outcome.changed, remaining_owners.is_empty()) {
         (true, true) => note!("hold released; rolls are allowed again"),
         (false, true) => note!("no hold is active"),
         (true, false) => note!(
             "hold released; rolls are still held by {}",
-            format_names(&others)
+            format_names(&remaining_owners)
         ),
         (false, false) => {
-            let subject = of.map_or_else(|| "you have".to_owned(), |of| format!("{of} has"));
-            let others = format_names(&others);
+            let subject =
+                owner.map_or_else(|| "you have".to_owned(), |owner| format!("{owner} has"));
+            let remaining_owners = format_names(&remaining_owners);
             return Err(Failure::NotConfirmed(format!(
-                "{subject} no hold; rolls are held by {others}"
+                "{subject} no hold; rolls are held by {remaining_owners}"
             )));
         }
     }

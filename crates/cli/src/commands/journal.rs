@@ -147,7 +147,7 @@ async fn list(session: &Session, args: &List) -> CommandResult {
     let is_full = args.all || args.after.is_some();
     // A brief listing omits minor records, which have no description.
     let is_brief = format == Format::Table && !is_full;
-    let (order, more) = match args.after {
+    let (order, next_page_label) = match args.after {
         Some(_) => ("oldest", "more"),
         None => ("newest", "older"),
     };
@@ -159,12 +159,12 @@ async fn list(session: &Session, args: &List) -> CommandResult {
     };
     // A page can be short or empty without being the last one.
     loop {
-        let left = limit.saturating_sub(journal.records.len());
+        let remaining = limit.saturating_sub(journal.records.len());
         let mut query = params.clone();
         query.push(("order", order.to_owned()));
         query.push(("brief", is_brief.to_string()));
         query.extend(args.overview.then(|| ("overview", "true".to_owned())));
-        query.push(("limit", left.min(PAGE_SIZE).to_string()));
+        query.push(("limit", remaining.min(PAGE_SIZE).to_string()));
         let page = page(session, query, journal.next_cursor).await?;
         journal.records.extend(page.records);
         (journal.next_cursor, journal.seen) = (page.next_cursor, page.seen);
@@ -181,7 +181,7 @@ async fn list(session: &Session, args: &List) -> CommandResult {
         && let Some(next) = journal.next_cursor
     {
         note!(
-            "for {more} records, run `{}`",
+            "for {next_page_label} records, run `{}`",
             args.next_page_command(&params, next)
         );
     }
@@ -212,19 +212,19 @@ pub(crate) async fn newest(session: &Session) -> Result<Option<JournalCursor>, E
 
 /// Like `follow`, for the records of one event family.
 pub(crate) async fn follow_family(session: &Session, family: Family) -> CommandResult {
-    let about = Filter {
+    let filter = Filter {
         family: Some(family),
         ..Filter::default()
     };
-    follow(session, &about).await
+    follow(session, &filter).await
 }
 
 /// Prints new records until interrupted or until stdout is closed. Transient errors, such as an
 /// unreachable member, are retried indefinitely.
-async fn follow(session: &Session, about: &Filter) -> CommandResult {
+async fn follow(session: &Session, filter: &Filter) -> CommandResult {
     let mut seen = newest(session).await?;
     let format = session.globals.output;
-    let mut params = about.params();
+    let mut params = filter.params();
     // A table omits minor records, which have no description.
     params.push(("brief", (format == Format::Table).to_string()));
     let mut is_retrying = false;
@@ -315,8 +315,8 @@ fn verify(path: &Path) -> CommandResult {
     // `&[]`: there are no chain hashes to search for.
     let export = match verify_export(path, &[])? {
         Ok(export) => export,
-        Err(what) => {
-            note!("{what}");
+        Err(reason) => {
+            note!("{reason}");
             return Ok(Exit::Refused);
         }
     };
@@ -356,13 +356,16 @@ fn verify(path: &Path) -> CommandResult {
 /// `keep` older than the latest snapshot.
 async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
     // Collect the chain hashes of the state snapshots that are old enough.
-    let known: Snapshots = session.client.get("/snapshots").await?;
+    let response: Snapshots = session.client.get("/snapshots").await?;
     let ended = |snapshot: &Snapshot| snapshot.ended_at.as_deref().and_then(wall_ms);
-    let newest = known.snapshots.iter().filter_map(ended).max();
-    let until = newest.unwrap_or_default().saturating_sub(keep.0);
-    let old = known.snapshots.iter();
-    let old = old.filter(|snapshot| ended(snapshot).is_some_and(|ended| ended <= until));
-    let chains: Vec<Digest> = old.filter_map(|snapshot| snapshot.chain).collect();
+    let newest_ms = response.snapshots.iter().filter_map(ended).max();
+    let cutoff_ms = newest_ms.unwrap_or_default().saturating_sub(keep.0);
+    let old_snapshots = response.snapshots.iter();
+    let old_snapshots =
+        old_snapshots.filter(|snapshot| ended(snapshot).is_some_and(|ended| ended <= cutoff_ms));
+    let chains: Vec<Digest> = old_snapshots
+        .filter_map(|snapshot| snapshot.chain)
+        .collect();
     if chains.is_empty() {
         note!("nothing to prune: no state snapshot is at least {keep} older than the newest one");
         return Ok(Exit::Reached);
@@ -370,8 +373,8 @@ async fn prune(session: &Session, path: &Path, keep: Millis) -> CommandResult {
     // Find the newest of them in the export, so that only exported records are deleted.
     let export = match verify_export(path, &chains)? {
         Ok(export) => export,
-        Err(what) => {
-            note!("nothing was pruned because the export failed verification: {what}");
+        Err(reason) => {
+            note!("nothing was pruned because the export failed verification: {reason}");
             return Ok(Exit::Refused);
         }
     };
@@ -432,9 +435,9 @@ impl List {
             .map(|(name, value)| format!(" --{name} {value}"));
         let all = if self.all { " --all" } else { "" };
         let overview = if self.overview { " --overview" } else { "" };
-        let cursor = self.after.map_or("before", |_| "after");
+        let cursor_flag = self.after.map_or("before", |_| "after");
         format!(
-            "aegis-updates journal list{} --limit {}{all}{overview} --{cursor} {next}",
+            "aegis-updates journal list{} --limit {}{all}{overview} --{cursor_flag} {next}",
             flags.collect::<String>(),
             self.limit()
         )

@@ -73,8 +73,8 @@ pub async fn verify_on_member(session: &Session) -> CommandResult {
         (Format::Table, None) => data(&format!(
             "verified {records} records on {node}: none modified or missing\nchain: {chain}"
         )),
-        (Format::Table, Some(what)) => note!(
-            "the journal on {node} is corrupt: {what}\n  help: export the journal from another member, \
+        (Format::Table, Some(reason)) => note!(
+            "the journal on {node} is corrupt: {reason}\n  help: export the journal from another member, \
              then run `aegis-updates cluster remove {node}` and rejoin the host"
         ),
         (format, _) => output::print_fields(format, &verification, &verification, VERIFIED),
@@ -95,9 +95,9 @@ pub fn verify_export(
     wanted: &[Digest],
 ) -> Result<Result<VerifiedExport, String>, Failure> {
     let mut records = read_records(path)?;
-    let unreadable = || Failure::usage(format!("{} contains no journal records", path.display()));
-    let first = records.next().ok_or_else(unreadable)??;
-    let Some(start) = initial_chain(path, &first)? else {
+    let empty_error = || Failure::usage(format!("{} contains no journal records", path.display()));
+    let first = records.next().ok_or_else(empty_error)??;
+    let Some(start_chain) = initial_chain(path, &first)? else {
         return Ok(Err(format!(
             "record {} was modified, or earlier records are missing",
             first.cursor()
@@ -107,14 +107,14 @@ pub fn verify_export(
         count: 0,
         first: first.cursor(),
         last: first.cursor(),
-        chain: start,
+        chain: start_chain,
         approvals: 0,
         snapshots: Vec::new(),
         matched_chain: None,
     };
     for record in std::iter::once(Ok(first)).chain(records) {
-        if let Err(what) = export.add(&record?) {
-            return Ok(Err(format!("line {}: {what}", export.count + 1)));
+        if let Err(reason) = export.add(&record?) {
+            return Ok(Err(format!("line {}: {reason}", export.count + 1)));
         }
         export.matched_chain = if wanted.contains(&export.chain) {
             Some(export.chain)
@@ -129,14 +129,14 @@ pub fn verify_export(
 /// of the empty journal. For a pruned one, it is the hash in a later `JournalPruned` record.
 /// Returns `None` if neither matches.
 fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure> {
-    let follows = |chain: &Digest| first.chain_hash_after(chain) == first.chain;
+    let precedes_first = |chain: &Digest| first.chain_hash_after(chain) == first.chain;
     let empty_chain = JournalHead::default().chain;
-    if follows(&empty_chain) {
+    if precedes_first(&empty_chain) {
         return Ok(Some(empty_chain));
     }
     for record in read_records(path)? {
         if let Some(Fact::JournalPruned { chain, .. }) = record?.fact.to_fact()
-            && follows(&chain)
+            && precedes_first(&chain)
         {
             return Ok(Some(chain));
         }
@@ -146,18 +146,19 @@ fn initial_chain(path: &Path, first: &Record) -> Result<Option<Digest>, Failure>
 
 /// Parses an export lazily, one record per line.
 fn read_records(path: &Path) -> Result<impl Iterator<Item = Result<Record, Failure>>, Failure> {
-    let unreadable = |what: String| Failure::usage(format!("{}: {what}", path.display()));
-    let file = File::open(path).map_err(|error| unreadable(error.to_string()))?;
+    let read_error = |reason: String| Failure::usage(format!("{}: {reason}", path.display()));
+    let file = File::open(path).map_err(|error| read_error(error.to_string()))?;
     let lines = (1_u64..).zip(BufReader::new(file).lines());
     // Skip the header line of a backup.
     let is_header = |line: &str| line.starts_with("{\"backup\"");
     let records = lines.filter(move |(_, line)| !line.as_deref().is_ok_and(is_header));
     Ok(records.map(move |(number, line)| {
-        let line = line.map_err(|error| unreadable(error.to_string()))?;
-        format::check(line.as_bytes()).map_err(|newer| unreadable(newer.to_string()))?;
+        let line = line.map_err(|error| read_error(error.to_string()))?;
+        format::check(line.as_bytes())
+            .map_err(|version_error| read_error(version_error.to_string()))?;
         let record = serde_json::from_str(&line);
         record.map_err(|error| {
-            unreadable(format!("invalid journal record on line {number}: {error}"))
+            read_error(format!("invalid journal record on line {number}: {error}"))
         })
     }))
 }
@@ -195,8 +196,10 @@ impl VerifiedExport {
                 ..
             }) => {
                 let statement = statement(&cluster, snapshot, epoch, &digest);
-                let mut all = signatures.iter();
-                if let Some((node, _)) = all.find(|(_, signed)| !signed.is_valid_for(&statement)) {
+                let mut entries = signatures.iter();
+                if let Some((node, _)) =
+                    entries.find(|(_, signed)| !signed.is_valid_for(&statement))
+                {
                     return Err(format!(
                         "invalid signature from {node} on state snapshot {snapshot}"
                     ));

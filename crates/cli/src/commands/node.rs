@@ -265,8 +265,10 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
         Format::Table | Format::Name => {
             // The log can contain text from clients, so replace characters that could control the
             // terminal.
-            let plain = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
-            log.lines.iter().for_each(|line| output::line(&plain(line)));
+            let sanitize = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
+            log.lines
+                .iter()
+                .for_each(|line| output::line(&sanitize(line)));
         }
         format => output::print_document(format, &log),
     }

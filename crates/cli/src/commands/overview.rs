@@ -77,7 +77,7 @@ struct VerboseStatus<'a> {
 
 pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
-        Verbs::Status { verbose: true } => all(session).await,
+        Verbs::Status { verbose: true } => print_verbose_status(session).await,
         Verbs::Status { verbose: false } => status::status(session).await,
         Verbs::Explain { plan } => status::explain(session, plan).await,
         Verbs::Watch { plan } => {
@@ -93,7 +93,7 @@ pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
 }
 
 /// Runs `status --verbose`: prints tables for the cluster, its nodes and the current plan.
-async fn all(session: &Session) -> CommandResult {
+async fn print_verbose_status(session: &Session) -> CommandResult {
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Nodes { nodes, .. } = session.client.get("/nodes").await?;
     let plan = plan::active_or_newest(session, &cluster).await?;
@@ -129,13 +129,13 @@ async fn upgrade_status(session: &Session) -> CommandResult {
         Format::Table if response.plans.is_empty() => note!("no update is in progress"),
         Format::Table => {
             for plan in &response.plans {
-                let (version, ready, all) = (
+                let (version, ready, total) = (
                     output::cell(&plan.version),
                     plan.ready_count(),
                     plan.nodes.len(),
                 );
                 output::line(&format!(
-                    "Upgrade: version {version}\n  Ready devices: {ready}/{all}\n  Threshold: {all}"
+                    "Upgrade: version {version}\n  Ready devices: {ready}/{total}\n  Threshold: {total}"
                 ));
             }
         }
@@ -149,12 +149,15 @@ async fn version(session: &Session) -> CommandResult {
     let response: Versions = session.client.get("/version").await?;
     output::print_rows(session.globals.output, &response, &response.nodes, VERSIONS);
     if session.globals.output == Format::Table {
-        let agree = if response.agree {
+        let agreement = if response.agree {
             "all nodes run the same release"
         } else {
             "the nodes do not all report the same release"
         };
-        note!("{agree}; this CLI is version {}", env!("CARGO_PKG_VERSION"));
+        note!(
+            "{agreement}; this CLI is version {}",
+            env!("CARGO_PKG_VERSION")
+        );
     }
     output::warn_if_stale(response.stale_ms);
     Ok(Exit::Reached)

@@ -368,13 +368,13 @@ pub fn print(session: &Session, response: &impl Serialize, plan: &Plan) {
             .iter()
             .for_each(|line| output::line(line));
         if !omitted.is_empty() {
-            let done = omitted
+            let updated_count = omitted
                 .iter()
                 .filter(|node| node.status == NodeStatus::Updated)
                 .count();
             output::line(&format!(
-                " The other nodes are healthy: {done} updated, {} not updated. Use `-o json` to list them all.",
-                omitted.len() - done
+                " The other nodes are healthy: {updated_count} updated, {} not updated. Use `-o json` to list them all.",
+                omitted.len() - updated_count
             ));
         }
     }
@@ -407,21 +407,21 @@ pub async fn resume(
     }
     let path = format!("/plans/{plan}/resume");
     // If the plan resumes into a rollback, finishing that rollback counts as success.
-    let expected = |response: &PlanWriteResponse| match &response.plan {
+    let expected_status = |response: &PlanWriteResponse| match &response.plan {
         PlanRef::Whole(plan) if plan.status == PlanStatus::RollingBack => PlanStatus::RolledBack,
         _ => PlanStatus::Completed,
     };
-    watch::post_and_watch(session, &path, &body, expected).await
+    watch::post_and_watch(session, &path, &body, expected_status).await
 }
 
 /// Posts to `/plans/{plan}/{action}` and prints the result without following the plan.
 pub async fn post_action(
     session: &Session,
     plan: &str,
-    verb: &str,
+    action: &str,
     body: &impl Serialize,
 ) -> CommandResult {
-    let path = format!("/plans/{plan}/{verb}");
+    let path = format!("/plans/{plan}/{action}");
     print_outcome(session, &session.client.post(&path, body).await?).await
 }
 
@@ -456,9 +456,9 @@ pub async fn resolve_id(session: &Session, plan_id: Option<String>) -> Result<St
     }
     let cluster: Cluster = session.client.get("/cluster").await?;
     if let [_, _, ..] = cluster.live_plans[..] {
-        let live = output::cell(&cluster.live_plans);
+        let active_ids = output::cell(&cluster.live_plans);
         return Err(Failure::usage(format!(
-            "several plans are active; specify one of: {live}"
+            "several plans are active; specify one of: {active_ids}"
         )));
     }
     let plan = active_or_newest(session, &cluster).await?;
@@ -473,8 +473,8 @@ pub async fn active_or_newest(
     session: &Session,
     cluster: &Cluster,
 ) -> Result<Option<Plan>, Failure> {
-    if let Some(live) = cluster.live_plans.first() {
-        let response: PlanResponse = session.client.get(&format!("/plans/{live}")).await?;
+    if let Some(active_id) = cluster.live_plans.first() {
+        let response: PlanResponse = session.client.get(&format!("/plans/{active_id}")).await?;
         return Ok(Some(response.plan));
     }
     let response: Plans = session.client.get("/plans?limit=1").await?;

@@ -100,10 +100,11 @@ async fn set(session: &Session, window: &str, cohort: Vec<String>) -> Result<(),
     let body = ActivationPolicy { window, cohorts };
     // Warn about a cohort that no release names, which may be a typo.
     if !body.cohorts.is_empty() {
-        let known: Releases = client.get("/releases").await?;
-        let releases = known.releases.into_iter();
-        let signed_for: BTreeSet<String> = releases.filter_map(|release| release.cohort).collect();
-        for cohort in body.cohorts.difference(&signed_for) {
+        let response: Releases = client.get("/releases").await?;
+        let releases = response.releases.into_iter();
+        let published_cohorts: BTreeSet<String> =
+            releases.filter_map(|release| release.cohort).collect();
+        for cohort in body.cohorts.difference(&published_cohorts) {
             note!("warning: no release is signed for cohort {cohort:?} yet");
         }
     }
@@ -125,7 +126,7 @@ fn format_repository(repository: &Option<String>) -> String {
 
 /// Formats whether a release would be rolled automatically, followed by a list of the reasons.
 pub fn format_activation(activation: &Activation) -> String {
-    let word = match activation.decision {
+    let decision_label = match activation.decision {
         ActivationDecision::Allow => "now",
         ActivationDecision::Defer => "later",
         ActivationDecision::Deny => "no",
@@ -133,5 +134,5 @@ pub fn format_activation(activation: &Activation) -> String {
     let reasons = activation.reasons.iter();
     let lines = reasons
         .flat_map(|reason| wrapped(&format!("- {}", reason.detail), output::FIELD_WIDTH, "  "));
-    lines.fold(word.to_owned(), |text, line| text + "\n" + &line)
+    lines.fold(decision_label.to_owned(), |text, line| text + "\n" + &line)
 }

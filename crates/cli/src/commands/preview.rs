@@ -44,11 +44,11 @@ async fn run_simulation(session: &Session, body: &CreatePlan) -> CommandResult {
     Ok(Exit::Reached)
 }
 
-fn format_version_counts(runs: &BTreeMap<String, usize>) -> String {
-    let runs = runs
+fn format_version_counts(counts: &BTreeMap<String, usize>) -> String {
+    let counts = counts
         .iter()
         .map(|(version, count)| format!("{version} on {count}"));
-    runs.collect::<Vec<_>>().join(", ")
+    counts.collect::<Vec<_>>().join(", ")
 }
 
 fn format_elapsed(ms: &u64) -> String {
@@ -93,8 +93,8 @@ fn print_preview(session: &Session, response: &Preview) {
             note!("{} cannot fetch the release: {error}", node.node);
         }
     }
-    if let Some(to) = &response.handoff_to {
-        note!("leadership will be transferred to {to} before the leader's node is updated");
+    if let Some(new_leader) = &response.handoff_to {
+        note!("leadership will be transferred to {new_leader} before the leader's node is updated");
     }
     for caution in &response.cautions {
         note!("warning: {caution}");

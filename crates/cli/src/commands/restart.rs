@@ -44,12 +44,12 @@ pub fn describe_preview(preview: &Preview) -> Result<String, String> {
     }
     let nodes = preview.waves.iter().flatten();
     let names: Vec<&str> = nodes.map(|node| node.node.as_str()).collect();
-    let (names, how, takes) = (
+    let (names, pace, duration) = (
         format_names(&names),
         describe_pace(preview),
         format_duration(preview.takes_ms),
     );
     let description =
-        format!("Restart with the current settings, {how}: {names}; takes about {takes}");
+        format!("Restart with the current settings, {pace}: {names}; takes about {duration}");
     Ok(with_warnings(description, &preview.cautions))
 }

@@ -249,7 +249,7 @@ async fn cancel_active_plan(
     body: &CreatePlan,
 ) -> Result<(), Failure> {
     let summary: Summary = session.client.get("/summary").await?;
-    let Some(running) = summary.progress else {
+    let Some(active) = summary.progress else {
         return Ok(());
     };
     // The summary has the progress of one plan, and lists any other active plans separately.
@@ -257,7 +257,7 @@ async fn cancel_active_plan(
         let message = "`--instead` is ambiguous because several plans are active. Cancel one with `aegis-updates plan cancel PLAN`, then roll without `--instead`";
         return Err(Failure::usage(message));
     }
-    let id = plan_id.unwrap_or(running.plan);
+    let id = plan_id.unwrap_or(active.plan);
     let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
     check_predecessor(&plan)?;
     check_successor(session, id, body).await?;
@@ -293,8 +293,8 @@ pub(crate) async fn run_plan(
         note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
         // For machine-readable output, fetch the plan again to print its state after the start.
         if session.globals.output != Format::Table {
-            let shown: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
-            plan::print_response(session, &shown);
+            let response: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
+            plan::print_response(session, &response);
         }
         return Ok(Exit::Reached);
     }
@@ -324,8 +324,8 @@ pub(crate) async fn create_and_execute(
         basis: preview.basis,
     };
     // Start the plan. Two outcomes leave it pending for an operator.
-    let started = execute_when_approved(session, &execute, detach).await;
-    match &started {
+    let start_result = execute_when_approved(session, &execute, detach).await;
+    match &start_result {
         // The plan still needs approvals.
         Ok(false) => return Ok(None),
         // Another operator edited the plan. Leave it pending, because cancelling would discard that
@@ -340,7 +340,7 @@ pub(crate) async fn create_and_execute(
         _ => {}
     }
     // After any other failure, cancel the plan so that it does not stay pending.
-    if let Err(failure) = started {
+    if let Err(failure) = start_result {
         let path = format!("/plans/{id}/cancel");
         let cancelled = session
             .client
@@ -374,15 +374,18 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
     }
     // If a node has this exact binary but reports another version, the requested version is wrong.
     let mut nodes = preview.waves.iter().flatten();
-    let is_other = |node: &&PreviewNode| {
+    let reports_other_version = |node: &&PreviewNode| {
         node.running
             .as_deref()
-            .is_some_and(|runs| !version::is_same(runs, to))
+            .is_some_and(|running_version| !version::is_same(running_version, to))
     };
-    if let Some(other) = nodes.find(|node| node.already_there && is_other(node)) {
-        let (node, runs) = (&other.node, other.running.as_deref().unwrap_or_default());
+    if let Some(mismatched) = nodes.find(|node| node.already_there && reports_other_version(node)) {
+        let (node, running_version) = (
+            &mismatched.node,
+            mismatched.running.as_deref().unwrap_or_default(),
+        );
         return Err(format!(
-            "this binary is not version {to}: {node} already runs it and reports version {runs}"
+            "this binary is not version {to}: {node} already runs it and reports version {running_version}"
         ));
     }
     if is_up_to_date(preview) {
@@ -390,8 +393,8 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
             "nothing to do: all selected nodes already run {to}"
         ));
     }
-    let takes = format_duration(preview.takes_ms);
-    let description = format!("Roll {}; takes about {takes}", description(preview, to));
+    let duration = format_duration(preview.takes_ms);
+    let description = format!("Roll {}; takes about {duration}", description(preview, to));
     Ok(with_warnings(description, &preview.cautions))
 }
 
@@ -418,8 +421,8 @@ fn description(preview: &Preview, to: &str) -> String {
         format!("{running} → ")
     };
     let nodes = format_names(&names);
-    let how = describe_pace(preview);
-    format!("{from}{to}{size}, {how}: {nodes}{up_to_date}")
+    let pace = describe_pace(preview);
+    format!("{from}{to}{size}, {pace}: {nodes}{up_to_date}")
 }
 
 /// Describes how many nodes are updated at a time.
@@ -484,7 +487,7 @@ async fn execute_when_approved(
                     return Ok(false);
                 }
             }
-            done => return done.map(|()| true),
+            result => return result.map(|()| true),
         }
     }
 }

@@ -74,15 +74,15 @@ pub(crate) async fn rollback(
         (None, Some(id)) => {
             let PlanResponse { plan, .. } = session.client.get(&format!("/plans/{id}")).await?;
             if let Some(original) = plan.takes_back {
-                let what = format!(
+                let message = format!(
                     "{id} is itself the rollback of {original}. To update again, run `aegis-updates roll VERSION`"
                 );
-                return Err(Failure::usage(what));
+                return Err(Failure::usage(message));
             }
-            let what = plan.version.as_ref();
-            let what =
-                what.map_or_else(String::new, |version| format!(" (the update to {version})"));
-            confirm::yes_no(session, &format!("Roll back plan {id}{what}?"))?;
+            let message = plan.version.as_ref();
+            let message =
+                message.map_or_else(String::new, |version| format!(" (the update to {version})"));
+            confirm::yes_no(session, &format!("Roll back plan {id}{message}?"))?;
             id.clone()
         }
         (None, None) => {
@@ -146,8 +146,8 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
     confirm::yes_no(session, &with_warnings(question, &cautions))?;
     if is_active {
         // Cancel the update and wait until it has ended.
-        let cancel = format!("/plans/{id}/cancel");
-        let cancelled: PlanWriteResponse = session.client.post(&cancel, &EmptyBody {}).await?;
+        let cancel_path = format!("/plans/{id}/cancel");
+        let cancelled: PlanWriteResponse = session.client.post(&cancel_path, &EmptyBody {}).await?;
         if !matches!(cancelled.plan, PlanRef::Whole(plan) if plan.ended_at.is_some()) {
             watch::watch(session, &id, PlanStatus::Cancelled).await?;
         }
@@ -159,7 +159,7 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
 /// ready.
 async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> CommandResult {
     let path = format!("/plans/{id}/rollback");
-    let until = Instant::now() + BUSY_TIMEOUT;
+    let deadline = Instant::now() + BUSY_TIMEOUT;
     let (mut last_reason, mut retried) = (String::new(), false);
     let was_active = is_active(session, id).await;
     loop {
@@ -183,7 +183,7 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
             }
             _ => return outcome,
         };
-        if Instant::now() >= until {
+        if Instant::now() >= deadline {
             return outcome;
         }
         if why != last_reason {
@@ -200,10 +200,10 @@ fn check_unambiguous(summary: &Summary, update: Option<&NewestUpdate>) -> Result
     let Some(update) = update else {
         return Ok(());
     };
-    let live = summary.progress.iter().map(|progress| &progress.plan);
-    let mut others = live
-        .chain(&summary.beside)
-        .filter(|live| **live != update.plan && Some(**live) != update.taken_back_by);
+    let active_id = summary.progress.iter().map(|progress| &progress.plan);
+    let mut others = active_id.chain(&summary.beside).filter(|active_id| {
+        **active_id != update.plan && Some(**active_id) != update.taken_back_by
+    });
     match others.next() {
         None => Ok(()),
         Some(other) => Err(Failure::usage(format!(
@@ -249,7 +249,7 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         return format!("No node runs {to} yet. Roll back {}?", update.plan);
     }
     let nodes: Vec<&str> = update.back.iter().map(NodeName::as_str).collect();
-    let (nodes, takes) = (format_names(&nodes), format_duration(update.back_takes_ms));
+    let (nodes, duration) = (format_names(&nodes), format_duration(update.back_takes_ms));
     // Warn only about problems on individual nodes. The rollback itself is the remedy for
     // cluster-wide ones.
     let is_about_node = |wait: &Wait| {
@@ -277,17 +277,17 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
         cautions.push(summary.headline.clone());
     }
     // Warn about nodes that run the release but are not part of this rollback.
-    let stay = summary
+    let unaffected = summary
         .nodes
         .iter()
         .filter(|node| node.version.as_ref() == Some(to) && !update.back.contains(&node.node));
-    let stay: Vec<&str> = stay.map(|node| node.node.as_str()).collect();
-    if !stay.is_empty() && !nodes.is_empty() {
-        let stay = format_names(&stay);
+    let unaffected: Vec<&str> = unaffected.map(|node| node.node.as_str()).collect();
+    if !unaffected.is_empty() && !nodes.is_empty() {
+        let unaffected = format_names(&unaffected);
         cautions.push(format!(
-            "{stay} will stay on {to}, which was installed by a different update"
+            "{unaffected} will stay on {to}, which was installed by a different update"
         ));
     }
-    let question = format!("Roll back {nodes} from {to} to {from} (takes about {takes})?");
+    let question = format!("Roll back {nodes} from {to} to {from} (takes about {duration})?");
     with_warnings(question, &cautions)
 }

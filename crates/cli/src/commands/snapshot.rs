@@ -63,7 +63,7 @@ const SNAPSHOTS: &[Column<Snapshot>] = &[
     ("STATUS", |one| output::cell(&one.status)),
     ("PROPOSED", |one| output::cell(&one.proposed_at)),
     ("BY", |one| actor_name(&one.proposer).to_owned()),
-    ("CLUSTER STATE", found),
+    ("CLUSTER STATE", format_agreement),
 ];
 const SNAPSHOT: &[Column<Snapshot>] = columns![Snapshot:
     "snapshot" id, "epoch" epoch, "status" status, "state matches" members, "state differs" differ,
@@ -126,16 +126,16 @@ pub async fn run(session: &Session, Verbs::Snapshot(verb): Verbs) -> CommandResu
 }
 
 /// Lists the members whose state matches, differs or is not reported yet, with a line per group.
-fn found(snapshot: &Snapshot) -> String {
+fn format_agreement(snapshot: &Snapshot) -> String {
     let groups = [
         ("matches on", &snapshot.members),
         ("DIFFERS on", &snapshot.differ),
         ("no response from", &snapshot.missing),
     ];
     let groups = groups.into_iter().filter(|(_, nodes)| !nodes.is_empty());
-    let lines = groups.map(|(what, nodes)| {
+    let lines = groups.map(|(label, nodes)| {
         let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
-        format!("{what} {}", format_names(&names))
+        format!("{label} {}", format_names(&names))
     });
     let lines = lines.chain(snapshot.detail.clone());
     output::cell(&lines.reduce(|all, line| all + "\n" + &line))
@@ -153,13 +153,13 @@ pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
     let response: StateSnapshotResponse = session.client.post("/snapshots", &body).await?;
     let proposed = response.snapshot;
     if proposed.status == SnapshotStatus::Waiting {
-        let first = if body.databases {
+        let backup_clause = if body.databases {
             "every database backup has finished and "
         } else {
             ""
         };
         note!(
-            "state snapshot {} is waiting until {first}no node is out of service",
+            "state snapshot {} is waiting until {backup_clause}no node is out of service",
             proposed.id
         );
     }
@@ -168,16 +168,16 @@ pub(crate) async fn take(session: &Session, body: ProposeSnapshot) -> Result<Sna
 
 /// Polls until the snapshot ends or `--timeout` expires, and returns its last known state.
 async fn wait_for_end(session: &Session, mut snapshot: Snapshot) -> Result<Snapshot, Failure> {
-    let end = session
+    let deadline = session
         .globals
         .timeout
         .map(|timeout| Instant::now() + timeout.as_duration());
-    while snapshot.status.is_open() && end.is_none_or(|end| Instant::now() < end) {
+    while snapshot.status.is_open() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
         sleep(POLL_INTERVAL).await;
         let response: Snapshots = session.client.get("/snapshots").await?;
-        let mut known = response.snapshots.into_iter();
-        let found = known.find(|known| known.id == snapshot.id);
-        snapshot = found.ok_or_else(|| {
+        let mut listed = response.snapshots.into_iter();
+        let latest = listed.find(|listed| listed.id == snapshot.id);
+        snapshot = latest.ok_or_else(|| {
             Failure::usage(format!("state snapshot {} no longer exists", snapshot.id))
         })?;
     }

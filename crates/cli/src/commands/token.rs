@@ -147,8 +147,8 @@ pub fn print_secret(session: &Session, created: &TokenMade) {
     let id = &created.id;
     match &created.secret {
         Some(secret) => {
-            let until = output::cell(&created.expires_at);
-            note!("token {id} expires at {until}; its secret is shown only once:");
+            let expiry = output::cell(&created.expires_at);
+            note!("token {id} expires at {expiry}; its secret is shown only once:");
             output::line(secret);
         }
         None => {

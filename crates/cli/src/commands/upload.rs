@@ -68,7 +68,7 @@ async fn send(
     };
     // In a repository archive, extract that file. Any other file is hashed and uploaded whole.
     let path = file.clone();
-    let read = run_blocking(move || {
+    let inspection = run_blocking(move || {
         let file = File::open(&path)?;
         if file.metadata()?.len() > RELEASE_MAX {
             let why = format!("the file exceeds the maximum release size of {RELEASE_MAX} bytes");
@@ -81,13 +81,13 @@ async fn send(
             .map_or_else(|| digest_of(&file), |(_, digest)| Ok(*digest))?;
         Ok((extracted.map(|(directory, _)| directory), digest))
     });
-    let read = read.await;
+    let inspection = inspection.await;
     let (extracted, digest) =
-        read.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
+        inspection.map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?;
     // Reject a repository archive from which the release could not be extracted.
     if extracted.is_none() && offline::metadata(&file).is_ok() {
-        let (display_path, is_known) = (file.display(), signed_digest.is_some());
-        return Err(Failure::usage(if is_known {
+        let (display_path, is_signed) = (file.display(), signed_digest.is_some());
+        return Err(Failure::usage(if is_signed {
             format!(
                 "{display_path} does not contain the file of release {version}; \
                  include the repository's `targets` directory in the archive"
@@ -105,8 +105,8 @@ async fn send(
     let file = extracted
         .as_ref()
         .map_or(file, |directory| extracted_path(directory.path()));
-    let to = format!("/artifacts/{digest}{query}");
-    let artifact: Artifact = session.client.send_file(&to, &file).await?;
+    let route = format!("/artifacts/{digest}{query}");
+    let artifact: Artifact = session.client.send_file(&route, &file).await?;
     Ok(UploadedRelease {
         url: artifact.binary_url,
         binary_sha256: artifact.sha256.to_string(),
@@ -126,8 +126,8 @@ async fn signed_digest(
     if !file.is_dir() && !File::open(file).is_ok_and(|file| archive::is_archive(&file)) {
         return Ok(None);
     }
-    let known: Releases = session.client.get("/releases").await?;
-    let mut releases = known.releases.into_iter();
+    let response: Releases = session.client.get("/releases").await?;
+    let mut releases = response.releases.into_iter();
     let is_match = |release: &Release| {
         version::is_same(&release.version, version) && release.platform == platform()
     };
@@ -149,10 +149,10 @@ fn find_in_repository(
     };
     let digest = signed_digest.ok_or_else(not_found)?.to_string();
     let entries = std::fs::read_dir(repository.join("targets"));
-    let mut names = entries.into_iter().flatten().flatten();
+    let mut files = entries.into_iter().flatten().flatten();
     let is_match = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with(&digest);
-    let found = names.find(|entry| is_match(&entry.file_name()));
-    found.map(|entry| entry.path()).ok_or_else(not_found)
+    let release_file = files.find(|entry| is_match(&entry.file_name()));
+    release_file.map(|entry| entry.path()).ok_or_else(not_found)
 }
 
 /// Extracts the file with the digest `wanted` into a temporary directory.

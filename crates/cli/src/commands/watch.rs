@@ -62,21 +62,21 @@ pub(crate) async fn post_and_watch(
 ) -> CommandResult {
     let last = journal::newest(session).await.unwrap_or_default();
     let response: PlanWriteResponse = session.client.post(path, body).await?;
-    let output = EventPrinter {
+    let printer = EventPrinter {
         last,
         ..EventPrinter::default()
     };
     let id = response.plan.id().to_string();
-    run(session, &id, expected(&response), output).await
+    run(session, &id, expected(&response), printer).await
 }
 
 /// Follows a plan and prints each event to stdout as a line of JSON.
 pub(crate) async fn json_events(session: &Session, id: &str) -> CommandResult {
-    let output = EventPrinter {
+    let printer = EventPrinter {
         json_lines: true,
         ..EventPrinter::default()
     };
-    run(session, id, PlanStatus::Completed, output).await
+    run(session, id, PlanStatus::Completed, printer).await
 }
 
 /// Follows a plan until it stops, `--timeout` expires or the user presses Ctrl-C, then prints the
@@ -85,29 +85,29 @@ async fn run(
     session: &Session,
     id: &str,
     expected: PlanStatus,
-    output: EventPrinter,
+    printer: EventPrinter,
 ) -> CommandResult {
     // A failed or stale response is not conclusive here. `follow` retries such requests.
-    if let Ok(known) = plan_response(session, id).await
-        && known.stale_ms.is_none()
-        && known.plan.status == PlanStatus::Pending
+    if let Ok(initial) = plan_response(session, id).await
+        && initial.stale_ms.is_none()
+        && initial.plan.status == PlanStatus::Pending
     {
         note!(
             "{id} has not started. To see what it is waiting for, run `aegis-updates explain {id}`"
         );
         return Ok(Exit::NeedsOperator);
     }
-    let end = session
+    let deadline = session
         .globals
         .timeout
         .map(|timeout| Instant::now() + timeout.as_duration());
     let timed_out = async {
-        match end {
-            Some(end) => sleep_until(end).await,
+        match deadline {
+            Some(deadline) => sleep_until(deadline).await,
             None => std::future::pending().await,
         }
     };
-    let json_events = output.json_lines;
+    let json_events = printer.json_lines;
     tokio::select! {
         // Poll Ctrl-C first, so that the signal handler is installed before any line is printed.
         biased;
@@ -115,7 +115,7 @@ async fn run(
             note!("detached; the plan is still running. To reattach, run `aegis-updates watch {id}`");
             Ok(Exit::StillRunning)
         }
-        outcome = follow(session, id, output) => {
+        outcome = follow(session, id, printer) => {
             let plan_response = outcome?;
             if json_events {
                 return Ok(Exit::of_plan(&plan_response.plan, expected));
@@ -140,12 +140,12 @@ async fn run(
 async fn follow(
     session: &Session,
     id: &str,
-    output: EventPrinter,
+    printer: EventPrinter,
 ) -> Result<PlanResponse, Failure> {
-    if std::io::stderr().is_terminal() && !output.json_lines {
+    if std::io::stderr().is_terminal() && !printer.json_lines {
         redraw(session, id).await
     } else {
-        read_events(session, id, output).await
+        read_events(session, id, printer).await
     }
 }
 
@@ -261,10 +261,10 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
     // Report the time out of rotation only after the plan has ended. Until then, the figures omit a
     // node that is still out of rotation.
     if cost.max_out_of_rotation > 0 && plan.ended_at.is_some() {
-        let most = cost.max_out_of_rotation;
+        let max_nodes = cost.max_out_of_rotation;
         let longest = format_duration(cost.longest_out_of_rotation_ms);
         lines.push(format!(
-            "Out of rotation: at most {most} at a time, for up to {longest}."
+            "Out of rotation: at most {max_nodes} at a time, for up to {longest}."
         ));
     }
     let can_be_undone = plan.kind == Kind::Update && plan.point_of_no_return.is_none();
@@ -292,13 +292,13 @@ pub fn receipt(plan: &Plan, summary: Option<&Summary>) -> Vec<String> {
 async fn read_events(
     session: &Session,
     id: &str,
-    mut progress: EventPrinter,
+    mut printer: EventPrinter,
 ) -> Result<PlanResponse, Failure> {
     let mut outage = Outage::default();
     loop {
-        match session.client.events(id, progress.last).await {
+        match session.client.events(id, printer.last).await {
             Ok(stream) => {
-                if progress.read(session, id, stream).await? {
+                if printer.read(session, id, stream).await? {
                     outage = Outage::default();
                 }
             }
@@ -341,10 +341,10 @@ impl Teller {
     /// line. Repeats occur when a paused plan resumes.
     pub fn tell(&mut self, record: &Record) -> Option<String> {
         let fact = record.fact.to_fact().filter(is_relevant)?;
-        let output = fact
+        let description = fact
             .sentence()
-            .filter(|what| self.previous.as_ref() != Some(what))?;
-        self.previous = Some(output);
+            .filter(|text| self.previous.as_ref() != Some(text))?;
+        self.previous = Some(description);
         Some(records::line(record))
     }
 }
@@ -451,11 +451,11 @@ impl EventPrinter {
             data(line);
         }
         // Skip facts that were added in a newer version than this CLI.
-        let known = event.record().and_then(|record| {
+        let parsed = event.record().and_then(|record| {
             let fact = record.fact.to_fact()?;
             Some((record, fact))
         });
-        let Some((record, fact)) = known else {
+        let Some((record, fact)) = parsed else {
             return false;
         };
         if let Some(line) = self.formatter.tell(&record).filter(|_| !self.json_lines) {
@@ -486,7 +486,7 @@ fn format_nodes(plan: &Plan) -> String {
     let names: Vec<&str> = plan.nodes.iter().map(|node| node.node.as_str()).collect();
     match names.len() {
         ..=5 => names.join(", "),
-        many => format!("{many} nodes"),
+        count => format!("{count} nodes"),
     }
 }
 
@@ -514,11 +514,15 @@ async fn print_estimate(session: &Session) {
         ..
     }) = summary
     {
-        let left = progress
+        let remaining = progress
             .left_ms
-            .map(|left| format!(", about {} left", format_duration(left)));
-        let left = left.unwrap_or_default();
-        note!("{} of {} nodes done{left}", progress.done, progress.total);
+            .map(|remaining| format!(", about {} left", format_duration(remaining)));
+        let remaining = remaining.unwrap_or_default();
+        note!(
+            "{} of {} nodes done{remaining}",
+            progress.done,
+            progress.total
+        );
     }
 }
 

@@ -103,11 +103,11 @@ const DRAIN_FLAGS: &[&str] = &[
 
 /// Returns whether the argument affects the command at `path`, such as `node drain`.
 pub fn applies(path: &str, arg: &Arg) -> bool {
-    let is_in = |paths: &[&str]| {
+    let is_listed_in = |paths: &[&str]| {
         // The trailing spaces make an entry match whole words only, so `config` covers `config
         // check`.
-        let contains = |entry: &&str| format!("{path} ").starts_with(&format!("{entry} "));
-        paths.iter().any(contains)
+        let covers_path = |entry: &&str| format!("{path} ").starts_with(&format!("{entry} "));
+        paths.iter().any(covers_path)
     };
     // Positional arguments always apply.
     let Some(flag) = arg.get_long() else {
@@ -120,11 +120,11 @@ pub fn applies(path: &str, arg: &Arg) -> bool {
     // The rest are global flags.
     match flag {
         "help" => true,
-        "yes" => is_in(CONFIRMING),
-        "output" => !is_in(LOCAL) || is_in(&["cluster init", "cluster join"]),
+        "yes" => is_listed_in(CONFIRMING),
+        "output" => !is_listed_in(LOCAL) || is_listed_in(&["cluster init", "cluster join"]),
         "reason" if path == "release revoke" => true,
-        "reason" | "idempotency-key" => !is_in(LOCAL) && !is_in(READ_ONLY),
-        _ => !is_in(LOCAL),
+        "reason" | "idempotency-key" => !is_listed_in(LOCAL) && !is_listed_in(READ_ONLY),
+        _ => !is_listed_in(LOCAL),
     }
 }
 

@@ -64,7 +64,7 @@ pub fn command(detail: Detail) -> Command {
     let globals = root.get_arguments().filter(|arg| arg.is_global_set());
     let globals: Vec<Arg> = globals.cloned().collect();
     let root = root
-        .mut_args(|arg| describe(arg, detail))
+        .mut_args(|arg| adjust_flag_help(arg, detail))
         .mut_subcommands(|command| lay_out(command, "", &globals, detail));
     let template = format!(
         "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{}\n{{options}}{{after-help}}",
@@ -88,16 +88,16 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
         .args(globals)
         .mut_args(|arg| {
             if flags::applies(path, &arg) {
-                describe(arg, detail)
+                adjust_flag_help(arg, detail)
             } else {
                 arg.hide(true)
             }
         })
         .mut_subcommands(|child| lay_out(child, path, globals, detail));
     let examples = examples::for_command(path);
-    if let Some((_, instead)) = DUPLICATES.iter().find(|(name, _)| *name == path) {
+    if let Some((_, replacement)) = DUPLICATES.iter().find(|(name, _)| *name == path) {
         let note =
-            format!("This command remains for compatibility. Use `aegis-updates {instead}`.");
+            format!("This command remains for compatibility. Use `aegis-updates {replacement}`.");
         command = command.hide(true).after_help(note);
     } else if !examples.is_empty() {
         let mut text = heading(&command, "Examples");
@@ -110,7 +110,7 @@ fn lay_out(command: Command, parent: &str, globals: &[Arg], detail: Detail) -> C
 }
 
 /// Appends the server's default to a strategy flag, and reveals a rarely used flag for `--help-all`.
-fn describe(mut arg: Arg, detail: Detail) -> Arg {
+fn adjust_flag_help(mut arg: Arg, detail: Detail) -> Arg {
     if detail == Detail::All {
         arg = arg.hide(false);
     }
@@ -152,14 +152,14 @@ mod tests {
     use super::*;
 
     /// Returns the help text for a command line that ends in `--help` or `--help-all`.
-    fn help(words: &str) -> String {
-        let detail = if words.ends_with("--help-all") {
+    fn help(command_line: &str) -> String {
+        let detail = if command_line.ends_with("--help-all") {
             Detail::All
         } else {
             Detail::Common
         };
-        let words = format!("aegis-updates {}", words.trim_end_matches("-all"));
-        let parsed = command(detail).try_get_matches_from(words.split(' '));
+        let command_line = format!("aegis-updates {}", command_line.trim_end_matches("-all"));
+        let parsed = command(detail).try_get_matches_from(command_line.split(' '));
         // clap returns the help as an error.
         parsed.unwrap_err().to_string()
     }
@@ -183,8 +183,8 @@ mod tests {
         let duplicates = DUPLICATES.iter().map(|(path, _)| *path);
         for path in duplicates.chain(flags::paths()) {
             let mut words = path.split(' ');
-            let found = words.try_fold(&root, |command, word| command.find_subcommand(word));
-            assert!(found.is_some(), "{path}");
+            let subcommand = words.try_fold(&root, |command, word| command.find_subcommand(word));
+            assert!(subcommand.is_some(), "{path}");
         }
     }
 

@@ -89,12 +89,12 @@ pub fn notes(plan: &Plan) -> Vec<String> {
                 .push(node.node.as_str());
         }
     }
-    let lines = |(note, nodes): (&&str, &Vec<&str>)| {
+    let format_note = |(note, nodes): (&&str, &Vec<&str>)| {
         wrapped(
             &format!("Data on {}: {note}", format_names(nodes)),
             WIDTH,
             "    ",
         )
     };
-    nodes_by_note.iter().flat_map(lines).collect()
+    nodes_by_note.iter().flat_map(format_note).collect()
 }

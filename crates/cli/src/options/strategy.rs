@@ -186,8 +186,8 @@ mod tests {
 
     #[test]
     fn flags_map_to_api_fields_and_defaults() {
-        let none = strategy_json(&ReleaseStrategyArgs::default());
-        assert_eq!(none, json!({ "deadlines": {} }));
+        let without_flags = strategy_json(&ReleaseStrategyArgs::default());
+        assert_eq!(without_flags, json!({ "deadlines": {} }));
         assert_eq!(strategy(&[]), Strategy::default());
         let parsed = strategy(&[
             "--on-node-failure",
@@ -208,15 +208,16 @@ mod tests {
     // A plan that replaces another inherits its strategy, except for `--allow-downgrade` and
     // `--hard-fork`, which apply to one plan only.
     fn successor_inherits_strategy_except_overrides_and_one_time_flags() {
-        let before = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
-        let typed = json!({ "deadlines": { "stop": "9s" } });
-        let next =
-            |before| serde_json::from_value::<Strategy>(inherit_strategy(before, typed.clone()));
-        let times = ["--soak", "5s", "--stop-timeout", "9s"];
-        let expected = strategy(&[&times[..], &["--canary", "1"]].concat());
-        assert_eq!(next(&before).unwrap(), expected);
+        let previous = strategy(&["--soak", "5s", "--canary", "1", "--allow-downgrade"]);
+        let overrides = json!({ "deadlines": { "stop": "9s" } });
+        let successor_of = |previous| {
+            serde_json::from_value::<Strategy>(inherit_strategy(previous, overrides.clone()))
+        };
+        let deadline_flags = ["--soak", "5s", "--stop-timeout", "9s"];
+        let expected = strategy(&[&deadline_flags[..], &["--canary", "1"]].concat());
+        assert_eq!(successor_of(&previous).unwrap(), expected);
         let fork = strategy(&["--soak", "5s", "--hard-fork"]).normalized();
-        assert_eq!(next(&fork).unwrap(), strategy(&times));
+        assert_eq!(successor_of(&fork).unwrap(), strategy(&deadline_flags));
     }
 
     /// Every flag must match a strategy field, because the API rejects unknown fields.
@@ -226,10 +227,13 @@ mod tests {
             .expect("the flags should serialize");
         let strategy =
             serde_json::to_value(Strategy::default()).expect("the strategy should serialize");
-        for (at, known) in [("", &strategy), ("/deadlines", &strategy["deadlines"])] {
-            let flags = all_flags.pointer(at).and_then(|flags| flags.as_object());
+        for (json_pointer, api_fields) in [("", &strategy), ("/deadlines", &strategy["deadlines"])]
+        {
+            let flags = all_flags
+                .pointer(json_pointer)
+                .and_then(|flags| flags.as_object());
             for flag in flags.expect("flags").keys() {
-                assert!(known.get(flag).is_some(), "{flag}");
+                assert!(api_fields.get(flag).is_some(), "{flag}");
             }
         }
     }

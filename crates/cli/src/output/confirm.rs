@@ -34,8 +34,8 @@ pub async fn by_name(session: &Session, warning: &str) -> Result<(), Failure> {
 
 /// Like `by_name`, for a caller that already knows the cluster's name. `skip_prompt` is the value
 /// of `--yes`.
-pub fn typed(yes: bool, warning: &str, name: &str) -> Result<(), Failure> {
-    if yes {
+pub fn typed(skip_prompt: bool, warning: &str, name: &str) -> Result<(), Failure> {
+    if skip_prompt {
         return Ok(());
     }
     let question = format!("{warning}\nType the cluster name ({name}) to confirm: ");

@@ -50,24 +50,24 @@ pub fn print_rows<T>(format: Format, response: &impl Serialize, list: &[T], colu
 
 /// Renders a table. The last column is wrapped to the width that the other columns leave.
 fn table<T>(list: &[T], columns: &[Column<T>]) -> String {
-    let Some(((_, last), others)) = columns.split_last() else {
+    let Some(((_, last_cell), other_columns)) = columns.split_last() else {
         return String::new();
     };
-    let width = |(heading, cell): &Column<T>| {
+    let column_width = |(heading, cell): &Column<T>| {
         let cells = list.iter().map(|row| cell(row).chars().count());
         cells.fold(heading.len(), usize::max) + GAP
     };
-    let used = others.iter().map(width).sum::<usize>() + GAP;
-    let left = WIDTH.saturating_sub(used).max(LAST_COLUMN_MIN);
+    let used_width = other_columns.iter().map(column_width).sum::<usize>() + GAP;
+    let last_width = WIDTH.saturating_sub(used_width).max(LAST_COLUMN_MIN);
     let mut table = borderless_table();
     table.set_header(columns.iter().map(|(heading, _)| *heading));
     for row in list {
-        let text = last(row);
+        let text = last_cell(row);
         let lines: Vec<_> = text
             .lines()
-            .flat_map(|line| wrapped(line, left, ""))
+            .flat_map(|line| wrapped(line, last_width, ""))
             .collect();
-        let cells = others.iter().map(|(_, cell)| cell(row));
+        let cells = other_columns.iter().map(|(_, cell)| cell(row));
         table.add_row(cells.chain([lines.join("\n")]));
     }
     table.to_string()

@@ -56,49 +56,55 @@ pub fn whole(records: &[Record]) {
     output::line(&table.to_string());
 }
 
-fn format_line(record: &Record, width: usize) -> String {
+fn format_line(record: &Record, actor_width: usize) -> String {
     format_columns(
         &time(record),
         actor_name(&record.actor),
-        width,
+        actor_width,
         &description(record),
     )
 }
 
-fn format_columns(time: &str, who: &str, width: usize, description: &str) -> String {
+fn format_columns(time: &str, actor: &str, actor_width: usize, description: &str) -> String {
     // Reasons and causes are untrusted text, so replace control characters.
     let plain = description
         .chars()
         .map(|c| if c.is_control() { ' ' } else { c });
     let description = plain.collect::<String>();
-    let before = format!("{time:<19}  {:<width$}  ", truncate(who, width));
-    let indent = " ".repeat(before.chars().count());
-    let left = usize::from(TERMINAL_WIDTH).saturating_sub(indent.len());
-    let lines = wrapped(&description, left, "");
-    before + &lines.join(&format!("\n{indent}"))
+    let prefix = format!(
+        "{time:<19}  {:<actor_width$}  ",
+        truncate(actor, actor_width)
+    );
+    let indent = " ".repeat(prefix.chars().count());
+    let description_width = usize::from(TERMINAL_WIDTH).saturating_sub(indent.len());
+    let lines = wrapped(&description, description_width, "");
+    prefix + &lines.join(&format!("\n{indent}"))
 }
 
 fn truncate(text: &str, width: usize) -> String {
     if text.chars().count() <= width {
         return text.to_owned();
     }
-    let kept = text.chars().take(width.saturating_sub(1));
-    kept.chain(['…']).collect()
+    let prefix = text.chars().take(width.saturating_sub(1));
+    prefix.chain(['…']).collect()
 }
 
 /// Formats the record's time as `YYYY-MM-DD HH:MM:SS`, the first 19 characters of its RFC 3339
 /// form.
 fn time(record: &Record) -> String {
-    let at = record.at.as_deref().and_then(|at| at.get(..19));
-    at.unwrap_or("-").replace('T', " ")
+    let timestamp = record
+        .at
+        .as_deref()
+        .and_then(|timestamp| timestamp.get(..19));
+    timestamp.unwrap_or("-").replace('T', " ")
 }
 
 /// Describes a record's fact and reason. If this CLI has no message for the fact, uses the server's
 /// text, or else the fact's name and fields.
 fn description(record: &Record) -> String {
-    let known = record.fact.to_fact().and_then(|fact| fact.sentence());
+    let local_text = record.fact.to_fact().and_then(|fact| fact.sentence());
     // `told` is the server's description of the fact.
-    let text = known.or_else(|| record.told.clone());
+    let text = local_text.or_else(|| record.told.clone());
     let text = text.unwrap_or_else(|| fields(&record.fact));
     match &record.reason {
         Some(reason) if !text.contains(reason) => format!("{text} ({reason})"),
@@ -139,16 +145,16 @@ mod tests {
     #[test]
     fn record_line_shows_actor_and_fits_terminal() {
         let revoked = json!({ "fact": "token_revoked", "id": "ci" });
-        let by = |actor, reason| line(&record(actor, reason, revoked.clone()));
+        let line_for = |actor, reason| line(&record(actor, reason, revoked.clone()));
         assert_eq!(
-            by("token alice", Some("it leaked")),
+            line_for("token alice", Some("it leaked")),
             "2026-12-19 03:12:44  alice         token ci revoked (it leaked)"
         );
-        let host = by("host db1", None);
+        let host = line_for("host db1", None);
         assert_eq!(host, "2026-12-19 03:12:44  host db1      token ci revoked");
-        assert!(by("person anna@db1", None).contains("  anna@db1      token"));
-        assert!(by("member db1", None).contains("  the cluster   token"));
-        let long = by("token alice", Some(&"word\n".repeat(40)));
+        assert!(line_for("person anna@db1", None).contains("  anna@db1      token"));
+        assert!(line_for("member db1", None).contains("  the cluster   token"));
+        let long = line_for("token alice", Some(&"word\n".repeat(40)));
         assert_eq!(
             long.matches("word").count(),
             40,
@@ -156,8 +162,11 @@ mod tests {
         );
         assert!(long.lines().all(|line| line.chars().count() <= 100));
         // A fact from a newer release is shown as its name and fields.
-        let newer = json!({ "fact": "note_added", "text": "hello" });
-        let newer = line(&record("token alice", None, newer));
-        assert!(newer.ends_with("  note_added text=hello"), "{newer}");
+        let unknown_fact = json!({ "fact": "note_added", "text": "hello" });
+        let unknown_fact = line(&record("token alice", None, unknown_fact));
+        assert!(
+            unknown_fact.ends_with("  note_added text=hello"),
+            "{unknown_fact}"
+        );
     }
 }

@@ -37,19 +37,22 @@ pub fn tell(text: &str) {
 fn wrap_message(text: &str) -> String {
     // Stands in for the spaces inside backticks, so that no line breaks there.
     const SPACE_PLACEHOLDER: &str = "\0";
-    let fit = |line: &str| {
+    let wrap_line = |line: &str| {
         if line.trim_start().starts_with("aegis-updates ") {
             return line.to_owned();
         }
         // The odd-numbered parts are inside backticks.
-        let glued = line.split('`').enumerate().map(|(at, part)| match at % 2 {
-            0 => part.to_owned(),
-            _ => part.replace(' ', SPACE_PLACEHOLDER),
-        });
-        let lines = wrapped(&glued.collect::<Vec<_>>().join("`"), WIDTH, "    ");
+        let parts = line
+            .split('`')
+            .enumerate()
+            .map(|(index, part)| match index % 2 {
+                0 => part.to_owned(),
+                _ => part.replace(' ', SPACE_PLACEHOLDER),
+            });
+        let lines = wrapped(&parts.collect::<Vec<_>>().join("`"), WIDTH, "    ");
         lines.join("\n").replace(SPACE_PLACEHOLDER, " ")
     };
-    text.lines().map(fit).collect::<Vec<_>>().join("\n")
+    text.lines().map(wrap_line).collect::<Vec<_>>().join("\n")
 }
 
 /// Erases the last `lines` lines that were printed to stderr, which must be a terminal.
@@ -75,7 +78,7 @@ mod tests {
     #[test]
     fn wrapping_keeps_commands_on_one_line() {
         let (words, command) = ("word ".repeat(18), "`aegis-updates plan cancel p-1`");
-        let broken = format!("{}\n    {command} ends it", words.trim_end());
-        assert_eq!(wrap_message(&format!("{words}{command} ends it")), broken);
+        let expected = format!("{}\n    {command} ends it", words.trim_end());
+        assert_eq!(wrap_message(&format!("{words}{command} ends it")), expected);
     }
 }

@@ -75,8 +75,8 @@ impl FromStr for Role {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let found = Self::ALL.into_iter().find(|role| role.name() == text);
-        found.ok_or_else(|| {
+        let matching_role = Self::ALL.into_iter().find(|role| role.name() == text);
+        matching_role.ok_or_else(|| {
             format!("invalid role `{text}`: expected viewer, operator, approver or admin")
         })
     }

@@ -33,8 +33,8 @@ pub fn statement(
     earlier_replacements: u64,
     at_epoch: Option<u64>,
 ) -> String {
-    let when = at_epoch.map_or_else(String::new, |epoch| format!("at epoch {epoch}\n"));
+    let epoch_line = at_epoch.map_or_else(String::new, |epoch| format!("at epoch {epoch}\n"));
     format!(
-        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {earlier_replacements}\n{when}"
+        "aegis-updates: I replace an administrator\ncluster {cluster}\nold {old}\nnew {new}\nreplaced before {earlier_replacements}\n{epoch_line}"
     )
 }

@@ -64,11 +64,11 @@ impl JoinTicket {
         let Self {
             secret,
             ca_fingerprint,
-            repository_root: releases,
+            repository_root: root_part,
             peer,
         } = self;
-        let releases = releases.map_or_else(String::new, |root| format!("{root}."));
-        format!("{JOIN_PREFIX}{secret}.{ca_fingerprint}.{releases}{peer}")
+        let root_part = root_part.map_or_else(String::new, |root| format!("{root}."));
+        format!("{JOIN_PREFIX}{secret}.{ca_fingerprint}.{root_part}{peer}")
     }
 }
 
@@ -78,15 +78,15 @@ impl FromStr for JoinTicket {
     fn from_str(text: &str) -> Result<Self, MalformedTicket> {
         let body = text.trim().strip_prefix(JOIN_PREFIX);
         let mut parts = body.ok_or(MalformedTicket)?.splitn(3, '.');
-        let mut digest = || parts.next()?.parse().ok();
-        let secret = digest().ok_or(MalformedTicket)?;
-        let ca_fingerprint = digest().ok_or(MalformedTicket)?;
+        let mut next_digest = || parts.next()?.parse().ok();
+        let secret = next_digest().ok_or(MalformedTicket)?;
+        let ca_fingerprint = next_digest().ok_or(MalformedTicket)?;
         let rest = parts.next().ok_or(MalformedTicket)?;
         // The repository root is optional and a host name can contain dots, so the next part is the
         // root only if it parses as a digest.
         let with_root = rest.split_once('.');
         let with_root = with_root.and_then(|(root, peer)| Some((root.parse().ok()?, peer)));
-        let (releases, peer) = match with_root {
+        let (root_digest, peer) = match with_root {
             Some((root, peer)) => (Some(root), peer),
             None => (None, rest),
         };
@@ -94,7 +94,7 @@ impl FromStr for JoinTicket {
         Ok(Self {
             secret,
             ca_fingerprint,
-            repository_root: releases,
+            repository_root: root_digest,
             peer: peer.ok_or(MalformedTicket)?.to_owned(),
         })
     }

@@ -7,7 +7,7 @@ use url::Url;
 /// replaced with `?…`, because a signed link grants access just as a password does.
 pub fn redact_url(url: &str) -> String {
     let parsed = Url::parse(url).ok();
-    let Some(mut shown) = parsed.filter(|url| url.has_host() || url.scheme() == "file") else {
+    let Some(mut redacted) = parsed.filter(|url| url.has_host() || url.scheme() == "file") else {
         // Not a usable URL. Keep enough of the text for the user to recognize it.
         let before_query = url.split('?').next().unwrap_or_default();
         return before_query
@@ -17,16 +17,20 @@ pub fn redact_url(url: &str) -> String {
             .to_owned();
     };
     // These fail only for URLs that cannot contain credentials.
-    let _ = (shown.set_username(""), shown.set_password(None));
-    let query = if shown.query().is_some() { "?…" } else { "" };
+    let _ = (redacted.set_username(""), redacted.set_password(None));
+    let query = if redacted.query().is_some() {
+        "?…"
+    } else {
+        ""
+    };
     // A `#sha256=` fragment holds the expected digest, which is not secret.
-    let fragment = shown
+    let fragment = redacted
         .fragment()
         .filter(|fragment| fragment.starts_with("sha256="));
     let fragment = fragment.map(|fragment| format!("#{fragment}"));
-    shown.set_query(None);
-    shown.set_fragment(None);
-    format!("{shown}{query}{}", fragment.unwrap_or_default())
+    redacted.set_query(None);
+    redacted.set_fragment(None);
+    format!("{redacted}{query}{}", fragment.unwrap_or_default())
 }
 
 /// Extracts `host:port` from a URL such as `http://host:port/`. The scheme and port are optional.
@@ -58,7 +62,7 @@ mod tests {
 
     #[test]
     fn url_secrets_are_never_shown() {
-        for (url, shown) in [
+        for (url, expected) in [
             (
                 "https://admin:horse@db.example:9090/health?token=battery",
                 "https://db.example:9090/health?…",
@@ -68,7 +72,7 @@ mod tests {
             ("admin:horse@db", "db"),
             ("db.example/a?token=horse", "db.example/a"),
         ] {
-            assert_eq!(redact_url(url), shown);
+            assert_eq!(redact_url(url), expected);
         }
     }
 }

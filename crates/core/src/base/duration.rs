@@ -29,10 +29,10 @@ impl FromStr for Millis {
 
     fn from_str(text: &str) -> Result<Self, MalformedDuration> {
         let malformed = || MalformedDuration(text.chars().take(40).collect());
-        let split = text
+        let unit_start = text
             .find(|c: char| !c.is_ascii_digit())
             .ok_or_else(malformed)?;
-        let (digits, unit) = text.split_at(split);
+        let (digits, unit) = text.split_at(unit_start);
         let number: u64 = digits.parse().map_err(|_| malformed())?;
         let factor = match unit {
             "ms" => 1,
@@ -70,12 +70,12 @@ impl fmt::Display for Millis {
 pub fn format_duration(ms: u64) -> String {
     let seconds = ms / 1_000;
     let units = [(86_400, "d"), (3_600, "h"), (60, "min"), (1, "s")];
-    let Some(first) = units.iter().position(|(size, _)| seconds >= *size) else {
+    let Some(largest_unit) = units.iter().position(|(size, _)| seconds >= *size) else {
         return "0 s".to_owned();
     };
     let mut remaining = seconds;
     let mut parts = Vec::new();
-    for (size, unit) in units.iter().skip(first).take(2) {
+    for (size, unit) in units.iter().skip(largest_unit).take(2) {
         let count = remaining / size;
         remaining %= size;
         if count > 0 {

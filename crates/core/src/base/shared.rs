@@ -75,10 +75,6 @@ impl<K, V> Map<K, V> {
             })
             .flat_map(|group| group.iter().map(|row| (&row.0, &row.1)))
     }
-
-    pub fn clear(&mut self) {
-        *self = Self::default();
-    }
 }
 
 impl<K: Ord, V> Map<K, V> {
@@ -86,8 +82,8 @@ impl<K: Ord, V> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (group, at) = self.find(key).ok()?;
-        Some(&self.0.get(group)?.get(at)?.1)
+        let (group, offset) = self.find(key).ok()?;
+        Some(&self.0.get(group)?.get(offset)?.1)
     }
 
     pub fn contains_key<Q: Ord + ?Sized>(&self, key: &Q) -> bool
@@ -126,8 +122,8 @@ impl<K: Ord, V> Map<K, V> {
             return Err((0, 0));
         };
         match rows.binary_search_by(|row| row.0.borrow().cmp(key)) {
-            Ok(at) => Ok((group, at)),
-            Err(at) => Err((group, at)),
+            Ok(offset) => Ok((group, offset)),
+            Err(offset) => Err((group, offset)),
         }
     }
 }
@@ -137,9 +133,9 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (group, at) = self.find(key).ok()?;
+        let (group, offset) = self.find(key).ok()?;
         let rows = Arc::make_mut(&mut self.0).get_mut(group)?;
-        let row = Arc::make_mut(rows).get_mut(at)?;
+        let row = Arc::make_mut(rows).get_mut(offset)?;
         Some(&mut Arc::make_mut(row).1)
     }
 
@@ -159,12 +155,12 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
 
     /// Inserts a row and returns the previous value, if any.
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
-        let found = self.find(&key);
+        let location = self.find(&key);
         let row = Arc::new((key, value));
         let groups = Arc::make_mut(&mut self.0);
-        let (group, at) = match found {
-            Ok((group, at)) => {
-                let existing = Arc::make_mut(groups.get_mut(group)?).get_mut(at)?;
+        let (group, offset) = match location {
+            Ok((group, offset)) => {
+                let existing = Arc::make_mut(groups.get_mut(group)?).get_mut(offset)?;
                 return Some(Arc::unwrap_or_clone(std::mem::replace(existing, row)).1);
             }
             Err(position) => position,
@@ -175,7 +171,7 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
             return None;
         };
         let rows = Arc::make_mut(rows);
-        rows.insert(at, row);
+        rows.insert(offset, row);
         // Split an overfull group in half.
         if rows.len() > GROUP_MAX {
             let upper = rows.split_off(GROUP_MAX / 2);
@@ -188,10 +184,10 @@ impl<K: Ord + Clone, V: Clone> Map<K, V> {
     where
         K: Borrow<Q>,
     {
-        let (group, at) = self.find(key).ok()?;
+        let (group, offset) = self.find(key).ok()?;
         let groups = Arc::make_mut(&mut self.0);
         let rows = Arc::make_mut(groups.get_mut(group)?);
-        let row = rows.remove(at);
+        let row = rows.remove(offset);
         if rows.is_empty() {
             groups.remove(group);
         }
@@ -321,28 +317,29 @@ mod tests {
 
     #[test]
     fn join_yields_common_keys() {
-        let every = |step| {
+        let multiples_of = |step| {
             (0..600)
                 .step_by(step)
                 .map(|key| (key, step))
                 .collect::<Map<u32, usize>>()
         };
-        let (two, three) = (every(2), every(3));
+        let (twos, threes) = (multiples_of(2), multiples_of(3));
         assert!(
-            two.join(&three)
-                .eq(every(6).keys().map(|key| (key, &2, &3)))
+            twos.join(&threes)
+                .eq(multiples_of(6).keys().map(|key| (key, &2, &3)))
         );
     }
 
     #[test]
     fn one_change_leaves_one_group_unshared() {
         let before = thousand_rows();
-        let mut now = before.clone();
-        now.remove(&500);
-        let unshared_rows: Vec<_> = before.unshared_rows(&now).collect();
+        let mut after = before.clone();
+        after.remove(&500);
+        let unshared_rows: Vec<_> = before.unshared_rows(&after).collect();
         assert!(unshared_rows.len() <= GROUP_MAX && unshared_rows.iter().any(|row| *row.0 == 500));
         assert!(
-            now.unshared_rows(&before)
+            after
+                .unshared_rows(&before)
                 .eq(unshared_rows.into_iter().filter(|row| *row.0 != 500))
         );
     }
@@ -358,25 +355,25 @@ mod tests {
     #[test]
     fn operations_match_btree_map() {
         let mut map = thousand_rows();
-        let mut existing: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
+        let mut reference: BTreeMap<u64, String> = (0..1_000).map(|n| (n, n.to_string())).collect();
         // 7 is coprime to 1,500, so this visits every number once.
         for number in (0..1_500).map(|index| index * 7 % 1_500) {
             match number % 3 {
-                0 => assert_eq!(map.remove(&number), existing.remove(&number)),
+                0 => assert_eq!(map.remove(&number), reference.remove(&number)),
                 1 => {
                     let new = format!("new {number}");
-                    let before = existing.insert(number, new.clone());
+                    let before = reference.insert(number, new.clone());
                     assert_eq!(map.insert(number, new), before);
                 }
-                _ => assert_eq!(map.get_mut(&number), existing.get_mut(&number)),
+                _ => assert_eq!(map.get_mut(&number), reference.get_mut(&number)),
             }
         }
-        assert!(map.iter().eq(existing.iter()));
-        assert!(map.values().rev().eq(existing.values().rev()));
-        assert_eq!((map.len(), map.is_empty()), (existing.len(), false));
+        assert!(map.iter().eq(reference.iter()));
+        assert!(map.values().rev().eq(reference.values().rev()));
+        assert_eq!((map.len(), map.is_empty()), (reference.len(), false));
         assert!(map.0.iter().all(|group| !group.is_empty()));
         let text = serde_json::to_string(&map).unwrap();
-        assert_eq!(text, serde_json::to_string(&existing).unwrap());
+        assert_eq!(text, serde_json::to_string(&reference).unwrap());
         assert_eq!(
             serde_json::from_str::<Map<u64, String>>(&text).unwrap(),
             map

@@ -46,8 +46,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     if !view.is_leader {
         return waits;
     }
-    let waiting = |plan: &&Plan| plan.status == Status::Pending;
-    let plans = state.plans.open().filter(waiting);
+    let is_pending = |plan: &&Plan| plan.status == Status::Pending;
+    let plans = state.plans.open().filter(is_pending);
     waits.extend(plans.map(|plan| pending_plan_wait(state, plan)));
     // Add node problems that no plan's wait already mentions. Use a set, because there may be a
     // thousand nodes.
@@ -112,7 +112,7 @@ fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
 /// Suggests restoring the database backups after a point of no return, or retrying a restore that
 /// failed.
 fn suggest_restore(state: &State, waits: &mut [Wait]) {
-    let help = |when: &str, plan| Help {
+    let restore_help = |when: &str, plan| Help {
         when: when.to_owned(),
         command: format!("aegis-updates rollback {plan} --restore"),
     };
@@ -121,28 +121,30 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
         .nodes
         .values()
         .filter(|_| state.active_plan().is_none());
-    let failed = idle_nodes
+    let restore_failure = idle_nodes
         .filter_map(|node| Some((node, failed_restore(state, node)?)))
         .next();
-    let newest = newest_update(state).filter(|plan| {
+    let restorable_plan = newest_update(state).filter(|plan| {
         plan.past_point_of_no_return && restore_backups::backups(state, plan).is_ok()
     });
     for wait in waits {
-        let rolls = |help: &Help| help.command.starts_with("aegis-updates roll ");
-        if let Some((node, (plan, ended))) = failed {
+        let suggests_roll =
+            |restore_help: &Help| restore_help.command.starts_with("aegis-updates roll ");
+        if let Some((node, (plan, node_status))) = restore_failure {
             // No release can run on a partially restored backup.
-            wait.help.retain(|help| !rolls(help));
+            wait.help
+                .retain(|restore_help| !suggests_roll(restore_help));
             if wait.subject.as_deref() == Some(node.name.as_str()) {
-                if let progress::Status::NeedsOperator { detail, .. } = ended {
+                if let progress::Status::NeedsOperator { detail, .. } = node_status {
                     wait.detail =
                         format!("{} is down because its restore failed: {detail}", node.name);
                 }
-                wait.help.push(help("to retry the restore", plan));
+                wait.help.push(restore_help("to retry the restore", plan));
             }
-        } else if let Some(plan) = newest
-            && wait.help.iter().any(rolls)
+        } else if let Some(plan) = restorable_plan
+            && wait.help.iter().any(suggests_roll)
         {
-            wait.help.push(help(
+            wait.help.push(restore_help(
                 "to restore the database backups, losing newer writes",
                 plan.id,
             ));
@@ -155,22 +157,22 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
 fn add_degraded_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
     let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
     for help in helps.filter(|help| help.command == ROLL_FORWARD_COMMAND) {
-        let database_down_wait = view
+        let down_count = view
             .hosts
             .values()
             .filter(|host| host.fresh_health() == Some(false))
             .count();
-        let left = state.nodes.len().saturating_sub(database_down_wait);
-        if left < majority(state.nodes.len()) {
-            help.command += &format!(" --min-available {left} --allow-downtime");
+        let remaining_count = state.nodes.len().saturating_sub(down_count);
+        if remaining_count < majority(state.nodes.len()) {
+            help.command += &format!(" --min-available {remaining_count} --allow-downtime");
         }
-        let out = state
+        let slot_holder_count = state
             .nodes
             .values()
             .filter(|node| node.slot.is_some())
             .count();
-        if out > 1 {
-            help.command += &format!(" --max-unavailable {out}");
+        if slot_holder_count > 1 {
+            help.command += &format!(" --max-unavailable {slot_holder_count}");
         }
     }
 }
@@ -193,19 +195,20 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
             .iter_mut()
             .filter(|wait| wait.code.starts_with("gate_"))
         {
-            let next = wait.subject.as_ref().and_then(|name| name.parse().ok());
-            let next = next.filter(|name| plan.nodes.contains_key(name));
-            if let Some(name) = next.filter(|name| !is_reachable(view, name)) {
+            let next_node = wait.subject.as_ref().and_then(|name| name.parse().ok());
+            let next_node = next_node.filter(|name| plan.nodes.contains_key(name));
+            if let Some(name) = next_node.filter(|name| !is_reachable(view, name)) {
                 *wait = unreachable_wait(state, view, plan, &name);
             }
         }
     }
     // A `host_…` wait means that the plan already has a node in progress. If the next node only
     // queues for that node's slot, drop all of its `gate_…` waits.
-    let slot = format!("gate_{}", Gate::Slot);
+    let slot_code = format!("gate_{}", Gate::Slot);
     let working_plans = waits.iter().filter(|wait| wait.code.starts_with("host_"));
     let working_plans: BTreeSet<Option<PlanId>> = working_plans.map(|wait| wait.plan).collect();
-    let waits_for_slot = |wait: &&Wait| working_plans.contains(&wait.plan) && wait.code == slot;
+    let waits_for_slot =
+        |wait: &&Wait| working_plans.contains(&wait.plan) && wait.code == slot_code;
     let queued: BTreeSet<Option<String>> = waits
         .iter()
         .filter(waits_for_slot)
@@ -213,12 +216,15 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
         .collect();
     waits.retain(|wait| !(wait.code.starts_with("gate_") && queued.contains(&wait.subject)));
     // Likewise, if another plan holds the slot, report only the slot check.
-    let slots = waits
+    let blocked_by_slot = waits
         .iter()
-        .filter(|wait| wait.code == slot && wait.plan.is_some());
-    let slots: BTreeSet<Option<String>> = slots.map(|wait| wait.subject.clone()).collect();
+        .filter(|wait| wait.code == slot_code && wait.plan.is_some());
+    let blocked_by_slot: BTreeSet<Option<String>> =
+        blocked_by_slot.map(|wait| wait.subject.clone()).collect();
     waits.retain(|wait| {
-        wait.code == slot || !wait.code.starts_with("gate_") || !slots.contains(&wait.subject)
+        wait.code == slot_code
+            || !wait.code.starts_with("gate_")
+            || !blocked_by_slot.contains(&wait.subject)
     });
     let mut reported = BTreeSet::new();
     // One unreachable host can cause several waits. Keep one per subject.
@@ -228,13 +234,13 @@ fn deduplicate_waits(state: &State, view: &ClusterView, mut waits: Vec<Wait>) ->
 
 /// Describes what a plan that has not been executed is waiting for.
 pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
-    if let Err(fenced) = preconditions::check_identity_epoch(state, plan) {
+    if let Err(refusal) = preconditions::check_identity_epoch(state, plan) {
         let cancel = format!("aegis-updates plan cancel {}", plan.id);
         let wait = Wait::new(
             WaitKind::Offer,
-            fenced.code(),
+            refusal.code(),
             Some(plan.id.to_string()),
-            fenced.to_string(),
+            refusal.to_string(),
         );
         return wait.help("to cancel it, so that you can create a new plan", cancel);
     }
@@ -246,10 +252,12 @@ pub fn pending_plan_wait(state: &State, plan: &Plan) -> Wait {
             ..
         }) => wait_reasons::not_approved(plan.id, needed, &by, &missing),
         _ => {
-            let all = || state.nodes.keys().cloned().collect();
-            let names = plan.requested_nodes.clone().unwrap_or_else(all);
+            let all_nodes = || state.nodes.keys().cloned().collect();
+            let names = plan.requested_nodes.clone().unwrap_or_else(all_nodes);
             match check_no_conflict(state, plan.kind, &plan.strategy, &names) {
-                Err(Refusal::PlanLive { plan: live }) => wait_reasons::behind(plan.id, live),
+                Err(Refusal::PlanLive { plan: active_plan }) => {
+                    wait_reasons::queued_behind(plan.id, active_plan)
+                }
                 _ => wait_reasons::not_executed(plan.id),
             }
         }
@@ -270,11 +278,11 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     if !sample.healthy {
         return Some(database_down_wait(state, view, node, host, sample));
     }
-    if let Some(what) = &node.drift {
-        return Some(wait_reasons::drifted(name, what));
+    if let Some(detail) = &node.drift {
+        return Some(wait_reasons::drifted(name, detail));
     }
-    if let Some(what) = &sample.remarks.problem {
-        return Some(wait_reasons::host_trouble(name, what));
+    if let Some(detail) = &sample.remarks.problem {
+        return Some(wait_reasons::host_trouble(name, detail));
     }
     let is_out_of_rotation = sample.drained || !sample.ready;
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
@@ -299,7 +307,7 @@ fn database_down_wait(
     if no_return::passed(state).any(is_installed) && state.active_plan().is_none() {
         wait = wait.help_roll_forward();
     }
-    let releases = match state.active_plan() {
+    let remedies = match state.active_plan() {
         Some(plan) if plan.cancelling => vec![Help {
             when: "to roll it back now".to_owned(),
             command: format!("aegis-updates rollback {}", plan.id),
@@ -309,7 +317,7 @@ fn database_down_wait(
         None => mixed_versions::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
     // The release is not necessarily the cause of the failure.
-    releases.into_iter().fold(wait, |wait, help| {
+    remedies.into_iter().fold(wait, |wait, help| {
         let when = format!("if the release is the cause, {}", help.when);
         wait.help(when, help.command)
     })
@@ -322,18 +330,18 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
         .values()
         .filter_map(|node| node_wait(state, view, node));
     let urgent = node_waits.filter(|wait| wait.kind == WaitKind::NeedsPerson);
-    let approvers = match approvals::required_count(state) {
+    let approval_warning = match approvals::required_count(state) {
         0 => None,
         1 => Some("the plan needs one approval from another approver to start".to_owned()),
-        more => Some(format!(
-            "the plan needs {more} approvals from other approvers to start"
+        count => Some(format!(
+            "the plan needs {count} approvals from other approvers to start"
         )),
     };
     let node_waits = urgent.map(|wait| wait.detail);
     let settings = changed_settings(state, view)
-        .map(|(name, how)| format!("{name} will restart with changed settings: {how}"));
-    let all = approvers.into_iter().chain(node_waits);
-    all.chain(settings).collect()
+        .map(|(name, changes)| format!("{name} will restart with changed settings: {changes}"));
+    let warnings = approval_warning.into_iter().chain(node_waits);
+    warnings.chain(settings).collect()
 }
 
 /// Reports databases whose configured settings have changed since they were started.
@@ -389,9 +397,9 @@ fn is_by_scope(state: &State, running_digests: &BTreeMap<&NodeName, Digest>) -> 
             <= 1
     };
     let scopes = || state.scopes.values();
-    let in_none = |name: &NodeName| !scopes().any(|scope| scope.nodes.contains(name));
+    let is_unscoped = |name: &NodeName| !scopes().any(|scope| scope.nodes.contains(name));
     scopes().next().is_some()
-        && is_uniform(&in_none)
+        && is_uniform(&is_unscoped)
         && scopes().all(|scope| is_uniform(&|name| scope.nodes.contains(name)))
 }
 
@@ -430,32 +438,35 @@ fn revoked_release_waits(state: &State, view: &ClusterView) -> Vec<Wait> {
             .iter()
             .filter(|(_, digest)| **digest == quarantine.sha256);
         let nodes: Vec<&NodeName> = affected.map(|(name, _)| *name).collect();
-        let leaving = roll_back_revoked::pending_rollbacks(state)
+        let scheduled_rollbacks = roll_back_revoked::pending_rollbacks(state)
             .filter(|(_, node, _)| nodes.contains(&node));
-        let leaving: Vec<_> = leaving.map(|(_, node, when)| (node, when)).collect();
-        let mut wait = wait_reasons::revoked(quarantine, &nodes, &leaving);
+        let scheduled_rollbacks: Vec<_> = scheduled_rollbacks
+            .map(|(_, node, when)| (node, when))
+            .collect();
+        let mut wait = wait_reasons::revoked(quarantine, &nodes, &scheduled_rollbacks);
         wait.help = mixed_versions::suggest(state, &running_digests, Some(nodes.first()?));
-        let others = "to list other releases";
+        let purpose = "to list other releases";
         Some(if wait.help.is_empty() {
-            wait.help(others, "aegis-updates release list")
+            wait.help(purpose, "aegis-updates release list")
         } else {
             wait
         })
     };
-    let known = state.quarantine.values();
-    let known = known.filter(|known| known.is_revoked() && state.active_plan().is_none());
-    known.filter_map(wait).collect()
+    let quarantined = state.quarantine.values();
+    let quarantined =
+        quarantined.filter(|quarantined| quarantined.is_revoked() && state.active_plan().is_none());
+    quarantined.filter_map(wait).collect()
 }
 
 /// Reports releases that a builder could not reproduce, until they are quarantined. Either the
 /// release or the builder may be compromised.
 fn disputed_release_waits(state: &State) -> impl Iterator<Item = Wait> {
-    let all = state
+    let disputes = state
         .repositories
         .values()
-        .flat_map(|known| &known.metadata.disputed);
-    let open = all.filter(|(sha256, _)| !state.quarantine.contains_key(*sha256));
-    open.map(|(_, dispute)| wait_reasons::disputed(dispute))
+        .flat_map(|repository| &repository.metadata.disputed);
+    let unresolved = disputes.filter(|(sha256, _)| !state.quarantine.contains_key(*sha256));
+    unresolved.map(|(_, dispute)| wait_reasons::disputed(dispute))
 }
 
 /// Returns the binary that each node runs or, if its database is down, would start.
@@ -508,20 +519,20 @@ fn new_release_wait(state: &State, view: &ClusterView) -> Option<Wait> {
 /// Returns whether a rollback plan undid this release. Such a release is not advertised again, but
 /// can still be rolled by version.
 fn was_rolled_back(state: &State, release: Digest) -> bool {
-    let mut left = state.plans.values().filter_map(|plan| plan.rolls_back);
-    left.any(|plan| {
-        let left = state
+    let mut undone = state.plans.values().filter_map(|plan| plan.rolls_back);
+    undone.any(|plan| {
+        let undone = state
             .plans
             .get(&plan)
             .and_then(|plan| plan.release.as_ref());
-        left.is_some_and(|left| left.sha256 == release)
+        undone.is_some_and(|undone| undone.sha256 == release)
     })
 }
 
 /// Reports nodes that no plan may change, because an operator has not enabled (armed) them yet.
 fn observe_only_wait(state: &State) -> Option<Wait> {
-    let observe_only_wait = state.nodes.values().filter(|node| node.observe_only);
-    let names: Vec<&str> = observe_only_wait.map(|node| node.name.as_str()).collect();
+    let unarmed_nodes = state.nodes.values().filter(|node| node.observe_only);
+    let names: Vec<&str> = unarmed_nodes.map(|node| node.name.as_str()).collect();
     (!names.is_empty()).then(|| wait_reasons::observe_only(&names))
 }
 
@@ -529,6 +540,6 @@ fn observe_only_wait(state: &State) -> Option<Wait> {
 fn two_node_wait(state: &State) -> Option<Wait> {
     let mut voters = state.head.membership.voters.iter();
     let voter = state.node_of_member(*voters.next()?)?;
-    let is_alone = state.nodes.len() == 2 && voters.next().is_none();
-    is_alone.then(|| wait_reasons::two_nodes(voter.name.as_str()))
+    let is_sole_voter = state.nodes.len() == 2 && voters.next().is_none();
+    is_sole_voter.then(|| wait_reasons::two_nodes(voter.name.as_str()))
 }

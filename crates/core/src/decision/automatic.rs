@@ -18,27 +18,28 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
         let sha256 = roll_newest::due(state)?.sha256;
         Some(Command::RollNewest(RollNewest { sha256 }))
     };
-    let due = rollback.map(Command::RollBackRevoked).or_else(roll)?;
+    let command = rollback.map(Command::RollBackRevoked).or_else(roll)?;
     let names = state.nodes.keys().cloned().collect();
     check_ready_to_start(state, &names).ok()?;
     unhealthy_nodes(state, |name| view.hosts.get(name)?.fresh_sample())
         .next()
         .is_none()
-        .then_some(due)
+        .then_some(command)
 }
 
 /// Returns a reason for each node that prevents an automatic start because it is unhealthy,
 /// unreachable, not ready or externally changed.
 pub fn unhealthy_nodes<'a>(
     state: &'a State,
-    sample: impl Fn(&NodeName) -> Option<&'a Sample>,
+    sample_of: impl Fn(&NodeName) -> Option<&'a Sample>,
 ) -> impl Iterator<Item = Reason> {
     let is_healthy = move |node: &&Node| {
-        let serves = sample(&node.name).is_some_and(|sample| sample.healthy && sample.ready);
+        let serves =
+            sample_of(&node.name).is_some_and(|sample_of| sample_of.healthy && sample_of.ready);
         serves && node.drift.is_none()
     };
-    let unhealthy_nodes = state.nodes.values().filter(move |node| !is_healthy(node));
-    unhealthy_nodes.map(|node| Reason::Unwell(node.name.clone()))
+    let unhealthy = state.nodes.values().filter(move |node| !is_healthy(node));
+    unhealthy.map(|node| Reason::Unwell(node.name.clone()))
 }
 
 /// Returns the reasons that would currently keep the newest release from being rolled out when its

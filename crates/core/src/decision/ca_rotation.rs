@@ -31,11 +31,15 @@ pub fn wait(state: &State, view: &ClusterView) -> Option<Wait> {
 /// Returns the members that have not completed `step`, the current phase for the new CA.
 /// Unreachable members are included, because they may return with their old trust settings.
 fn lagging_members<'a>(state: &'a State, view: &ClusterView, step: Step) -> Vec<&'a NodeName> {
-    let has_done = |node: &NodeName| {
+    let has_completed_step = |node: &NodeName| {
         let host = view.hosts.get(node);
         host.is_some_and(|host| {
             host.fresh_sample().is_some() && host.ca_rotation_step == Some(step)
         })
     };
-    state.nodes.keys().filter(|node| !has_done(node)).collect()
+    state
+        .nodes
+        .keys()
+        .filter(|node| !has_completed_step(node))
+        .collect()
 }

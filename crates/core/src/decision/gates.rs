@@ -63,7 +63,7 @@ pub fn fresh_health(view: &ClusterView) -> ObservedHealth<'_> {
 
 /// Returns the recent health samples in the form that a grant records.
 pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
-    let fresh_health = view.hosts.iter().filter_map(|(name, host)| {
+    let samples = view.hosts.iter().filter_map(|(name, host)| {
         let sample = host.fresh_sample()?;
         Some(Evidence {
             node: name.clone(),
@@ -71,7 +71,7 @@ pub fn evidence(view: &ClusterView) -> Vec<Evidence> {
             age_ms: host.age()?.0,
         })
     });
-    fresh_health.collect()
+    samples.collect()
 }
 
 /// Checks that a majority of the voters acknowledged this leader recently.
@@ -97,16 +97,16 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
     if configured.len() < 3 {
         return Ok(());
     }
-    let stays = |member: &&MemberId| {
+    let stays_up = |member: &&MemberId| {
         let node = state.node_of_member(**member);
         !node.is_some_and(|node| node.name == candidate.name || node.slot.is_some())
     };
-    let caught_up =
+    let is_caught_up =
         |member: &MemberId| view.voters.get(member).is_some_and(|voter| voter.caught_up);
     let (ready, behind): (Vec<&MemberId>, Vec<&MemberId>) = configured
         .iter()
-        .filter(stays)
-        .partition(|member| caught_up(member));
+        .filter(stays_up)
+        .partition(|member| is_caught_up(member));
     let needed = majority(configured.len());
     if ready.len() >= needed {
         return Ok(());
@@ -115,13 +115,13 @@ pub fn members(state: &State, view: &ClusterView, candidate: &Node) -> Result<()
         .into_iter()
         .map(|member| member_name(state, *member))
         .collect();
-    let missing = if behind.is_empty() {
+    let lagging_note = if behind.is_empty() {
         String::new()
     } else {
         format!("; lagging or unreachable: {}", behind.join(", "))
     };
     let detail = format!(
-        "only {} of {} voters would remain without {} (quorum is {needed}){missing}",
+        "only {} of {} voters would remain without {} (quorum is {needed}){lagging_note}",
         ready.len(),
         configured.len(),
         candidate.name,

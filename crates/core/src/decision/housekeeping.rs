@@ -27,12 +27,12 @@ use crate::state_machine::state::State;
 /// Returns a revert for a node whose plan no longer wants its current work. A node can be reverted
 /// only before its commit point, at which the leader permits its restart.
 pub fn revert_unwanted(state: &State) -> Option<Command> {
-    let unwanted = |node: &&Node| {
+    let has_unwanted_work = |node: &&Node| {
         let Some(intent) = node.intent.as_ref().filter(|_| node.result.is_none()) else {
             return false;
         };
         let plan = state.plans.get(&intent.plan);
-        let wanted = match intent.goal {
+        let is_wanted = match intent.goal {
             Goal::Update { .. } | Goal::Drain => plan.is_some_and(|plan| {
                 plan.is_advancing() && is_in_progress(plan, node, &intent.goal)
             }),
@@ -41,9 +41,9 @@ pub fn revert_unwanted(state: &State) -> Option<Command> {
             }),
             Goal::Stage { .. } | Goal::Revert => true,
         };
-        !wanted && !node.is_past_commit_point()
+        !is_wanted && !node.is_past_commit_point()
     };
-    let node = state.nodes.values().find(unwanted)?;
+    let node = state.nodes.values().find(has_unwanted_work)?;
     Some(Command::RevertNode(RevertNode {
         node: node.name.clone(),
         expected_generation: node.generation,
@@ -72,7 +72,7 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
     // Declare a loss of quorum only once: not if it has already scheduled a rollback or paused the
     // plan.
     if plan.rollback_notice_until_run_ms.is_none()
-        && let Some(lost) = quorum::declare_loss(state, view, plan)
+        && let Some(quorum_loss) = quorum::declare_loss(state, view, plan)
         && matches!(
             plan.status,
             Status::InProgress
@@ -82,7 +82,7 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
                 }
         )
     {
-        return Some(lost);
+        return Some(quorum_loss);
     }
     let mut host = sorted_lookup(&view.hosts);
     plan.nodes
@@ -91,10 +91,11 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
             let host = host(name)?;
             if progress.is_drained() {
                 // A drained host may be off and its database down until the drain period ends.
-                let is_over = plan
+                let drain_expired = plan
                     .drain_expiry
                     .is_some_and(|until| until.run_ms <= state.run_ms());
-                return give_up_if_unreachable(plan, node, host, progress).filter(|_| is_over);
+                return give_up_if_unreachable(plan, node, host, progress)
+                    .filter(|_| drain_expired);
             }
             fail_if_unhealthy(state, view, plan, node, host, progress)
                 .or_else(|| fail_if_overdue(state, plan, node, host, progress))
@@ -117,7 +118,7 @@ fn fail_if_unhealthy(
         None => None,
         Some(_) => host.unhealthy_for,
     };
-    let unhealthy_duration = unhealthy_duration.filter(|since| *since > grace)?;
+    let unhealthy_duration = unhealthy_duration.filter(|duration| *duration > grace)?;
     let is_updated = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
     // If too few databases are serving, the quorum-loss handling applies instead.
     if !is_updated || quorum::check_database_quorum(state, view, plan).is_err() {
@@ -176,14 +177,14 @@ fn fail_if_overdue(
         }
         _ => return None,
     };
-    let spent = state.run_ms().saturating_sub(progress.since_run_ms);
-    let allowed = deadline.0.saturating_add(RECONNECT_GRACE.0);
-    (spent > allowed).then(|| {
+    let elapsed_ms = state.run_ms().saturating_sub(progress.since_run_ms);
+    let allowed_ms = deadline.0.saturating_add(RECONNECT_GRACE.0);
+    (elapsed_ms > allowed_ms).then(|| {
         fail(
             plan,
             node,
             class,
-            format!("{step} took longer than {}", format_duration(allowed)),
+            format!("{step} took longer than {}", format_duration(allowed_ms)),
         )
     })
 }
@@ -220,17 +221,17 @@ fn give_up_if_unreachable(
 ) -> Option<Command> {
     let is_unreachable =
         host.fresh_sample().is_none() && host.unreachable_for > plan.strategy.unreachable_after;
-    let waited_for = matches!(
+    let is_awaited = matches!(
         progress.status,
         progress::Status::Pending
             | progress::Status::Staging
             | progress::Status::Staged
             | progress::Status::Updating { .. }
     );
-    let blocks = waited_for
+    let blocks_plan = is_awaited
         || (node.slot.is_some() && matches!(progress.status, progress::Status::Failed { .. }));
-    let failure_due = is_unreachable && blocks && plan.status == Status::InProgress;
-    failure_due.then(|| {
+    let should_give_up = is_unreachable && blocks_plan && plan.status == Status::InProgress;
+    should_give_up.then(|| {
         Command::HandleUnreachable(HandleUnreachable {
             plan: plan.id,
             node: node.name.clone(),

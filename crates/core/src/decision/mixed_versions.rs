@@ -41,7 +41,7 @@ enum RemedyRank {
 /// start. If `affected` is set, only remedies that change that node's binary are considered.
 pub fn suggest(
     state: &State,
-    runs: &BTreeMap<&NodeName, Digest>,
+    node_binaries: &BTreeMap<&NodeName, Digest>,
     affected: Option<&NodeName>,
 ) -> Vec<Help> {
     // Finished updates, newest first.
@@ -59,7 +59,7 @@ pub fn suggest(
         {
             continue;
         }
-        let candidate = rollback_remedy(plan, &rollback_targets, runs);
+        let candidate = rollback_remedy(plan, &rollback_targets, node_binaries);
         // Suggest rolling back an older plan only if that ends on one version.
         if candidate.0 == RemedyRank::FullRollback || candidates.is_empty() {
             candidates.push(candidate);
@@ -67,11 +67,14 @@ pub fn suggest(
     }
     // Then add the releases that some node runs, unless they are revoked or older than an
     // irreversible one.
-    for release in running_releases(&updates, runs) {
+    for release in running_releases(&updates, node_binaries) {
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
-        let suggest = affected.is_none_or(|node| runs.get(node) != Some(&release.sha256));
-        if suggest && !is_revoked && no_return::newer_irreversible_release(state, release).is_none()
+        let changes_affected_node =
+            affected.is_none_or(|node| node_binaries.get(node) != Some(&release.sha256));
+        if changes_affected_node
+            && !is_revoked
+            && no_return::newer_irreversible_release(state, release).is_none()
         {
             candidates.push(roll_forward_remedy(state, &updates, release));
         }
@@ -93,31 +96,32 @@ pub fn suggest(
 fn rollback_remedy(
     plan: &Plan,
     rollback_targets: &BTreeMap<NodeName, Binary>,
-    runs: &BTreeMap<&NodeName, Digest>,
+    node_binaries: &BTreeMap<&NodeName, Digest>,
 ) -> (RemedyRank, String, Help) {
-    let after = runs
-        .iter()
-        .map(|(name, digest)| match rollback_targets.get(*name) {
-            Some(target) => target.digest,
-            None => *digest,
-        });
-    let after: BTreeSet<Digest> = after.collect();
+    let resulting_binaries =
+        node_binaries
+            .iter()
+            .map(|(name, digest)| match rollback_targets.get(*name) {
+                Some(target) => target.digest,
+                None => *digest,
+            });
+    let resulting_binaries: BTreeSet<Digest> = resulting_binaries.collect();
     let versions: BTreeSet<&str> = rollback_targets
         .values()
         .map(|target| target.version.as_str())
         .collect();
     let versions = versions.into_iter().collect::<Vec<_>>().join(" and ");
-    let rank = match after.len() {
+    let rank = match resulting_binaries.len() {
         1 => RemedyRank::FullRollback,
         _ => RemedyRank::PartialRollback,
     };
-    let everywhere = match rollback_targets.len() {
+    let node_count_suffix = match rollback_targets.len() {
         1 => String::new(),
-        count if count == runs.len() => " on all nodes".to_owned(),
+        count if count == node_binaries.len() => " on all nodes".to_owned(),
         count => format!(" on {count} nodes"),
     };
     let help = Help {
-        when: format!("to roll back to {versions}{everywhere}"),
+        when: format!("to roll back to {versions}{node_count_suffix}"),
         command: format!("aegis-updates rollback {}", plan.id),
     };
     (rank, versions, help)
@@ -132,9 +136,9 @@ fn roll_forward_remedy(
     let version = &release.version;
     let has_release =
         |plan: &&&Plan| plan.release.as_ref().map(|other| other.sha256) == Some(release.sha256);
-    let newest = updates.iter().find(has_release);
+    let last_attempt = updates.iter().find(has_release);
     let newest_id = updates.first().map_or(PlanId(0), |plan| plan.id);
-    let rank = match newest {
+    let rank = match last_attempt {
         // Only the newest plan counts. An older release has been superseded since it succeeded.
         Some(plan) if is_updated_except_skipped(plan) && plan.id == newest_id => RemedyRank::Proven,
         _ if updates
@@ -146,17 +150,17 @@ fn roll_forward_remedy(
         }
         _ => RemedyRank::RollForward,
     };
-    let is_newer = |node: &Node| {
+    let runs_newer_version = |node: &Node| {
         let running = node.database.version.as_deref().unwrap_or_default();
         is_older(version, running)
     };
     // The installed file differs from the running binary after an interrupted swap or an external
     // change. The running binary is then the rollback target.
-    let differs = |node: &Node| {
+    let has_drifted = |node: &Node| {
         let installed = node.database.installed;
         node.database
             .digest
-            .is_some_and(|runs| Some(runs) != installed)
+            .is_some_and(|running_digest| Some(running_digest) != installed)
     };
     // A quarantined release is blocked until an operator allows it again.
     if state.quarantine.contains_key(&release.sha256) {
@@ -167,10 +171,10 @@ fn roll_forward_remedy(
         return (rank, version.to_string(), help);
     }
     let mut command = format!("aegis-updates roll {version}");
-    if state.nodes.values().any(is_newer) {
+    if state.nodes.values().any(runs_newer_version) {
         command.push_str(" --allow-downgrade");
     }
-    if state.nodes.values().any(differs) {
+    if state.nodes.values().any(has_drifted) {
         command.push_str(" --allow-drift");
     }
     let when = match rank {
@@ -184,25 +188,25 @@ fn roll_forward_remedy(
 /// a URL.
 fn running_releases<'a>(
     updates: &[&'a Plan],
-    runs: &BTreeMap<&NodeName, Digest>,
+    binaries: &BTreeMap<&NodeName, Digest>,
 ) -> Vec<&'a Release> {
     let mut seen = BTreeSet::new();
     let releases = updates.iter().filter_map(|plan| plan.release.as_ref());
-    let runs: BTreeSet<&Digest> = runs.values().collect();
+    let binaries: BTreeSet<&Digest> = binaries.values().collect();
     releases
-        .filter(|release| runs.contains(&release.sha256) && seen.insert(release.sha256))
+        .filter(|release| binaries.contains(&release.sha256) && seen.insert(release.sha256))
         .collect()
 }
 
 /// Returns whether every node of the plan was either updated or skipped.
 fn is_updated_except_skipped(plan: &Plan) -> bool {
-    let done = |node: &progress::Progress| {
+    let is_done = |node: &progress::Progress| {
         matches!(
             node.status,
             progress::Status::Updated | progress::Status::Skipped { .. }
         )
     };
-    plan.nodes.values().all(done)
+    plan.nodes.values().all(is_done)
 }
 
 /// Returns whether the plan failed or was rolled back without an operator's request, which suggests

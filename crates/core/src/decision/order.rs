@@ -65,14 +65,14 @@ pub fn rollback_order<'a>(
         .filter_map(|name| state.nodes.get(*name))
         .collect();
     nodes.sort_by_cached_key(|node| {
-        let changed = plan
+        let changed_at_ms = plan
             .nodes
             .get(&node.name)
             .map_or(0, |progress| progress.since_run_ms);
         (
             !is_unhealthy(view, node),
             is_leader_node(view, node),
-            std::cmp::Reverse(changed),
+            std::cmp::Reverse(changed_at_ms),
             node.name.clone(),
         )
     });

@@ -21,12 +21,12 @@ use crate::state_machine::state::State;
 
 /// Returns the wait for a paused plan, with the commands that would help.
 pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
-    let spare = has_one_to_spare(state, view, plan);
-    let unreachable = |node: &Node| {
+    let has_spare_node = has_one_to_spare(state, view, plan);
+    let as_unreachable = |node: &Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
         let skipped = matches!(status, Some(Status::Skipped { .. }));
         // A skipped node matters only if the cluster has no other node to spare.
-        let is_needed = is_unreachable(view, &node.name) && !(skipped && spare);
+        let is_needed = is_unreachable(view, &node.name) && !(skipped && has_spare_node);
         is_needed.then(|| UnreachableNode {
             node: node.name.clone(),
             can_be_skipped: can_continue_without(state, view, plan, &node.name),
@@ -34,7 +34,7 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
     };
     // A node with no work in progress also counts as failed if it is unhealthy or still holds a
     // slot.
-    let failed = |node: &&Node| {
+    let has_failed = |node: &&Node| {
         let status = plan.nodes.get(&node.name).map(|node| &node.status);
         let in_progress = matches!(
             status,
@@ -47,14 +47,14 @@ pub fn wait(state: &State, view: &ClusterView, plan: &Plan) -> Wait {
             || (!in_progress && (is_unhealthy || holds_slot))
     };
     let is_in_other_plan = |node: &&Node| {
-        let live = state.active_plan_of(&node.name);
-        live.is_some_and(|live| live.id != plan.id)
+        let active_plan = state.active_plan_of(&node.name);
+        active_plan.is_some_and(|active_plan| active_plan.id != plan.id)
     };
     let nodes = || state.nodes.values().filter(|node| !is_in_other_plan(node));
     let obstacles = Obstacles {
-        unreachable: nodes().filter_map(unreachable).collect(),
+        unreachable: nodes().filter_map(as_unreachable).collect(),
         failed: nodes()
-            .filter(failed)
+            .filter(has_failed)
             .map(|node| node.name.clone())
             .collect(),
         is_quarantined: plan
@@ -179,14 +179,14 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
         wait = suggest_skipping_backups(wait, plan, is_blocked);
     }
     // Suggest retrying the first failed node that allows it.
-    let failed = |node: &&NodeName| {
+    let is_retryable = |node: &&NodeName| {
         let progress = plan.nodes.get(*node);
         progress.is_some_and(|progress| progress.status.retry().is_ok())
     };
     match obstacles
         .failed
         .iter()
-        .find(failed)
+        .find(is_retryable)
         .filter(|_| can_roll_back)
     {
         Some(node) => wait.help(

@@ -66,7 +66,7 @@ pub fn cache_barrier(
     let plan = state
         .active_plan_of(name)
         .filter(|plan| plan.is_advancing() && !plan.is_rollback_plan());
-    let has_waited = |node: &Progress| {
+    let has_timed_out = |node: &Progress| {
         // The timeout counts from the start of `Swapping`, the step in which the host requests its
         // restart permit.
         let step = Some(Step::Swapping);
@@ -76,18 +76,18 @@ pub fn cache_barrier(
     // The barrier is open if no update covers the node, or if the wait has timed out.
     if plan
         .and_then(|plan| plan.nodes.get(name))
-        .is_none_or(has_waited)
+        .is_none_or(has_timed_out)
     {
         return Ok(());
     }
-    let lags = |host: &Host| {
+    let is_lagging = |host: &Host| {
         host.fresh_sample().is_some()
             && host.applied.is_some_and(|applied| applied < required_index)
     };
     match view
         .hosts
         .iter()
-        .find(|(other, host)| *other != name && lags(host))
+        .find(|(other, host)| *other != name && is_lagging(host))
     {
         None => Ok(()),
         Some((other, _)) => {

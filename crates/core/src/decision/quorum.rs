@@ -21,13 +21,13 @@ pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Co
         return None;
     }
     let grace = state.head.cluster.as_ref()?.settings.quorum_loss_grace_ms;
-    let lost = lost(state, view);
+    let down = down_databases(state, view);
     // The list is sorted by downtime, so this is the database whose loss crossed the threshold. The
     // quorum has been lost for as long as it has been down.
-    let threshold_loss = lost.get(losses_needed(state, plan).checked_sub(1)?)?;
-    let since = threshold_loss.1;
-    let names = lost.iter().map(|(name, _)| name.clone()).collect();
-    (since.0 > grace).then_some(Command::RecordQuorumLoss(RecordQuorumLoss {
+    let threshold_loss = down.get(losses_needed(state, plan).checked_sub(1)?)?;
+    let downtime = threshold_loss.1;
+    let names = down.iter().map(|(name, _)| name.clone()).collect();
+    (downtime.0 > grace).then_some(Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: plan.id,
         down_nodes: names,
     }))
@@ -39,11 +39,11 @@ pub fn check_database_quorum(
     view: &ClusterView,
     plan: &Plan,
 ) -> Result<(), BlockedGate> {
-    let lost = lost(state, view);
-    if lost.len() < losses_needed(state, plan) {
+    let down = down_databases(state, view);
+    if down.len() < losses_needed(state, plan) {
         return Ok(());
     }
-    let names: Vec<&str> = lost.iter().map(|(name, _)| name.as_str()).collect();
+    let names: Vec<&str> = down.iter().map(|(name, _)| name.as_str()).collect();
     Err(BlockedGate::new(
         Gate::QuorumLoss,
         format!(
@@ -55,21 +55,23 @@ pub fn check_database_quorum(
 
 /// Returns how many databases must be down to leave fewer than `min(majority, min_available)`.
 fn losses_needed(state: &State, plan: &Plan) -> usize {
-    let nodes = state.nodes.len();
-    let needed = majority(nodes).min(plan.strategy.min_available_of(nodes));
-    (nodes + 1).saturating_sub(needed)
+    let node_count = state.nodes.len();
+    let min_serving = majority(node_count).min(plan.strategy.min_available_of(node_count));
+    (node_count + 1).saturating_sub(min_serving)
 }
 
 /// Returns the databases that are known to be down and for how long, longest first.
-fn lost(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
-    let mut host = sorted_lookup(&view.hosts);
-    let mut lost: Vec<(NodeName, Millis)> = state
+fn down_databases(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> {
+    let mut find_host = sorted_lookup(&view.hosts);
+    let mut down: Vec<(NodeName, Millis)> = state
         .nodes
         .keys()
-        .filter_map(|name| down_for(host(name)?).map(|since| (name.clone(), since)))
+        .filter_map(|name| down_for(find_host(name)?).map(|downtime| (name.clone(), downtime)))
         .collect();
-    lost.sort_by(|(a, since_a), (b, since_b)| since_b.cmp(since_a).then_with(|| a.cmp(b)));
-    lost
+    down.sort_by(|(a, downtime_a), (b, downtime_b)| {
+        downtime_b.cmp(downtime_a).then_with(|| a.cmp(b))
+    });
+    down
 }
 
 /// Returns how long a database has been down. It is down if its host reports that, or if the host
@@ -79,10 +81,10 @@ fn down_for(host: &Host) -> Option<Millis> {
         return host.unhealthy_for;
     }
     // A successful probe restarts the count.
-    let since = host
+    let downtime = host
         .since_last_serving
         .map_or(host.unreachable_for, |served_ago| {
             served_ago.min(host.unreachable_for)
         });
-    (host.probe_result == Some(false)).then_some(since)
+    (host.probe_result == Some(false)).then_some(downtime)
 }

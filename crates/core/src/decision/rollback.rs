@@ -25,14 +25,14 @@ use crate::state_machine::state::State;
 /// Returns the next rollback grant or leadership transfer, or the reasons for waiting. No further
 /// node is rolled back once one needs an operator.
 pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
-    let broken = plan
+    let stuck_node = plan
         .nodes
         .iter()
         .find_map(|(name, node)| match &node.status {
             Status::NeedsOperator { detail, .. } => Some((name, detail)),
             _ => None,
         });
-    if let Some((name, why)) = broken {
+    if let Some((name, why)) = stuck_node {
         return Decision::wait(vec![wait_reasons::needs_operator(name, why)]);
     }
     let remaining: Vec<_> = plan

@@ -57,8 +57,8 @@ pub fn next(state: &State, view: &ClusterView, plan: &Plan) -> Decision {
 /// checks pass. A node needs one if its grant expired unused, or if an operator released its slot.
 /// A node that may already restart (is past its commit point) never does.
 fn renew_grant(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
-    let released = node.intent.is_none() && node.slot.is_none();
-    let needs_new_grant = released || is_grant_stale(state, view, node);
+    let slot_released = node.intent.is_none() && node.slot.is_none();
+    let needs_new_grant = slot_released || is_grant_stale(state, view, node);
     if !needs_new_grant || node.is_past_commit_point() {
         return None;
     }
@@ -86,16 +86,16 @@ fn grant_checks(
 /// Returns whether the node has an unused grant that can no longer get a drain permit, because it
 /// is too old or from another term.
 pub fn is_grant_stale(state: &State, view: &ClusterView, node: &Node) -> bool {
-    let Some(granted) = node
+    let Some(grant_info) = node
         .intent
         .as_ref()
         .and_then(|intent| intent.grant.as_ref())
     else {
         return false;
     };
-    let old = granted.term != view.term
-        || state.run_ms().saturating_sub(granted.run_ms) > GRANT_AGE_MAX.0;
-    old && node.result.is_none() && node.open_permit(PermitKind::Drain).is_none()
+    let is_expired = grant_info.term != view.term
+        || state.run_ms().saturating_sub(grant_info.run_ms) > GRANT_AGE_MAX.0;
+    is_expired && node.result.is_none() && node.open_permit(PermitKind::Drain).is_none()
 }
 
 /// Proposes a grant for the next staged node, unless a check blocks it or leadership must move
@@ -187,11 +187,11 @@ pub fn host_working_wait(state: &State, view: &ClusterView, plan: &Plan, node: &
     };
     // The database is healthy, but one of the host's own checks fails during the soak (the
     // observation period after the restart).
-    if let Some(what) = sample.remarks.problem.as_deref()
+    if let Some(problem) = sample.remarks.problem.as_deref()
         && step == Some(Step::Soaking)
         && sample.healthy
     {
-        return wait_reasons::host_check_failing(&node.name, what);
+        return wait_reasons::host_check_failing(&node.name, problem);
     }
     // Otherwise report the current step.
     let health_error = sample
@@ -262,13 +262,13 @@ pub fn unreachable_wait(state: &State, view: &ClusterView, plan: &Plan, name: &N
         OnUnreachable::Pause => "the plan pauses",
         OnUnreachable::Skip => "the plan skips the node",
     };
-    let left = plan
+    let left_ms = plan
         .strategy
         .unreachable_after
         .0
         .saturating_sub(unreachable_for);
     let wait = wait_reasons::host_unreachable(name, next, can_be_skipped);
-    wait.since(unreachable_for).within(left)
+    wait.since(unreachable_for).within(left_ms)
 }
 
 pub fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
@@ -279,8 +279,8 @@ pub fn is_reachable(view: &ClusterView, name: &NodeName) -> bool {
 /// Returns a wait for each unreachable node, other than `candidate`, that holds a slot.
 pub fn unreachable_slot_holders(state: &State, view: &ClusterView, candidate: &Node) -> Vec<Wait> {
     let holders = state.other_slot_holders(&candidate.name);
-    let unreachable_wait = holders.filter(|node| !is_reachable(view, &node.name));
-    unreachable_wait
+    let unreachable_holders = holders.filter(|node| !is_reachable(view, &node.name));
+    unreachable_holders
         .map(|node| wait_reasons::slot_holder_unreachable(&node.name))
         .collect()
 }

@@ -111,8 +111,8 @@ pub fn host_working(node: &NodeName, step: Option<Step>, health_error: Option<&s
 }
 
 /// The node runs the new release, but a check from its host's configuration file fails.
-pub fn host_check_failing(node: &NodeName, what: &str) -> Wait {
-    Wait::transient("host_working", node, format!("{node} is serving, but {what}"))
+pub fn host_check_failing(node: &NodeName, problem: &str) -> Wait {
+    Wait::transient("host_working", node, format!("{node} is serving, but {problem}"))
         .then(format!(
             "no other node is updated until this is resolved. The checks are defined in config.toml on {node}, which is reread for each attempt"
         ))
@@ -220,12 +220,12 @@ pub fn rollback_notice(plan: &Plan) -> Wait {
 
 /// The plan's release is irreversible, so a rollback is or will become impossible.
 pub fn no_return(plan: &Plan) -> Wait {
-    let target_versions = target_versions(plan);
+    let target = target_versions(plan);
     let detail = if plan.past_point_of_no_return {
-        format!("past the point of no return: {target_versions} changes the data irreversibly")
+        format!("past the point of no return: {target} changes the data irreversibly")
     } else {
         format!(
-            "{target_versions} changes the data irreversibly: a rollback is possible only until the first node restarts"
+            "{target} changes the data irreversibly: a rollback is possible only until the first node restarts"
         )
     };
     Wait::new(WaitKind::Offer, "no_return", None, detail)
@@ -249,16 +249,19 @@ pub fn needs_operator(node: &NodeName, why: &str) -> Wait {
 
 /// The plan lacks approvals. `approvers` lists those who have approved. `missing` lists the
 /// specific approvers who are still required.
-pub fn not_approved(plan: PlanId, needed: usize, by: &[String], missing: &[String]) -> Wait {
-    let left = match needed.saturating_sub(by.len()) {
+pub fn not_approved(plan: PlanId, needed: usize, approvers: &[String], missing: &[String]) -> Wait {
+    let outstanding = match needed.saturating_sub(approvers.len()) {
         _ if !missing.is_empty() => format!("approval from {}", missing.join(" and ")),
         1 => "one approval from another approver".to_owned(),
-        more => format!("{more} approvals"),
+        count => format!("{count} approvals"),
     };
-    let detail = if by.is_empty() {
-        format!("{plan} needs {left}")
+    let detail = if approvers.is_empty() {
+        format!("{plan} needs {outstanding}")
     } else {
-        format!("{plan} needs {left}; approved by {}", by.join(" and "))
+        format!(
+            "{plan} needs {outstanding}; approved by {}",
+            approvers.join(" and ")
+        )
     };
     let subject = Some(plan.to_string());
     let approve = format!("aegis-updates plan approve {plan} --key FILE --token-file FILE");
@@ -277,12 +280,12 @@ pub fn not_executed(plan: PlanId) -> Wait {
 }
 
 /// A pending plan cannot start until another plan ends.
-pub fn behind(plan: PlanId, live: PlanId) -> Wait {
-    let detail = format!("{plan} was created and can be started after {live} ends");
+pub fn queued_behind(plan: PlanId, active_plan: PlanId) -> Wait {
+    let detail = format!("{plan} was created and can be started after {active_plan} ends");
     let subject = Some(plan.to_string());
     Wait::new(WaitKind::Offer, "not_executed", subject, detail)
         .then("it does not start automatically")
-        .help("to wait", format!("aegis-updates watch {live}"))
+        .help("to wait", format!("aegis-updates watch {active_plan}"))
         .help("afterwards", format!("aegis-updates plan execute {plan}"))
 }
 
@@ -320,8 +323,8 @@ pub fn database_down(node: &NodeName, why: &str) -> Wait {
         .help(format!("on {node}, to diagnose it"), "aegis-updates doctor")
 }
 
-pub fn drifted(node: &NodeName, what: &str) -> Wait {
-    let detail = format!("{node} was changed outside aegis-updates: {what}");
+pub fn drifted(node: &NodeName, problem: &str) -> Wait {
+    let detail = format!("{node} was changed outside aegis-updates: {problem}");
     Wait::needs_operator("drifted", node, detail).help(
         "if the change was intended",
         format!("aegis-updates node accept {node}"),
@@ -329,8 +332,8 @@ pub fn drifted(node: &NodeName, what: &str) -> Wait {
 }
 
 /// `problem` is the host's own message, which includes the remedy.
-pub fn host_trouble(node: &NodeName, what: &str) -> Wait {
-    Wait::needs_operator("host_trouble", node, format!("{node}: {what}"))
+pub fn host_trouble(node: &NodeName, problem: &str) -> Wait {
+    Wait::needs_operator("host_trouble", node, format!("{node}: {problem}"))
 }
 
 pub fn out_of_rotation(node: &NodeName) -> Wait {
@@ -375,19 +378,21 @@ pub fn release_available(version: &Version, window: Option<&Window>, blockers: &
 pub fn revoked(
     quarantine: &Quarantine,
     nodes: &[&NodeName],
-    leaving: &[(NodeName, RollbackTiming<'_>)],
+    scheduled_rollbacks: &[(NodeName, RollbackTiming<'_>)],
 ) -> Wait {
     let names: Vec<&str> = nodes.iter().map(|node| node.as_str()).collect();
-    let run = if names.len() == 1 { "is" } else { "are" };
+    let verb = if names.len() == 1 { "is" } else { "are" };
     let (names, version) = (format_names(&names), &quarantine.version);
-    let detail = format!("{names} {run} running {version}, which is blocked: {quarantine}");
+    let detail = format!("{names} {verb} running {version}, which is blocked: {quarantine}");
     let wait = Wait::new(WaitKind::NeedsPerson, "revoked", None, detail);
-    let Some((_, first)) = leaving.first() else {
+    let Some((_, first_timing)) = scheduled_rollbacks.first() else {
         return wait;
     };
-    let same_time = leaving.iter().filter(|(_, when)| when == first);
+    let same_time = scheduled_rollbacks
+        .iter()
+        .filter(|(_, when)| when == first_timing);
     let same_time: Vec<&str> = same_time.map(|(node, _)| node.as_str()).collect();
-    let when = match first {
+    let when = match first_timing {
         RollbackTiming::Immediately => "as soon as every node is healthy".to_owned(),
         RollbackTiming::Within(window) => format!("{window} (UTC)"),
     };
@@ -411,8 +416,8 @@ pub const REPLACING_CA: &str = "replacing_ca";
 
 /// The certificate authority (CA) is being rotated. `lagging` lists the members that have not
 /// completed the phase or are unreachable.
-pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
-    let (condition, then) = match phase {
+pub fn ca_rotation(phase: Phase, lagging: &[&NodeName]) -> Wait {
+    let (condition, next_action) = match phase {
         Phase::Trust => ("trusts the new CA", "next, the members switch certificates"),
         Phase::Present => (
             "presents a certificate from the new CA",
@@ -423,15 +428,15 @@ pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
             "the old CA's key then grants no access",
         ),
     };
-    let names: Vec<&str> = behind.iter().map(|node| node.as_str()).collect();
+    let names: Vec<&str> = lagging.iter().map(|node| node.as_str()).collect();
     let detail = if names.is_empty() {
         format!("the CA is being rotated; every member {condition}")
     } else {
         let names = format_names(&names);
         format!("the CA is being rotated; not every member {condition} yet: {names}")
     };
-    let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(then);
-    match behind.first() {
+    let wait = Wait::new(WaitKind::Passing, REPLACING_CA, None, detail).then(next_action);
+    match lagging.first() {
         None => wait,
         Some(node) => wait
             .help(
@@ -448,10 +453,10 @@ pub fn ca_rotation(phase: Phase, behind: &[&NodeName]) -> Wait {
 /// An operator has placed a hold, which blocks new updates.
 pub fn held(detail: &str) -> Wait {
     let wait = Wait::new(WaitKind::Offer, "held", None, detail);
-    let end = "aegis-updates cluster release-hold";
-    wait.help("to release your own hold", end).help(
+    let release_command = "aegis-updates cluster release-hold";
+    wait.help("to release your own hold", release_command).help(
         "to release another operator's hold",
-        format!("{end} --of NAME"),
+        format!("{release_command} --of NAME"),
     )
 }
 

@@ -107,21 +107,21 @@ impl Simulation {
             // Drop the messages. Hosts resend them.
             return self.messages.clear();
         }
-        while let Some((from, message)) = self.messages.pop_front() {
-            let Some(member) = self.hosts.get(&from).map(|host| host.member) else {
+        while let Some((sender, message)) = self.messages.pop_front() {
+            let Some(member) = self.hosts.get(&sender).map(|host| host.member) else {
                 continue;
             };
             match message {
                 HostMessage::Report(report) => {
                     let sequence = report.sequence;
                     if self.append(member, Command::Observe(report)).is_err() {
-                        self.send(&from, Input::ReportRefused { sequence });
+                        self.send(&sender, Input::ReportRefused { sequence });
                     }
                 }
                 HostMessage::Permit(permit) => {
                     // As in production, the leader checks the permit before it appends it.
-                    let verdict = permit::check_permit(&self.state, &self.view(), &from, &permit);
-                    let node = from.clone();
+                    let verdict = permit::check_permit(&self.state, &self.view(), &sender, &permit);
+                    let node = sender.clone();
                     let requested = permit.clone();
                     let accept = AcceptPermit { node, permit };
                     let verdict =
@@ -133,7 +133,7 @@ impl Simulation {
                             });
                     if let Err(reason) = verdict {
                         let permit = requested;
-                        self.send(&from, Input::PermitRefused { permit, reason });
+                        self.send(&sender, Input::PermitRefused { permit, reason });
                     }
                 }
             }
@@ -147,7 +147,7 @@ impl Simulation {
         };
         if self.now_ms >= until_ms {
             self.no_quorum_until_ms = None;
-            let unreachable_ms = self.now_ms - self.appended_ms;
+            let idle_ms = self.now_ms - self.appended_ms;
             let reachable = |host: &&Host| !host.is_unreachable(self.now_ms);
             let voters = &self.state.head.membership.voters;
             let mut reachable = self
@@ -155,8 +155,8 @@ impl Simulation {
                 .values()
                 .filter(reachable)
                 .map(|host| host.member);
-            let next = reachable.find(|member| voters.contains(member));
-            self.open_term(next.unwrap_or(self.leader), unreachable_ms);
+            let new_leader = reachable.find(|member| voters.contains(member));
+            self.open_term(new_leader.unwrap_or(self.leader), idle_ms);
         }
     }
 
@@ -206,10 +206,10 @@ impl Simulation {
 
     /// Builds the leader's view of one host: unreachable, or with a current health sample.
     fn host_view(&self, host: &Host) -> view::Host {
-        let last_seen_ms = host
+        let outage_ms = host
             .unreachable_since_ms
             .map(|since_ms| self.now_ms - since_ms);
-        if let Some(unreachable_ms) = last_seen_ms.filter(|_| host.is_unreachable(self.now_ms)) {
+        if let Some(unreachable_ms) = outage_ms.filter(|_| host.is_unreachable(self.now_ms)) {
             let age = Millis(unreachable_ms);
             return view::Host {
                 liveness: Liveness::Unreachable { age },

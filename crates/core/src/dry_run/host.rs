@@ -51,15 +51,20 @@ pub struct Host {
 }
 
 impl Host {
-    pub fn new(name: NodeName, member: MemberId, runs: Digest, is_unhealthy: bool) -> Self {
+    pub fn new(
+        name: NodeName,
+        member: MemberId,
+        running_digest: Digest,
+        is_unhealthy: bool,
+    ) -> Self {
         Self {
             member,
             machine: Machine::new(Ledger::new(name)),
-            running: Some(runs),
+            running: Some(running_digest),
             ready: true,
-            installed: runs,
+            installed: running_digest,
             prepared: None,
-            files: BTreeSet::from([runs]),
+            files: BTreeSet::from([running_digest]),
             start_count: 1,
             started_ms: 0,
             drained: false,
@@ -184,8 +189,12 @@ impl Simulation {
 
     /// Returns the database's state as its host would report it.
     pub fn database(&self, host: &Host) -> Database {
-        let healthy = host.running.is_some_and(|runs| self.is_healthy(host, runs));
-        let version = host.running.and_then(|runs| self.versions.get(&runs));
+        let healthy = host
+            .running
+            .is_some_and(|running_digest| self.is_healthy(host, running_digest));
+        let version = host
+            .running
+            .and_then(|running_digest| self.versions.get(&running_digest));
         Database {
             digest: host.running,
             installed: Some(host.installed),
@@ -195,15 +204,15 @@ impl Simulation {
         }
     }
 
-    fn is_healthy(&self, host: &Host, runs: Digest) -> bool {
-        let up_ms = self.now_ms.saturating_sub(host.started_ms);
-        let is_new = Some(runs) == self.target;
+    fn is_healthy(&self, host: &Host, running_digest: Digest) -> bool {
+        let uptime_ms = self.now_ms.saturating_sub(host.started_ms);
+        let is_new = Some(running_digest) == self.target;
         let fails = match self.fault {
             Fault::NeverHealthy => is_new,
-            Fault::DiesLater => is_new && up_ms >= UNHEALTHY_AFTER_MS,
+            Fault::DiesLater => is_new && uptime_ms >= UNHEALTHY_AFTER_MS,
             _ => false,
         };
-        !fails && !host.is_unhealthy && up_ms >= WARM_UP_MS
+        !fails && !host.is_unhealthy && uptime_ms >= WARM_UP_MS
     }
 
     /// Whether every other node of the plan runs the target.
@@ -223,7 +232,7 @@ impl Simulation {
         }
         let peers = self.peers(name);
         let (now_ms, fault, target) = (self.now_ms, self.fault, self.target);
-        let is_last = fault == Fault::LastNeverHealthy && self.is_last(name);
+        let fails_as_last_node = fault == Fault::LastNeverHealthy && self.is_last(name);
         if let Some(failure) = self.injected_failure(name, effect) {
             return Err(failure);
         }
@@ -235,7 +244,7 @@ impl Simulation {
         let Some(host) = self.hosts.get_mut(name) else {
             return Ok(EffectOutput::Nothing);
         };
-        let permanent_failure = |what: &str| Failure::new(FailureKind::Permanent, what);
+        let permanent_failure = |detail: &str| Failure::new(FailureKind::Permanent, detail);
         match effect {
             Effect::WaitDrained { .. }
             | Effect::Flush { .. }
@@ -282,7 +291,7 @@ impl Simulation {
                     host.running = Some(host.installed);
                     host.start_count += 1;
                     host.started_ms = now_ms;
-                    host.is_unhealthy = is_last && Some(host.installed) == target;
+                    host.is_unhealthy = fails_as_last_node && Some(host.installed) == target;
                 }
                 let (process, digest) = (host.process(), *digest);
                 return Ok(EffectOutput::Started { process, digest });
@@ -298,12 +307,12 @@ impl Simulation {
     fn peers(&self, name: &NodeName) -> BTreeMap<String, Option<u64>> {
         let is_unseen =
             |host: &Host| self.fault == Fault::NeverRejoins && host.running == self.target;
-        let seen = self.hosts.get(name).filter(|host| !is_unseen(host));
-        let run = seen.map_or(0, |host| host.start_count);
-        let last_seen = Some(u64::from(run));
+        let visible_host = self.hosts.get(name).filter(|host| !is_unseen(host));
+        let starts = visible_host.map_or(0, |host| host.start_count);
+        let last_seen = Some(u64::from(starts));
         let others = self.hosts.iter().filter(|(other, host)| {
-            let runs = host.running.filter(|_| !host.is_lost && *other != name);
-            runs.is_some_and(|runs| self.is_healthy(host, runs))
+            let running_digest = host.running.filter(|_| !host.is_lost && *other != name);
+            running_digest.is_some_and(|running_digest| self.is_healthy(host, running_digest))
         });
         others
             .map(|(other, _)| (other.to_string(), last_seen))
@@ -314,7 +323,7 @@ impl Simulation {
     /// fails on every attempt. Rollbacks never fail.
     fn injected_failure(&mut self, name: &NodeName, effect: &Effect) -> Option<Failure> {
         use FailureKind::{DiskFull, Permanent, TimedOut};
-        let (kind, what) = match (self.fault, effect) {
+        let (kind, detail) = match (self.fault, effect) {
             (Fault::NotFetched, Effect::Stage { .. }) => (
                 Permanent,
                 "the downloaded file does not match the expected digest",
@@ -342,7 +351,7 @@ impl Simulation {
             return None;
         }
         let is_first = self.faulty_node.get_or_insert_with(|| name.clone()) == name;
-        is_first.then(|| Failure::new(kind, what))
+        is_first.then(|| Failure::new(kind, detail))
     }
 }
 

@@ -207,16 +207,17 @@ impl Simulation {
         let names: Vec<NodeName> = state.nodes.keys().cloned().collect();
         for name in names {
             let node = state.node_mut(&name)?;
-            let runs = node.database.digest.or(node.database.installed);
+            let running_digest = node.database.digest.or(node.database.installed);
             // If the host has reported no binary, any digest that is unique to the node will do.
-            let runs = runs.unwrap_or_else(|| Digest::of(name.as_str().as_bytes()));
+            let running_digest =
+                running_digest.unwrap_or_else(|| Digest::of(name.as_str().as_bytes()));
             if let Some(version) = &node.database.version {
-                versions.insert(runs, version.clone());
+                versions.insert(running_digest, version.clone());
             }
             let is_unhealthy = healthy.get(&name) == Some(&false);
             hosts.insert(
                 name.clone(),
-                Host::new(name, node.member, runs, is_unhealthy),
+                Host::new(name, node.member, running_digest, is_unhealthy),
             );
         }
         let mut simulation = Self {
@@ -263,7 +264,7 @@ impl Simulation {
     }
 
     fn count_versions(&self) -> BTreeMap<String, usize> {
-        let mut runs = BTreeMap::new();
+        let mut counts = BTreeMap::new();
         let digests = self.hosts.values().filter_map(|host| host.running);
         for digest in digests {
             let version = self.versions.get(&digest);
@@ -275,9 +276,9 @@ impl Simulation {
             } else {
                 version
             };
-            *runs.entry(version).or_default() += 1;
+            *counts.entry(version).or_default() += 1;
         }
-        runs
+        counts
     }
 
     fn plan(&self) -> Option<&Plan> {

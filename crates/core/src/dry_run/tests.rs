@@ -14,13 +14,13 @@ fn outcomes(strategy: &Strategy) -> Vec<String> {
     let healthy = BTreeMap::new();
     let describe = |fault: Fault| {
         let outcome = simulate(&cluster.state, &healthy, &spec(strategy.clone()), fault).unwrap();
-        let runs = outcome.nodes_by_version.iter();
-        let runs = runs.map(|(version, count)| format!("{version} on {count}"));
-        let runs: Vec<String> = runs.collect();
+        let versions = outcome.nodes_by_version.iter();
+        let versions = versions.map(|(version, count)| format!("{version} on {count}"));
+        let versions: Vec<String> = versions.collect();
         let (status, max_out_of_rotation) = (outcome.status.name(), outcome.max_out_of_rotation);
         format!(
             "{fault:?}: {status}, {}, {max_out_of_rotation}",
-            runs.join(" and ")
+            versions.join(" and ")
         )
     };
     Fault::ALL.map(describe).into()
@@ -28,7 +28,7 @@ fn outcomes(strategy: &Strategy) -> Vec<String> {
 
 #[test]
 fn each_fault_ends_as_strategy_specifies() {
-    let usual = [
+    let default_outcomes = [
         "Nothing: Completed, 1.1.0 on 3, 1",
         "NotFetched: Failed, 1.0.0 on 3, 0",
         "NotBackedUp: Failed, 1.0.0 on 3, 0",
@@ -47,16 +47,16 @@ fn each_fault_ends_as_strategy_specifies() {
         "LeaderLost: Completed, 1.1.0 on 3, 1",
         "QuorumLost: RolledBack, 1.0.0 on 3, 1",
     ];
-    assert_eq!(outcomes(&Strategy::default()), usual);
-    let pauses = Strategy {
+    assert_eq!(outcomes(&Strategy::default()), default_outcomes);
+    let pausing_strategy = Strategy {
         on_node_failure: OnNodeFailure::Pause,
         ..Strategy::default()
     };
-    let outcomes = outcomes(&pauses);
+    let outcomes = outcomes(&pausing_strategy);
     // Index 8 is `NeverHealthy`, and 14 is `QuorumLost`.
     assert_eq!(
         outcomes[8],
         "NeverHealthy: Paused, 1.0.0 on 2 and 1.1.0 on 1, 1"
     );
-    assert_eq!(outcomes[14], usual[14]);
+    assert_eq!(outcomes[14], default_outcomes[14]);
 }

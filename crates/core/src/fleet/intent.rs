@@ -139,13 +139,13 @@ impl OthersHealthy {
     pub fn summarize<'a>(
         evidence: &mut Vec<Evidence>,
         granted: &NodeName,
-        all: impl Iterator<Item = &'a NodeName>,
+        all_nodes: impl Iterator<Item = &'a NodeName>,
     ) -> Option<Self> {
         if evidence.len() <= Self::LISTED_MAX {
             return None;
         }
         let mut find_sample = sorted_lookup(evidence.iter().map(|entry| (&entry.node, ())));
-        let without_sample = all
+        let without_sample = all_nodes
             .filter(move |name| find_sample(name).is_none())
             .cloned()
             .collect();
@@ -163,14 +163,14 @@ impl OthersHealthy {
     pub fn covered_nodes<'a>(
         &self,
         listed: &[Evidence],
-        all: impl Iterator<Item = &'a NodeName>,
+        all_nodes: impl Iterator<Item = &'a NodeName>,
     ) -> Vec<&'a NodeName> {
         let named: BTreeSet<&NodeName> = listed
             .iter()
             .map(|entry| &entry.node)
             .chain(&self.without_sample)
             .collect();
-        let others: Vec<&NodeName> = all.filter(|name| !named.contains(name)).collect();
+        let others: Vec<&NodeName> = all_nodes.filter(|name| !named.contains(name)).collect();
         if digest_names(others.iter().copied()) == self.names {
             others
         } else {

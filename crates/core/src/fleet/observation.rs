@@ -43,10 +43,10 @@ pub struct Database {
 impl Database {
     /// Returns whether the database is healthy, runs the `expected` binary and reports that
     /// binary's version.
-    pub fn serves(&self, wanted: &Binary) -> bool {
+    pub fn serves(&self, expected: &Binary) -> bool {
         let version = self.version.as_deref();
-        let version = version.is_some_and(|reported| version::is_same(reported, &wanted.version));
-        self.healthy && self.digest == Some(wanted.digest) && version
+        let version = version.is_some_and(|reported| version::is_same(reported, &expected.version));
+        self.healthy && self.digest == Some(expected.digest) && version
     }
 }
 

@@ -112,49 +112,48 @@ impl Ledger {
 impl StepContext<'_> {
     /// Returns why a plan may not take over a node that came back with less data. A plan may do so
     /// only if it restarts the node, and either is a rollback or accepts a loss.
-    pub fn unaccepted_loss(&self, work: &Work, restarts: bool) -> Option<String> {
+    pub fn unaccepted_loss(&self, work: &Work, restarts_node: bool) -> Option<String> {
         let missing = self.ledger.missing_data.as_ref()?;
         // Only the task's kind and policy matter here, so `is_quiesced` is arbitrary.
-        let data_task = data_task(work, false)?;
-        let is_allowed =
-            restarts && (data_task.is_rollback || !data_task.policy.accept_loss.is_empty());
+        let task = data_task(work, false)?;
+        let is_allowed = restarts_node && (task.is_rollback || !task.policy.accept_loss.is_empty());
         (!is_allowed).then(|| self.ledger.missing_data_advice(missing))
     }
 
     /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
     pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
-        let data_task = data_task(work, self.ledger.is_quiesced)?;
+        let task = data_task(work, self.ledger.is_quiesced)?;
         Some(match &work.failure {
             Some(failure) => {
                 self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure)
             }
-            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(data_task))),
+            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
         })
     }
 
     /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
     pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
-        let data_task =
+        let task =
             data_task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
         // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
         self.ledger.holds_writes = true;
-        Some(self.run_for_work(Effect::Data(DataEffect::Protect(data_task))))
+        Some(self.run_for_work(Effect::Data(DataEffect::Protect(task))))
     }
 
     /// Compares the inventory and then replays the stored writes, once the restarted database is
     /// healthy. Returns `None` when clients may return.
     pub fn verify_data(&mut self, work: &Work) -> Option<Flow> {
-        let compares = work
+        let must_compare = work
             .protection
             .is_some_and(|protection| protection.comparison_due);
-        if !compares {
+        if !must_compare {
             self.ledger.missing_data = None;
             if !self.ledger.holds_writes {
                 return None;
             }
         }
         let Some(failure) = &work.failure else {
-            let effect = if compares {
+            let effect = if must_compare {
                 DataEffect::Compare
             } else {
                 DataEffect::Replay
@@ -162,7 +161,7 @@ impl StepContext<'_> {
             return Some(self.run_for_work(Effect::Data(effect)));
         };
         // The comparison found less data than before.
-        if compares && failure.kind == FailureKind::Permanent {
+        if must_compare && failure.kind == FailureKind::Permanent {
             self.ledger.missing_data = Some(failure.detail.clone());
             return Some(self.fail_with_effect_error(
                 Step::Verifying,
@@ -250,11 +249,11 @@ fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
         } => (target, url.is_none() && !intent.restart, *back_up_data),
         Goal::Update {
             target,
-            is_rollback_plan: returns,
+            is_rollback_plan: undoes_update,
             back_up_data,
             irreversible,
             ..
-        } => (target, *returns, *back_up_data || *irreversible),
+        } => (target, *undoes_update, *back_up_data || *irreversible),
         Goal::Rollback { target, .. } => (target, true, false),
         Goal::Drain | Goal::Revert => return None,
     };

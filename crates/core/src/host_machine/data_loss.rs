@@ -32,7 +32,7 @@ impl StepContext<'_> {
     /// attempt, so that `is_outdated` is not reset.
     pub fn record_data_copy(&mut self) {
         if let Some(DataCopy { binary, plan, .. }) = self.work().and_then(Work::data_copy) {
-            let is_same = |known: &DataCopyRecord| (known.binary, known.plan) == (binary, plan);
+            let is_same = |record: &DataCopyRecord| (record.binary, record.plan) == (binary, plan);
             let existing = self.ledger.data_copy.filter(is_same);
             self.ledger.data_copy = existing.or(Some(DataCopyRecord {
                 binary,
@@ -48,7 +48,7 @@ impl StepContext<'_> {
     /// This runs in the same call that makes the node ready. The flag is therefore persisted before
     /// any client can write, and a crash cannot hide those writes.
     pub fn track_client_writes(&mut self) {
-        let (Some(copied), Some(probe)) = (&mut self.ledger.data_copy, &self.memory.probe) else {
+        let (Some(record), Some(probe)) = (&mut self.ledger.data_copy, &self.memory.probe) else {
             return;
         };
         let Database {
@@ -57,8 +57,8 @@ impl StepContext<'_> {
         // Forget the copy only on a probe taken after the last change to the host, with no binary
         // swap outstanding.
         let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
-        if digest.or(installed) != Some(copied.binary) {
-            copied.is_outdated |= self.ledger.ready && probe.reports_healthy;
+        if digest.or(installed) != Some(record.binary) {
+            record.is_outdated |= self.ledger.ready && probe.reports_healthy;
         } else if is_fresh && digest == installed {
             self.ledger.data_copy = None;
         }
@@ -83,7 +83,7 @@ impl StepContext<'_> {
     /// old binary and then fail to stop the new process. If that process crashes a day later,
     /// starting the installed file would discard the day's writes.
     pub fn start_loses_writes(&self, binary: Digest) -> bool {
-        let is_lost = |copied: DataCopyRecord| copied.is_outdated && copied.binary == binary;
-        self.ledger.data_copy.is_some_and(is_lost)
+        let loses_writes = |record: DataCopyRecord| record.is_outdated && record.binary == binary;
+        self.ledger.data_copy.is_some_and(loses_writes)
     }
 }

@@ -24,22 +24,22 @@ impl StepContext<'_> {
     /// load balancers to notice, and drain; 1, wait for client connections to close.
     pub fn drive_draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
-        let next = match work.intent.goal {
+        let next_step = match work.intent.goal {
             Goal::Drain => Step::Drained,
             _ => Step::Flushing,
         };
         if probe.is_down() {
             // Keep clients away from the next process until it is verified.
             self.set_ready(false);
-            return self.enter(next);
+            return self.enter(next_step);
         }
         if let Some(failure) = &work.failure {
             return self.handle_drain_failure(work, failure);
         }
         match work.part {
             0 => {
-                if let Some(answer) = self.revert_if_recovered(work) {
-                    return answer;
+                if let Some(flow) = self.revert_if_recovered(work) {
+                    return flow;
                 }
                 self.set_ready(false);
                 if self.elapsed(self.ledger.unready_since_ms) < deadlines.drain_grace.0 {
@@ -53,12 +53,12 @@ impl StepContext<'_> {
             }
             // These modes do not wait for open connections.
             1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
-                self.enter(next)
+                self.enter(next_step)
             }
             1 => self.run_for_work(Effect::WaitDrained {
                 timeout: deadlines.drain,
             }),
-            _ => self.enter(next),
+            _ => self.enter(next_step),
         }
     }
 
@@ -76,8 +76,8 @@ impl StepContext<'_> {
     /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
     /// requires in-flight requests to finish.
     fn handle_drain_failure(&mut self, work: &Work, failure: &Failure) -> Flow {
-        let proceeds = work.intent.deadlines.in_flight != InFlight::Finish;
-        if failure.kind == FailureKind::TimedOut && work.part == 1 && proceeds {
+        let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
+        if failure.kind == FailureKind::TimedOut && work.part == 1 && tolerates_timeout {
             return self.next_part();
         }
         self.handle_tolerable_failure(work, failure, Step::Draining, Class::DrainFailed)
@@ -95,8 +95,8 @@ impl StepContext<'_> {
         let Some(probe) = self.fresh_probe() else {
             return Flow::Wait;
         };
-        let rollback = matches!(work.intent.goal, Goal::Rollback { .. });
-        if rollback || !probe.database.healthy {
+        let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+        if is_rollback || !probe.database.healthy {
             return self.next_part();
         }
         self.fail_with_effect_error(step, class, failure)
@@ -141,11 +141,11 @@ impl StepContext<'_> {
     /// Copying large files is slow, so an update first does this while the node still serves. It is
     /// repeated in `BackingUp` if the daemon has restarted since.
     pub fn prepare_files(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
-        let wanted = work.intent.goal.target_binary()?.digest;
+        let target_digest = work.intent.goal.target_binary()?.digest;
         if let Some(failure) = &work.failure {
             return Some(self.fail_with_effect_error(Step::BackingUp, Class::ApplyFailed, failure));
         }
-        let is_prepared = self.memory.verified_binary == Some(wanted);
+        let is_prepared = self.memory.verified_binary == Some(target_digest);
         match (work.part, &work.intent.goal) {
             // Save the rollback target, unless both files are already in place.
             (
@@ -160,17 +160,17 @@ impl StepContext<'_> {
                 }))
             }
             (2.., _) => None,
-            _ if is_prepared || probe.database.installed == Some(wanted) => None,
-            _ => Some(self.prepare(work, wanted)),
+            _ if is_prepared || probe.database.installed == Some(target_digest) => None,
+            _ => Some(self.prepare(work, target_digest)),
         }
     }
 
     /// Writes the binary with `target_digest` beside the install path. The ledger records the file
     /// first, so that it is cleaned up even after a crash.
-    pub fn prepare(&mut self, work: &Work, wanted: Digest) -> Flow {
-        self.ledger.prepared = Some(wanted);
+    pub fn prepare(&mut self, work: &Work, target_digest: Digest) -> Flow {
+        self.ledger.prepared = Some(target_digest);
         self.run_for_work(Effect::Prepare {
-            digest: wanted,
+            digest: target_digest,
             from: match work.intent.goal {
                 Goal::Rollback { .. } => BinarySource::Backup,
                 Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {

@@ -151,21 +151,21 @@ impl StepContext<'_> {
             .filter(|external| Some(*external) == installed);
         // Nothing to repair: the database is healthy, or the binary is not an unaccepted external
         // one.
-        let serves = probe.database.healthy;
-        if serves || external.is_none() || external == self.ledger.accepted {
+        let is_healthy = probe.database.healthy;
+        if is_healthy || external.is_none() || external == self.ledger.accepted {
             self.ledger.recovery = None;
             return None;
         }
         // Restore only once, and not during planned work, an operator's stop or a slow startup.
         let in_progress = self.work().is_some_and(|work| !work.is_answered());
-        let tried = self.ledger.recovery == Some(IsolatedRecovery::Restored);
-        let waits =
+        let already_restored = self.ledger.recovery == Some(IsolatedRecovery::Restored);
+        let must_wait =
             in_progress || probe.manager.stopped_by_operator || !self.is_persistently_unhealthy();
-        if tried || waits {
+        if already_restored || must_wait {
             return None;
         }
-        let good = self.ledger.last_good.clone();
-        Some(self.begin_restore(&probe, good))
+        let last_good = self.ledger.last_good.clone();
+        Some(self.begin_restore(&probe, last_good))
     }
 
     /// Whether the node is past the commit point of a hard fork (an update of all nodes together)
@@ -176,15 +176,19 @@ impl StepContext<'_> {
     /// is still running here.
     pub fn is_in_unresolved_hard_fork(&self) -> bool {
         let probe = self.memory.probe.as_ref();
-        let runs = probe.and_then(|probe| probe.database.digest);
+        let running_digest = probe.and_then(|probe| probe.database.digest);
         self.work().is_some_and(|work| {
-            let serves = match &work.phase {
+            let ended_without_failure = match &work.phase {
                 Phase::Answered { answer, .. } => !matches!(answer, IntentResult::Failed { .. }),
                 _ => false,
             };
-            let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
-            let is_compatible = work.is_rollback() && (runs.is_none() || runs == wanted);
-            work.intent.hard_fork && work.past_commit_point && !serves && !is_compatible
+            let target_digest = work.intent.goal.target_binary().map(|binary| binary.digest);
+            let is_compatible =
+                work.is_rollback() && (running_digest.is_none() || running_digest == target_digest);
+            work.intent.hard_fork
+                && work.past_commit_point
+                && !ended_without_failure
+                && !is_compatible
         })
     }
 
@@ -248,7 +252,7 @@ impl Work {
 
     /// Whether the work is past its commit point or is reverting, and so must not be interrupted.
     fn must_finish(&self) -> bool {
-        let past = self.past_commit_point && !self.is_answered();
-        past || matches!(self.phase, Phase::Reverting(_))
+        let is_committed = self.past_commit_point && !self.is_answered();
+        is_committed || matches!(self.phase, Phase::Reverting(_))
     }
 }

@@ -295,12 +295,15 @@ impl Ledger {
     /// The list prevents an unverified binary from being started. It omits the rollback target of
     /// an irreversible update, which could corrupt the migrated data.
     pub fn startable_binaries(&self) -> Vec<Digest> {
-        let good = self.last_good.as_ref().map(|good| good.digest);
+        let last_good_digest = self
+            .last_good
+            .as_ref()
+            .map(|last_good_digest| last_good_digest.digest);
         let goal = self.work.as_ref().map(|work| &work.intent.goal);
-        let wanted = goal
+        let target_digest = goal
             .and_then(Goal::target_binary)
             .map(|binary| binary.digest);
-        let target = goal.and_then(|goal| match goal {
+        let rollback_digest = goal.and_then(|goal| match goal {
             Goal::Update {
                 rollback_target,
                 irreversible: false,
@@ -309,7 +312,15 @@ impl Ledger {
             _ => None,
         });
         let mut allowed = Vec::new();
-        for digest in [good, wanted, target, self.accepted].into_iter().flatten() {
+        for digest in [
+            last_good_digest,
+            target_digest,
+            rollback_digest,
+            self.accepted,
+        ]
+        .into_iter()
+        .flatten()
+        {
             if !allowed.contains(&digest) {
                 allowed.push(digest);
             }
@@ -326,14 +337,14 @@ impl Ledger {
             Goal::Stage { target, .. } => Some(target.digest),
             _ => None,
         });
-        let known = [
+        let in_use = [
             self.expected.digest,
             self.expected.installed,
             self.backed_up,
             staged,
         ];
-        let needed = self.startable_binaries().into_iter();
-        needed.chain(known.into_iter().flatten()).collect()
+        let startable = self.startable_binaries().into_iter();
+        startable.chain(in_use.into_iter().flatten()).collect()
     }
 }
 

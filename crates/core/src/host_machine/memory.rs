@@ -22,7 +22,7 @@ const PROBE_TIMEOUT: Millis = Millis(2_000);
 /// Two crashes within this time are a crash loop, which ends when the database stays up this long.
 const CRASH_LOOP_WINDOW: Millis = Millis(60_000);
 /// The number of restarts remembered. No rule needs to count more.
-const RESTARTS_KEPT: usize = 3;
+const RESTART_HISTORY_LEN: usize = 3;
 
 /// The state that `advance` operates on: the durable ledger and the volatile memory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -82,7 +82,7 @@ impl Memory {
     /// Records an unplanned restart that `probe` revealed.
     pub fn record_restart(&mut self, probe: &HealthProbe) {
         self.restarts.push((probe.at_ms, probe.database.digest));
-        let surplus = self.restarts.len().saturating_sub(RESTARTS_KEPT);
+        let surplus = self.restarts.len().saturating_sub(RESTART_HISTORY_LEN);
         self.restarts.drain(..surplus);
     }
 
@@ -96,16 +96,16 @@ impl Memory {
         let restart_times = restart_times.filter(|(_, digest)| *digest == probe.database.digest);
         let restart_times: Vec<u64> = restart_times.map(|(at_ms, _)| *at_ms).collect();
         let is_crash_looping = match restart_times[..] {
-            [.., before, last] => {
-                last.saturating_sub(before) <= CRASH_LOOP_WINDOW.0
+            [.., previous, last] => {
+                last.saturating_sub(previous) <= CRASH_LOOP_WINDOW.0
                     && probe.at_ms.saturating_sub(last) < CRASH_LOOP_WINDOW.0
             }
             _ => false,
         };
         if is_crash_looping && probe.database.healthy {
             probe.database.healthy = false;
-            let why = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
-            probe.detail = Some(why.to_owned());
+            let reason = "restarted unexpectedly twice within a minute; unhealthy until it stays up for one minute";
+            probe.detail = Some(reason.to_owned());
         }
         probe
     }

@@ -188,8 +188,9 @@ impl StepContext<'_> {
         let lease_end = request
             .sent_ms
             .map(|sent| sent.saturating_add(PERMIT_LEASE.0));
-        let leased = lease_end.is_some_and(|end| self.now.ms <= end);
-        if let Some(not_after_ms) = lease_end.filter(|_| leased && self.is_granted(work, &request))
+        let is_lease_valid = lease_end.is_some_and(|end| self.now.ms <= end);
+        if let Some(not_after_ms) =
+            lease_end.filter(|_| is_lease_valid && self.is_granted(work, &request))
         {
             return PermitStatus::Granted { not_after_ms };
         }
@@ -206,20 +207,20 @@ impl StepContext<'_> {
         let retry_due = request
             .sent_ms
             .is_none_or(|sent| self.elapsed(sent) >= PERMIT_RETRY_INTERVAL.0);
-        if !leased || (request.rejection.is_some() && retry_due) {
+        if !is_lease_valid || (request.rejection.is_some() && retry_due) {
             return self.request_permit(kind, request.first_sent_ms);
         }
         PermitStatus::Waiting
     }
 
     /// Sends a new attempt. `first_sent_ms` is when the first attempt at this permit was sent.
-    fn request_permit(&mut self, kind: PermitKind, first_ms: u64) -> PermitStatus {
+    fn request_permit(&mut self, kind: PermitKind, first_sent_ms: u64) -> PermitStatus {
         self.ledger.last_permit_attempt = self.ledger.last_permit_attempt.saturating_add(1);
         let attempt = self.ledger.last_permit_attempt;
         let Some(work) = &mut self.ledger.work else {
             return PermitStatus::Waiting;
         };
-        let refused = work
+        let last_rejection = work
             .permit_attempt
             .take()
             .filter(|request| request.kind == kind)
@@ -228,9 +229,9 @@ impl StepContext<'_> {
             kind,
             attempt,
             sent_ms: Some(self.now.ms),
-            first_sent_ms: first_ms,
+            first_sent_ms,
             rejection: None,
-            previous_rejection: refused,
+            previous_rejection: last_rejection,
         });
         let generation = work.intent.generation;
         self.actions.push(Action::RequestPermit(Permit {
@@ -242,13 +243,13 @@ impl StepContext<'_> {
     }
 
     fn is_granted(&self, work: &Work, request: &PermitAttempt) -> bool {
-        let wanted = Permit {
+        let permit = Permit {
             generation: work.intent.generation,
             kind: request.kind,
             attempt: request.attempt,
         };
         self.memory.applied.as_ref().is_some_and(|applied| {
-            applied.generation == wanted.generation && applied.open_permits.contains(&wanted)
+            applied.generation == permit.generation && applied.open_permits.contains(&permit)
         })
     }
 

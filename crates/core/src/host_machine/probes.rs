@@ -21,11 +21,11 @@ use crate::plans::spec::Binary;
 impl StepContext<'_> {
     /// Handles a probe result.
     pub fn handle_probe(&mut self, probe: HealthProbe) {
-        let newest = self.memory.probe.as_ref().map_or(0, |known| known.at_ms);
+        let stored_probe_ms = self.memory.probe.as_ref().map_or(0, |stored| stored.at_ms);
         self.memory.probe_requested = false;
         // Ignore a probe that started before the last effect ended, or before the stored probe. It
         // would overwrite newer information.
-        if probe.at_ms < self.memory.changed_ms || probe.at_ms < newest {
+        if probe.at_ms < self.memory.changed_ms || probe.at_ms < stored_probe_ms {
             return;
         }
         if self.ledger.in_flight.is_none() {
@@ -40,15 +40,15 @@ impl StepContext<'_> {
     /// Updates the health counters. From `Verifying` on, a probe counts as good only if it shows
     /// the target.
     fn update_health_counters(&mut self, probe: &HealthProbe) {
-        let verifying = self.work().and_then(|work| match work.phase {
+        let expected_binary = self.work().and_then(|work| match work.phase {
             Phase::At(step) if step >= Step::Verifying => work.intent.goal.target_binary().cloned(),
             _ => None,
         });
-        let good = verifying
+        let is_good = expected_binary
             .as_ref()
-            .map_or(probe.database.healthy, |wanted| probe.serves(wanted));
+            .map_or(probe.database.healthy, |target| probe.serves(target));
         let memory = &mut *self.memory;
-        if good {
+        if is_good {
             memory.good_probes = memory.good_probes.saturating_add(1);
             memory.healthy_since_ms.get_or_insert(probe.at_ms);
             memory.unhealthy_since_ms = None;
@@ -58,10 +58,10 @@ impl StepContext<'_> {
             memory.unhealthy_since_ms.get_or_insert(probe.at_ms);
         }
         // The right binary is running and healthy, so the mismatch must be its version.
-        let wrong = verifying.is_some_and(|wanted| {
-            !good && probe.database.healthy && probe.database.digest == Some(wanted.digest)
+        let is_wrong_version = expected_binary.is_some_and(|target| {
+            !is_good && probe.database.healthy && probe.database.digest == Some(target.digest)
         });
-        memory.wrong_versions = if wrong {
+        memory.wrong_versions = if is_wrong_version {
             memory.wrong_versions.saturating_add(1)
         } else {
             0
@@ -79,34 +79,37 @@ impl StepContext<'_> {
     /// Reports, once, a change of the process, running binary or installed binary that this agent
     /// did not make.
     fn detect_external_change(&mut self, probe: &HealthProbe) {
-        let known = self.ledger.expected.clone();
-        let seen = &probe.database;
+        let baseline = self.ledger.expected.clone();
+        let observed = &probe.database;
         let mut changes = Vec::new();
         // The process changed. That is expected under the built-in supervisor, or during an
         // operator's drain.
-        if let (Some(process), Some(before)) = (probe.process, known.process)
+        if let (Some(process), Some(before)) = (probe.process, baseline.process)
             && !process.is_same_process(&before)
         {
             self.memory.record_restart(probe);
             if !process.supervised && !self.work().is_some_and(Work::is_drained) {
-                let (now, before) = (process.pid, before.pid);
+                let (new_pid, before) = (process.pid, before.pid);
                 changes.push(format!(
-                    "the database was restarted (PID changed from {before} to {now})"
+                    "the database was restarted (PID changed from {before} to {new_pid})"
                 ));
             }
         }
         // The running binary changed.
-        if let (Some(runs), Some(ran)) = (seen.digest, known.digest)
-            && runs != ran
+        if let (Some(running_now), Some(running_before)) = (observed.digest, baseline.digest)
+            && running_now != running_before
             // After a crash, the built-in supervisor starts the installed binary. That is expected.
             && !(probe.process.is_some_and(|process| process.supervised)
-                && known.installed.is_none_or(|installed| installed == runs))
+                && baseline.installed.is_none_or(|installed| installed == running_now))
         {
-            let (runs, ran) = (runs.short(), ran.short());
-            changes.push(format!("the running binary changed from {ran} to {runs}"));
+            let (running_now, running_before) = (running_now.short(), running_before.short());
+            changes.push(format!(
+                "the running binary changed from {running_before} to {running_now}"
+            ));
         }
         // The installed binary changed.
-        if let (Some(installed_now), Some(installed_before)) = (seen.installed, known.installed)
+        if let (Some(installed_now), Some(installed_before)) =
+            (observed.installed, baseline.installed)
             && installed_now != installed_before
         {
             self.ledger.external_binary = Some(installed_now);
@@ -117,10 +120,10 @@ impl StepContext<'_> {
             ));
         }
         // Expect the new state from now on, so that each change is reported only once.
-        let known = &mut self.ledger.expected;
-        known.process = probe.process.or(known.process);
-        known.digest = seen.digest.or(known.digest);
-        known.installed = seen.installed.or(known.installed);
+        let baseline = &mut self.ledger.expected;
+        baseline.process = probe.process.or(baseline.process);
+        baseline.digest = observed.digest.or(baseline.digest);
+        baseline.installed = observed.installed.or(baseline.installed);
         if !changes.is_empty() {
             let detail = changes.join("; ");
             self.report(Report::Noticed(Notice::ExternalChange { detail }));
@@ -135,10 +138,10 @@ impl StepContext<'_> {
             Phase::Answered { answer, .. } => {
                 // Only the binary that failed is excluded, not one that an operator installed
                 // instead.
-                let wanted = work.intent.goal.target_binary().map(|binary| binary.digest);
+                let target_digest = work.intent.goal.target_binary().map(|binary| binary.digest);
                 matches!(answer, IntentResult::Failed { .. })
                     && work.past_commit_point
-                    && wanted == probe.database.digest
+                    && target_digest == probe.database.digest
             }
             Phase::Accepted | Phase::Reverting(_) => false,
         });
@@ -150,16 +153,16 @@ impl StepContext<'_> {
                 irreversible: true,
                 ..
             } => {
-                let seen = &probe.database;
-                seen.installed == Some(target.digest) && seen.digest != seen.installed
+                let observed = &probe.database;
+                observed.installed == Some(target.digest) && observed.digest != observed.installed
             }
             _ => false,
         });
-        let known = self.ledger.last_good.as_ref();
+        let previous_good = self.ledger.last_good.as_ref();
         if let Some(binary) = probe.healthy_binary()
             && !is_unverified
             && !is_replaced
-            && known != Some(&binary)
+            && previous_good != Some(&binary)
         {
             // If this binary was waiting for a database restore, being healthy ends that wait.
             self.ledger
@@ -182,18 +185,24 @@ impl StepContext<'_> {
             ..
         }) = self.work().map(|work| &work.intent.goal)
         {
-            let both = [target.clone(), rollback_target.clone()];
-            let binary = both.into_iter().find(|binary| binary.digest == installed);
+            let candidates = [target.clone(), rollback_target.clone()];
+            let binary = candidates
+                .into_iter()
+                .find(|binary| binary.digest == installed);
             self.ledger.last_good = binary.or(self.ledger.last_good.take());
         }
     }
 
     /// Updates the ledger and the stored probe with what a successful effect guarantees.
-    pub fn record_effect_result(&mut self, act: &Effect, result: &Result<EffectOutput, Failure>) {
+    pub fn record_effect_result(
+        &mut self,
+        completed_effect: &Effect,
+        result: &Result<EffectOutput, Failure>,
+    ) {
         let Ok(output) = result else {
             return;
         };
-        match (act, output) {
+        match (completed_effect, output) {
             (Effect::Prepare { digest, .. }, _) => {
                 self.ledger.prepared = Some(*digest);
                 self.memory.verified_binary = Some(*digest);
@@ -277,8 +286,8 @@ impl StepContext<'_> {
 
 impl HealthProbe {
     /// Whether the database is healthy and runs `wanted`, by both digest and version.
-    pub fn serves(&self, wanted: &Binary) -> bool {
-        self.database.serves(wanted)
+    pub fn serves(&self, binary: &Binary) -> bool {
+        self.database.serves(binary)
     }
 
     pub const fn is_down(&self) -> bool {
@@ -299,14 +308,14 @@ impl HealthProbe {
 
     /// Summarizes the probe for an error message.
     pub fn describe(&self) -> String {
-        let why = self.detail.as_deref().unwrap_or("no reason was given");
+        let reason = self.detail.as_deref().unwrap_or("no reason was given");
         match &self.database {
-            _ if self.is_down() => format!("the database is not running ({why})"),
-            seen if seen.healthy => {
-                let version = seen.version.as_deref().unwrap_or("none");
+            _ if self.is_down() => format!("the database is not running ({reason})"),
+            observed if observed.healthy => {
+                let version = observed.version.as_deref().unwrap_or("none");
                 format!("the database is healthy with version {version}")
             }
-            _ => format!("the database is not healthy ({why})"),
+            _ => format!("the database is not healthy ({reason})"),
         }
     }
 }

@@ -29,12 +29,12 @@ impl StepContext<'_> {
     /// Returns the database state from the latest probe, marked as drained if the agent holds the
     /// node out of rotation.
     pub fn database(&self) -> Database {
-        let seen = self
+        let probed = self
             .memory
             .probe
             .as_ref()
             .map(|probe| probe.database.clone());
-        let mut database = seen.unwrap_or_default();
+        let mut database = probed.unwrap_or_default();
         database.drained |= self.ledger.drained || !self.ledger.ready;
         database
     }
@@ -60,8 +60,8 @@ impl StepContext<'_> {
             let is_droppable = |pending: &Observation| {
                 matches!(pending.report, Report::Entered(_) | Report::Noticed(_))
             };
-            if let Some(at) = self.ledger.outbox.iter().position(is_droppable) {
-                self.ledger.outbox.remove(at);
+            if let Some(index) = self.ledger.outbox.iter().position(is_droppable) {
+                self.ledger.outbox.remove(index);
             }
         }
     }
@@ -78,10 +78,10 @@ impl StepContext<'_> {
         };
         work.since_ms = self.now.ms;
         work.failure = None;
-        let acted = work.past_commit_point;
+        let is_committed = work.past_commit_point;
         self.report(Report::Finished {
             outcome: answer,
-            used_restart_permit: acted,
+            used_restart_permit: is_committed,
         });
     }
 
@@ -92,58 +92,60 @@ impl StepContext<'_> {
         let (Some(_), Some(_)) = (&self.memory.applied, &self.memory.probe) else {
             return;
         };
-        let now = self.database();
+        let current = self.database();
         // If the newest generation's work has ended, its answer carries the change.
-        let answered = match self
+        let previous_answer = match self
             .work()
             .map(|work| (&work.phase, work.past_commit_point))
         {
             Some((Phase::At(step), _)) if *step != Step::Staging => return,
             Some((Phase::Reverting(_), _)) => return,
-            Some((Phase::Answered { answer, database }, acted)) if self.is_newest_generation() => {
-                Some((answer.clone(), database.clone(), acted))
+            Some((Phase::Answered { answer, database }, is_committed))
+                if self.is_newest_generation() =>
+            {
+                Some((answer.clone(), database.clone(), is_committed))
             }
             _ => None,
         };
         // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
         // very first report is sent immediately.
-        let last = match &answered {
+        let last_reported = match &previous_answer {
             Some((_, database, _)) => Some(database),
             None => self.ledger.reported.as_ref(),
         };
-        if last == Some(&now) {
+        if last_reported == Some(&current) {
             self.memory.differs_since_ms = None;
             return;
         }
-        let first = last.is_none();
+        let is_first_report = last_reported.is_none();
         let since = *self.memory.differs_since_ms.get_or_insert(self.now.ms);
-        if !first && self.elapsed(since) < DEBOUNCE.0 {
+        if !is_first_report && self.elapsed(since) < DEBOUNCE.0 {
             return;
         }
-        match answered {
-            Some((answer, _, acted)) => self.repeat_answer(answer, acted),
+        match previous_answer {
+            Some((answer, _, is_committed)) => self.repeat_answer(answer, is_committed),
             None => self.report(Report::Noticed(Notice::Changed)),
         }
     }
 
     /// Reports the answer again with a new sequence number, and removes any pending copy. An old
     /// copy that is already in transit has a lower number, so it cannot overwrite the new one.
-    fn repeat_answer(&mut self, answer: IntentResult, acted: bool) {
-        let now = self.database();
+    fn repeat_answer(&mut self, answer: IntentResult, is_committed: bool) {
+        let current = self.database();
         let Some(work) = &mut self.ledger.work else {
             return;
         };
         let generation = work.intent.generation;
         work.phase = Phase::Answered {
             answer: answer.clone(),
-            database: now,
+            database: current,
         };
         self.ledger.outbox.retain(|pending| {
             pending.generation != generation || !matches!(pending.report, Report::Finished { .. })
         });
         self.report(Report::Finished {
             outcome: answer,
-            used_restart_permit: acted,
+            used_restart_permit: is_committed,
         });
     }
 
@@ -167,9 +169,12 @@ impl StepContext<'_> {
             return;
         };
         let sequence = oldest.sequence;
-        let recently_sent = self.memory.last_sent_report.is_some_and(|(sent, at_ms)| {
-            sent == sequence && self.elapsed(at_ms) < RESEND_INTERVAL.0
-        });
+        let recently_sent = self
+            .memory
+            .last_sent_report
+            .is_some_and(|(sent_sequence, at_ms)| {
+                sent_sequence == sequence && self.elapsed(at_ms) < RESEND_INTERVAL.0
+            });
         if !recently_sent {
             self.actions.push(Action::Propose(oldest.clone()));
             self.memory.last_sent_report = Some((sequence, self.now.ms));
@@ -180,10 +185,10 @@ impl StepContext<'_> {
     /// to the new generation instead.
     pub fn prune_outbox(&mut self, applied: &AppliedState) {
         self.ledger.outbox.retain_mut(|pending| {
-            let notice = matches!(pending.report, Report::Noticed(_));
+            let is_notice = matches!(pending.report, Report::Noticed(_));
             // The sequence number can stay, because the log never applied it under the old
             // generation.
-            if notice && pending.generation < applied.generation {
+            if is_notice && pending.generation < applied.generation {
                 pending.generation = applied.generation;
             }
             pending.sequence > applied.sequence && pending.generation >= applied.generation
@@ -195,7 +200,7 @@ impl StepContext<'_> {
     pub fn handle_report_rejection(&mut self, sequence: u64) {
         let applied = self.memory.applied.clone();
         self.ledger.outbox.retain(|pending| {
-            let awaited = applied.as_ref().is_some_and(|applied| {
+            let is_awaited = applied.as_ref().is_some_and(|applied| {
                 applied.generation == pending.generation
                     && applied.intent.is_some()
                     && applied.result.is_none()
@@ -204,7 +209,7 @@ impl StepContext<'_> {
                 pending.report,
                 Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
             );
-            pending.sequence != sequence || (is_essential && awaited)
+            pending.sequence != sequence || (is_essential && is_awaited)
         });
     }
 }

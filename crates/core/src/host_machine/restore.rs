@@ -43,8 +43,8 @@ impl StepContext<'_> {
             let Some(probe) = self.recent_probe() else {
                 return Flow::Wait;
             };
-            let abandon = probe.database.healthy || self.rollback_loses_writes(digest);
-            if abandon {
+            let should_abandon = probe.database.healthy || self.rollback_loses_writes(digest);
+            if should_abandon {
                 // If the swap has happened, reinstall the running binary. Otherwise just end the
                 // restore.
                 let running = probe.database.digest.filter(|_| part == SWAPPED);

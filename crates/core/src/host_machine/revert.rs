@@ -142,12 +142,12 @@ impl StepContext<'_> {
     /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
     fn handle_revert_failure(&mut self, work: &Work) -> Flow {
         if work.failed_attempts >= TRIES_MAX {
-            let skip = match work.part {
+            let resume_part = match work.part {
                 part if part < FILE_RESTORED => FILE_RESTORED,
                 part => part.saturating_add(1),
             };
             self.update_work(|work| {
-                work.part = skip;
+                work.part = resume_part;
                 work.failed_attempts = 0;
                 work.failure = None;
             });
@@ -171,13 +171,15 @@ impl StepContext<'_> {
                 let Some(probe) = self.fresh_probe() else {
                     return Flow::Wait;
                 };
-                let found = answer_if_satisfied(&work.intent, &probe);
-                Some(found.unwrap_or_else(|| IntentResult::GrantReturned {
-                    reason: format!(
-                        "the node became unhealthy while returning to rotation: {}",
-                        probe.describe()
-                    ),
-                }))
+                let rechecked_answer = answer_if_satisfied(&work.intent, &probe);
+                Some(
+                    rechecked_answer.unwrap_or_else(|| IntentResult::GrantReturned {
+                        reason: format!(
+                            "the node became unhealthy while returning to rotation: {}",
+                            probe.describe()
+                        ),
+                    }),
+                )
             }
             answer => answer.cloned(),
         };
@@ -207,16 +209,19 @@ impl StepContext<'_> {
             return self.back_up_good_binary(probe).unwrap_or(Flow::Wait);
         }
         // After a failed update, give the leader time to roll the node back before it serves again.
-        let failed = self.work().is_some_and(|work| {
+        let update_failed = self.work().is_some_and(|work| {
             let answer = match &work.phase {
                 Phase::Answered { answer, .. } => Some(answer),
                 _ => None,
             };
             work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
         });
-        let since = self.memory.healthy_since_ms.unwrap_or(self.now.ms);
-        let answered = self.work().map_or(0, |work| work.since_ms);
-        if failed && self.is_plan_active() && self.elapsed(since.max(answered)) < ROLLBACK_GRACE.0 {
+        let healthy_from_ms = self.memory.healthy_since_ms.unwrap_or(self.now.ms);
+        let answered_at_ms = self.work().map_or(0, |work| work.since_ms);
+        if update_failed
+            && self.is_plan_active()
+            && self.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+        {
             return Flow::Wait;
         }
         // Return to rotation, one action per call: finish the data checks, undrain, become ready.
@@ -236,13 +241,16 @@ impl StepContext<'_> {
     /// A database can ignore a stop, which fails the work, and then crash much later. The
     /// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
     fn start_abandoned_database(&mut self, probe: &HealthProbe) -> Option<Flow> {
-        let abandoned = self.failed_after_commit_point()
+        let is_abandoned = self.failed_after_commit_point()
             && !self.is_plan_active()
             && !self.is_in_unresolved_hard_fork();
-        let down = probe.process.is_none()
+        let is_startable = probe.process.is_none()
             && !probe.manager.stopped_by_operator
             && !self.awaits_restore(probe);
-        if !abandoned || !down || self.memory.restarted_for == Some(self.ledger.newest_generation) {
+        if !is_abandoned
+            || !is_startable
+            || self.memory.restarted_for == Some(self.ledger.newest_generation)
+        {
             return None;
         }
         let digest = probe.database.installed?;
@@ -256,14 +264,14 @@ impl StepContext<'_> {
     /// Saves a copy of the running binary once it is known to be good. The database can then be
     /// started again even if the installed file is replaced or deleted.
     fn back_up_good_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
-        let good = self.ledger.last_good.as_ref()?.digest;
-        let is_due =
-            self.ledger.backed_up != Some(good) && self.now.ms >= self.memory.backup_retry_at_ms;
-        if !is_due || probe.database.digest != Some(good) {
+        let last_good_digest = self.ledger.last_good.as_ref()?.digest;
+        let is_due = self.ledger.backed_up != Some(last_good_digest)
+            && self.now.ms >= self.memory.backup_retry_at_ms;
+        if !is_due || probe.database.digest != Some(last_good_digest) {
             return None;
         }
         let timeout = self.deadlines().backup;
-        let digest = good;
+        let digest = last_good_digest;
         Some(self.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
     }
 

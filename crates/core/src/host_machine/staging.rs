@@ -68,21 +68,23 @@ impl StepContext<'_> {
             self.request_probe();
             return Flow::Wait;
         }
-        let seen = &probe.database;
+        let observed = &probe.database;
         // Wait a limited time for the installed binary's digest.
-        if seen.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
+        if observed.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0
+        {
             self.request_probe();
             return Flow::Wait;
         }
         // The installed binary must be the one that is running.
-        if seen.digest.is_some() && seen.digest != seen.installed && !allow_drift {
-            let name =
-                |digest: Option<Digest>| digest.map_or("no file".to_owned(), |it| it.short());
+        if observed.digest.is_some() && observed.digest != observed.installed && !allow_drift {
+            let describe_digest = |digest: Option<Digest>| {
+                digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
+            };
             let detail = format!(
                 "drift: {} is installed but {} is running; run `aegis-updates node accept {}` to accept the \
                  installed binary, or add `--allow-drift` to replace it",
-                name(seen.installed),
-                name(seen.digest),
+                describe_digest(observed.installed),
+                describe_digest(observed.digest),
                 self.ledger.node
             );
             return self.fail(Step::Staging, Class::StagingFailed, detail);
@@ -90,9 +92,9 @@ impl StepContext<'_> {
         // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
         // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
         // `intent.restart` tells them apart.
-        let is_rollback = matches!(work.intent.goal, Goal::Stage { url: None, .. });
-        let forward = work.intent.restart || !is_rollback;
-        if probe.manager.stopped_by_operator && probe.process.is_none() && forward {
+        let has_no_url = matches!(work.intent.goal, Goal::Stage { url: None, .. });
+        let is_update_or_restart = work.intent.restart || !has_no_url;
+        if probe.manager.stopped_by_operator && probe.process.is_none() && is_update_or_restart {
             let detail = format!(
                 "the database was stopped through {}; start it there, or exclude this node from the plan",
                 probe.manager.name
@@ -121,10 +123,10 @@ impl StepContext<'_> {
 
     /// Decides, after the preflight checks, whether the target still has to be fetched.
     fn choose_next_part(&mut self, work: &Work, probe: &HealthProbe, target: &Binary) -> Flow {
-        let seen = &probe.database;
-        let restarts = work.intent.restart || !probe.serves(target);
+        let observed = &probe.database;
+        let will_restart = work.intent.restart || !probe.serves(target);
         // Fail if the restart would lose data and the operator has not accepted that loss.
-        if let Some(detail) = self.unaccepted_loss(work, restarts) {
+        if let Some(detail) = self.unaccepted_loss(work, will_restart) {
             return self.fail(Step::Staging, Class::StagingFailed, detail);
         }
         // A restart plan keeps the current binary, so there is nothing to download.
@@ -136,7 +138,7 @@ impl StepContext<'_> {
             return self.revert_and_answer(IntentResult::AlreadyOnTarget);
         }
         // The digest matches the target, so the reported version must be what differs.
-        if seen.healthy && seen.digest == Some(target.digest) {
+        if observed.healthy && observed.digest == Some(target.digest) {
             let detail = format!(
                 "the node already runs this binary, but {}",
                 probe.describe()
@@ -202,7 +204,7 @@ impl StepContext<'_> {
     /// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
     /// the machine deterministic.
     fn backoff_ms(&self, work: &Work) -> u64 {
-        let doubled = 1_000_u64
+        let base_delay_ms = 1_000_u64
             .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
             .unwrap_or(BACKOFF_MAX.0)
             .min(BACKOFF_MAX.0);
@@ -213,6 +215,6 @@ impl StepContext<'_> {
         let jitter = Digest::of(seed.as_bytes());
         let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
         // `jitter` is one byte, which is scaled to between 0% and 25% of the delay.
-        doubled + doubled / 4 * jitter / 255
+        base_delay_ms + base_delay_ms / 4 * jitter / 255
     }
 }

@@ -31,7 +31,8 @@ impl StepContext<'_> {
     /// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
     /// 1, obtain the restart permit and rename.
     pub fn drive_swapping(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let Some(wanted) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
+        let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest)
+        else {
             return Flow::Wait;
         };
         if let Some(failure) = &work.failure {
@@ -46,7 +47,7 @@ impl StepContext<'_> {
             let Some(probe) = self.fresh_probe() else {
                 return Flow::Wait;
             };
-            if probe.database.installed == Some(wanted) {
+            if probe.database.installed == Some(target_digest) {
                 return self.enter(Step::Restarting);
             }
             if probe.database.installed.is_some() {
@@ -59,13 +60,13 @@ impl StepContext<'_> {
         }
         // Part 0: verify the prepared file, unless that is done or the binary is already installed.
         if work.part == 0 {
-            let installed = probe.database.installed == Some(wanted);
-            if installed || self.memory.verified_binary == Some(wanted) {
+            let installed = probe.database.installed == Some(target_digest);
+            if installed || self.memory.verified_binary == Some(target_digest) {
                 return self.next_part();
             }
             // Drop any permit request, because its lease could expire while the file is read.
             self.update_work(|work| work.permit_attempt = None);
-            return self.prepare(work, wanted);
+            return self.prepare(work, target_digest);
         }
         // Part 1. Wait out the drain grace period, or the stop could fail client requests. A
         // previous daemon may have crashed before load balancers noticed the drain, or the database
@@ -83,33 +84,37 @@ impl StepContext<'_> {
             PermitStatus::Expired { reason } => {
                 self.revert_and_answer(IntentResult::GrantReturned { reason })
             }
-            PermitStatus::Granted { not_after_ms } => self.commit_swap(work, wanted, not_after_ms),
+            PermitStatus::Granted { not_after_ms } => {
+                self.commit_swap(work, target_digest, not_after_ms)
+            }
         }
     }
 
     /// Passes the commit point: records the swap in the ledger, then renames within the permit's
     /// lease.
-    fn commit_swap(&mut self, work: &Work, wanted: Digest, not_after_ms: u64) -> Flow {
+    fn commit_swap(&mut self, work: &Work, target_digest: Digest, not_after_ms: u64) -> Flow {
         if let Some(flow) = self.revert_if_recovered(work) {
             return flow;
         }
-        let seen = self.memory.probe.as_ref().map(|probe| &probe.database);
-        let installed = seen.and_then(|seen| seen.installed);
-        let ran = work
+        let observed = self.memory.probe.as_ref().map(|probe| &probe.database);
+        let installed = observed.and_then(|observed| observed.installed);
+        let previous_digest = work
             .previous_binary
-            .or(seen.and_then(|seen| seen.digest))
+            .or(observed.and_then(|observed| observed.digest))
             .or(installed);
-        self.update_work(|work| (work.past_commit_point, work.previous_binary) = (true, ran));
+        self.update_work(|work| {
+            (work.past_commit_point, work.previous_binary) = (true, previous_digest)
+        });
         if work.intent.backup_to_restore.is_some() {
-            self.ledger.awaiting_restore = Some(wanted);
+            self.ledger.awaiting_restore = Some(target_digest);
         }
         // The binary is already in place, so there is nothing to rename.
-        if installed == Some(wanted) && self.ledger.prepared != Some(wanted) {
+        if installed == Some(target_digest) && self.ledger.prepared != Some(target_digest) {
             return self.next_part();
         }
         self.ledger.swapped = true;
         self.run_for_work(Effect::Swap {
-            digest: wanted,
+            digest: target_digest,
             not_after_ms: Some(not_after_ms),
             locked: self.work().is_some_and(Work::must_stay_down),
         })
@@ -119,11 +124,11 @@ impl StepContext<'_> {
     /// saw it, as the baseline for `Rejoining`; 2, start the new process.
     pub fn drive_restarting(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let goal = &work.intent.goal;
-        let Some(wanted) = goal.target_binary().map(|binary| binary.digest) else {
+        let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
             return Flow::Wait;
         };
         match work.part {
-            0 => self.stop(work, probe, wanted),
+            0 => self.stop(work, probe, target_digest),
             // All peers are down too, so there is no baseline. Tell the leader that this node has
             // stopped.
             1 if work.intent.hard_fork => {
@@ -144,13 +149,13 @@ impl StepContext<'_> {
             1 => self.run_for_work(Effect::AskPeers {
                 timeout: PEER_BASELINE_TIMEOUT,
             }),
-            2 => self.start(work, wanted),
+            2 => self.start(work, target_digest),
             _ => self.enter(Step::Verifying),
         }
     }
 
     /// Stops the old process. A failed stop is ignored if the database is down anyway.
-    fn stop(&mut self, work: &Work, probe: &HealthProbe, wanted: Digest) -> Flow {
+    fn stop(&mut self, work: &Work, probe: &HealthProbe, target_digest: Digest) -> Flow {
         if let Some(failure) = &work.failure {
             return match self.fresh_probe() {
                 None => Flow::Wait,
@@ -162,11 +167,12 @@ impl StepContext<'_> {
                 ),
             };
         }
-        let replaced = |process| {
+        let is_replacement = |process| {
             work.replaces
                 .is_some_and(|old| !old.is_same_process(&process))
         };
-        if probe.process.is_some_and(replaced) && probe.database.digest == Some(wanted) {
+        if probe.process.is_some_and(is_replacement) && probe.database.digest == Some(target_digest)
+        {
             // The restart happened before this daemon started. Do not stop the new process.
             self.ledger.swapped = false;
             return self.enter(Step::Verifying);
@@ -200,16 +206,16 @@ impl StepContext<'_> {
             work.intent
                 .goal
                 .target_binary()
-                .is_some_and(|wanted| wanted.digest == digest)
+                .is_some_and(|target_digest| target_digest.digest == digest)
         };
-        let unstarted = self
+        let unstarted_work = self
             .work()
             .filter(|_| self.ledger.swapped)
             .filter(installs_digest);
         Effect::Start {
             digest,
             launch_config: LaunchConfig::Previous { plan: None },
-            copy: unstarted.and_then(Work::data_copy),
+            copy: unstarted_work.and_then(Work::data_copy),
             restore: None,
             timeout: self.deadlines().start,
         }
@@ -217,7 +223,7 @@ impl StepContext<'_> {
 
     /// Starts the new process, with retries. A hard fork first waits for the start permit, so that
     /// the two versions never run together.
-    fn start(&mut self, work: &Work, wanted: Digest) -> Flow {
+    fn start(&mut self, work: &Work, target_digest: Digest) -> Flow {
         let deadlines = &work.intent.deadlines;
         if let Some(failure) = &work.failure {
             if work.failed_attempts > deadlines.restart_retries {
@@ -243,7 +249,7 @@ impl StepContext<'_> {
             }
         }
         self.run_for_work(Effect::Start {
-            digest: wanted,
+            digest: target_digest,
             launch_config: if work.is_rollback() {
                 LaunchConfig::Previous {
                     plan: Some(work.intent.plan),
@@ -288,10 +294,10 @@ impl Work {
     /// Whether the database must stay down between stop and start, for a hard fork or while data is
     /// copied or restored. The process manager would otherwise restart it immediately.
     fn must_stay_down(&self) -> bool {
-        let protects = self
+        let protection_needs_downtime = self
             .protection
             .is_some_and(|protection| protection.stays_down);
-        protects
+        protection_needs_downtime
             || self.intent.hard_fork
             || self.data_copy().is_some()
             || self.intent.backup_to_restore.is_some()

@@ -44,15 +44,15 @@ impl StepContext<'_> {
     pub fn drive_verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
         let deadlines = &work.intent.deadlines;
         // Require at least one, because zero would disable verification.
-        let enough = deadlines.health_successes.max(1);
-        if self.memory.good_probes >= enough {
+        let required_probes = deadlines.health_successes.max(1);
+        if self.memory.good_probes >= required_probes {
             if let Some(flow) = self.verify_data(work) {
                 return flow;
             }
             // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
             // undrain.
-            let is_due = probe.serves_alone && work.failure.is_none();
-            if is_due && !self.waits_for_others(work) {
+            let can_serve_early = probe.serves_alone && work.failure.is_none();
+            if can_serve_early && !self.waits_for_others(work) {
                 if self.ledger.drained {
                     return self.run_for_work(Effect::Undrain);
                 }
@@ -67,16 +67,16 @@ impl StepContext<'_> {
             );
             return self.fail(Step::Verifying, Class::HealthGateFailed, detail);
         }
-        if self.memory.wrong_versions >= enough {
-            let wanted = work
+        if self.memory.wrong_versions >= required_probes {
+            let expected_version = work
                 .intent
                 .goal
                 .target_binary()
                 .map(|binary| binary.version.as_str());
-            let detail = match (probe.database.version.as_deref(), wanted) {
-                (Some(reported), Some(wanted)) => {
+            let detail = match (probe.database.version.as_deref(), expected_version) {
+                (Some(reported), Some(expected_version)) => {
                     format!(
-                        "the database reports version {reported}, but the plan expects {wanted}"
+                        "the database reports version {reported}, but the plan expects {expected_version}"
                     )
                 }
                 _ => probe.describe(),
@@ -103,11 +103,13 @@ impl StepContext<'_> {
     /// Counts the crashes during verification. It also uses the process manager's count, because
     /// probes rarely see a process that exits at startup.
     fn count_crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
-        let seen = self.memory.restarts.iter();
-        let seen = seen.filter(|(at_ms, _)| *at_ms > work.since_ms).count();
+        let probed_restarts = self.memory.restarts.iter();
+        let probed_restarts = probed_restarts
+            .filter(|(at_ms, _)| *at_ms > work.since_ms)
+            .count();
         let count = probe.manager.restarts;
-        let before = *self.memory.restart_count_baseline.get_or_insert(count);
-        (seen as u64).max(count.saturating_sub(before))
+        let baseline = *self.memory.restart_count_baseline.get_or_insert(count);
+        (probed_restarts as u64).max(count.saturating_sub(baseline))
     }
 
     /// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
@@ -117,20 +119,20 @@ impl StepContext<'_> {
         if let Some(flow) = self.fail_if_unhealthy(work, probe) {
             return flow;
         }
-        let late = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
+        let timed_out = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
         match work.part {
             // Part 0: wait until a peer sees the node. A rollback does not wait.
             0 if work.rejoin.is_some() => self.next_part(),
             0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.accept_own_health(),
             // If no peer lists this node at all, stop waiting and rely on the node's own health.
             0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
-                && (late
+                && (timed_out
                     || self.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
                         && has_peer_baseline(work)) =>
             {
                 self.accept_own_health()
             }
-            0 if late => {
+            0 if timed_out => {
                 let detail = match &work.failure {
                     Some(failure) => format!("failed to query any peer: {}", failure.detail),
                     None => "no healthy peer saw this database rejoin".to_owned(),
@@ -147,7 +149,7 @@ impl StepContext<'_> {
             1 if self.waits_for_others(work) => Flow::Wait,
             1 if !self.ledger.drained => self.return_to_rotation(),
             1 => match &work.failure {
-                Some(failure) if late => {
+                Some(failure) if timed_out => {
                     self.fail_with_effect_error(Step::Rejoining, Class::RejoinFailed, failure)
                 }
                 Some(_) => {
@@ -169,8 +171,8 @@ impl StepContext<'_> {
     /// because another node fails to start it.
     fn waits_for_others(&self, work: &Work) -> bool {
         let applied = self.memory.applied.as_ref();
-        let behind = applied.is_none_or(|applied| applied.others_unverified);
-        work.intent.hard_fork && !work.is_rollback() && behind
+        let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);
+        work.intent.hard_fork && !work.is_rollback() && has_unverified_peers
     }
 
     /// Accepts the node's own health as evidence that it has rejoined.
@@ -208,17 +210,17 @@ impl StepContext<'_> {
         if peers.is_empty() {
             work.rejoin = Some(Rejoin::SelfCheck);
         }
-        for (peer, seen) in peers {
-            match (baselines.get(&peer), seen) {
+        for (peer, last_seen) in peers {
+            match (baselines.get(&peer), last_seen) {
                 // The peer has started to list this node.
                 (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
-                (Some(Some(baseline)), Some(seen)) if seen > *baseline => {
+                (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
                     work.rejoin = Some(Rejoin::Peers);
                 }
                 (Some(_), _) => {}
                 // This peer was not reachable earlier, so its first response is the baseline.
                 (None, _) => {
-                    baselines.insert(peer, seen);
+                    baselines.insert(peer, last_seen);
                 }
             }
         }
@@ -242,10 +244,10 @@ impl StepContext<'_> {
         let healthy_since = self.memory.healthy_since_ms;
         let healthy_ms = healthy_since.map(|since| self.elapsed(since.max(work.since_ms)));
         if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
-            let longest = deadlines.soaking_max();
-            if self.elapsed(work.since_ms) >= longest.0 {
+            let soak_timeout = deadlines.soaking_max();
+            if self.elapsed(work.since_ms) >= soak_timeout.0 {
                 let detail = format!(
-                    "the database did not stay healthy for a full soak period within {longest}"
+                    "the database did not stay healthy for a full soak period within {soak_timeout}"
                 );
                 return self.fail(Step::Soaking, Class::HealthGateFailed, detail);
             }

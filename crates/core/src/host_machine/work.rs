@@ -105,11 +105,11 @@ impl StepContext<'_> {
         // swap's result may have been lost in a crash, or the binary may have been installed
         // already.
         if step == Step::Restarting
-            && let Some(wanted) = self
+            && let Some(target) = self
                 .work()
                 .and_then(|work| work.intent.goal.target_binary())
         {
-            self.record_irreversible_install(wanted.digest);
+            self.record_irreversible_install(target.digest);
             self.record_data_copy();
         }
         let now_ms = self.now.ms;
@@ -125,8 +125,8 @@ impl StepContext<'_> {
             self.request_probe();
         }
         // A restart plan downloads nothing, so its staging step is not reported.
-        let fetches = self.work().is_some_and(|work| !work.intent.restart);
-        if step != Step::Staging || fetches {
+        let downloads_binary = self.work().is_some_and(|work| !work.intent.restart);
+        if step != Step::Staging || downloads_binary {
             self.report(Report::Entered(step));
         }
         Flow::Continue
@@ -156,14 +156,18 @@ impl StepContext<'_> {
 
     /// Handles the result of one of the work's effects. A success completes the current part, and a
     /// failure is stored for the step to handle.
-    pub fn handle_work_result(&mut self, act: &Effect, result: Result<EffectOutput, Failure>) {
+    pub fn handle_work_result(
+        &mut self,
+        completed_effect: &Effect,
+        result: Result<EffectOutput, Failure>,
+    ) {
         match result {
             Ok(EffectOutput::Peers(peers)) => self.handle_peer_responses(peers),
             // The ledger (the host's durable state) tracks data effects, so they complete no part.
             // The exception is the rehearsal, a trial run on a copy of the data.
-            Ok(_) if matches!(act, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
+            Ok(_) if matches!(completed_effect, Effect::Data(effect) if !matches!(effect, DataEffect::Rehearse(_))) =>
                 {}
-            Ok(output) => self.complete_part(act, &output),
+            Ok(output) => self.complete_part(completed_effect, &output),
             // The effect changed nothing, so the part runs again without counting a failure.
             Err(failure)
                 if matches!(
@@ -179,11 +183,17 @@ impl StepContext<'_> {
 
     /// Completes the current part. If a start launched the wrong binary, it fails without a retry.
     fn complete_part(&mut self, effect: &Effect, output: &EffectOutput) {
-        if let (Effect::Start { digest: wanted, .. }, EffectOutput::Started { digest, .. }) =
-            (effect, output)
-            && wanted != digest
+        if let (
+            Effect::Start {
+                digest: expected_digest,
+                ..
+            },
+            EffectOutput::Started { digest, .. },
+        ) = (effect, output)
+            && expected_digest != digest
         {
-            let detail = format!("the new process is running binary {digest} instead of {wanted}");
+            let detail =
+                format!("the new process is running binary {digest} instead of {expected_digest}");
             self.update_work(|work| {
                 // Exceed every retry limit.
                 work.failed_attempts = u32::MAX;
@@ -211,7 +221,7 @@ impl StepContext<'_> {
 
     /// Adds a pointer to the database's log if the database failed to start or to become healthy.
     fn add_log_hint(&self, class: Class, detail: String) -> String {
-        let log = self
+        let hint = self
             .memory
             .probe
             .as_ref()
@@ -222,8 +232,8 @@ impl StepContext<'_> {
         );
         // If the restore failed, the database was never started and its log has nothing to add.
         let needs_log = needs_log && self.ledger.awaiting_restore.is_none();
-        match log.filter(|log| needs_log && !log.is_empty()) {
-            Some(log) => format!("{detail}; database log: {log}"),
+        match hint.filter(|hint| needs_log && !hint.is_empty()) {
+            Some(hint) => format!("{detail}; database log: {hint}"),
             None => detail,
         }
     }

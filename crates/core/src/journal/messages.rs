@@ -128,14 +128,14 @@ pub fn describe_result(
 /// Describes a node's new status in its plan. Returns `None` if a host's result already reports the
 /// change.
 pub fn describe_node_status(node: &NodeName, to: &str, detail: &Option<String>) -> Option<String> {
-    let status_verb = match to {
+    let verb = match to {
         "Failed" => "failed",
         "NeedsOperator" => "needs an operator",
         "Skipped" => "was skipped",
         "Pending" => "will be retried",
         _ => return None,
     };
-    Some(format!("{node} {status_verb}{}", detail_suffix(detail)))
+    Some(format!("{node} {verb}{}", detail_suffix(detail)))
 }
 
 pub fn describe_invalidation(keys: &[String], epoch: u64) -> String {

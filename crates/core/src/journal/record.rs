@@ -118,12 +118,12 @@ pub fn actor_name(actor: &str) -> &str {
 /// Returns whether `name` is the token, person or host in `actor`.
 pub fn actor_matches(actor: &str, name: &str) -> bool {
     match actor.split_once(' ') {
-        Some(("token" | "host", known)) => known == name,
+        Some(("token" | "host", id)) => id == name,
         Some(("person", person_at_host)) => {
             person_at_host == name
                 || person_at_host
                     .rsplit_once('@')
-                    .is_some_and(|(actor_name, host)| actor_name == name || host == name)
+                    .is_some_and(|(person, host)| person == name || host == name)
         }
         _ => false,
     }
@@ -149,8 +149,8 @@ mod tests {
     #[test]
     fn actor_matches_person_by_name_or_host() {
         let names = ["anna", "db1", "anna@db1", "bob", "db2"];
-        let found = names.map(|name| actor_matches("person anna@db1", name));
-        assert_eq!(found, [true, true, true, false, false]);
+        let results = names.map(|name| actor_matches("person anna@db1", name));
+        assert_eq!(results, [true, true, true, false, false]);
         assert!(actor_matches("host db1", "db1") && !actor_matches("member db1", "db1"));
     }
 

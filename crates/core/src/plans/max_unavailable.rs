@@ -70,13 +70,13 @@ impl FromStr for Share {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let percent = || {
+        let parse_percent = || {
             let share = text.strip_suffix('%')?.parse().ok()?;
             Some(Self::Percent(share)).filter(|_| (1..=100).contains(&share))
         };
         match text {
             "auto" => Ok(Self::Auto),
-            _ => percent()
+            _ => parse_percent()
                 .ok_or("expected a number of nodes, a percentage from 1% to 100%, or `auto`"),
         }
     }

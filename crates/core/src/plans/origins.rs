@@ -33,7 +33,7 @@ pub struct NotAllowed {
     /// The URL with its secrets redacted.
     pub url: String,
     /// The reason, including a remedy if there is one.
-    pub why: String,
+    pub reason: String,
 }
 
 const UPLOAD_SCHEME: &str = "upload";
@@ -48,8 +48,8 @@ pub fn archive_digest(url: &str) -> Option<Digest> {
 
 /// Returns `url` with its fragment replaced by the archive's digest.
 pub fn with_archive_digest(url: &str, archive: &Digest) -> String {
-    let plain = url.split('#').next().unwrap_or_default();
-    format!("{plain}{DIGEST_FRAGMENT}{archive}")
+    let base_url = url.split('#').next().unwrap_or_default();
+    format!("{base_url}{DIGEST_FRAGMENT}{archive}")
 }
 
 /// Returns the URL of a binary that an operator uploaded to the daemon on `node`.
@@ -75,7 +75,7 @@ impl Origins {
 
     /// Returns the parsed URL if it is well formed and the allowlist permits it.
     pub fn check(&self, url: &str) -> Result<Url, NotAllowed> {
-        let reject = |why: &str| Err(rejection(url, why));
+        let reject = |reason: &str| Err(rejection(url, reason));
         // URL parsers drop or rewrite these characters, so the fetched URL would differ from the
         // text.
         let suspicious = |character: char| {
@@ -110,7 +110,7 @@ impl Origins {
         // for the whole host, which leaves no directory to escape from.
         let covering = |allowed: &&AllowlistEntry| allowed.covers(&parsed);
         let mut covering = self.allowed.iter().filter(covering);
-        let why = match covering.next() {
+        let reason = match covering.next() {
             None => "it does not match any entry in the URL allowlist",
             Some(_) if !suspicious => return Ok(parsed),
             Some(first)
@@ -123,7 +123,7 @@ impl Origins {
             }
         };
         reject(&format!(
-            "{why}; to allow it, run `{}`",
+            "{reason}; to allow it, run `{}`",
             self.allow_command(&parsed)
         ))
     }
@@ -137,14 +137,21 @@ impl Origins {
     /// allowlist.
     fn allow_command(&self, url: &Url) -> String {
         let prefix = |path| url.join(path).ok().map(AllowlistEntry::Prefix);
-        let new = match url.scheme() {
+        let new_entry = match url.scheme() {
             "file" => prefix("."),
             UPLOAD_SCHEME => Some(AllowlistEntry::Scheme(UPLOAD_SCHEME.to_owned())),
             _ => prefix("/"),
         };
-        let all = self.allowed.iter().chain(&new).map(ToString::to_string);
-        let all: Vec<_> = all.collect();
-        format!("aegis-updates cluster set --url-allow {}", all.join(","))
+        let entries = self
+            .allowed
+            .iter()
+            .chain(&new_entry)
+            .map(ToString::to_string);
+        let entries: Vec<_> = entries.collect();
+        format!(
+            "aegis-updates cluster set --url-allow {}",
+            entries.join(",")
+        )
     }
 }
 
@@ -195,29 +202,29 @@ fn parse_entry(entry: &str) -> Result<AllowlistEntry, NotAllowed> {
     if let Some(scheme @ ("http" | "https" | "file" | UPLOAD_SCHEME)) = entry.strip_suffix("://") {
         return Ok(AllowlistEntry::Scheme(scheme.to_owned()));
     }
-    let why = "an allowlist entry must be a scheme such as https:// or the URL of a directory";
-    let url = Url::parse(entry).map_err(|_| rejection(entry, why))?;
-    let plain = url.username().is_empty()
+    let reason = "an allowlist entry must be a scheme such as https:// or the URL of a directory";
+    let url = Url::parse(entry).map_err(|_| rejection(entry, reason))?;
+    let has_no_extra_parts = url.username().is_empty()
         && url.password().is_none()
         && url.query().is_none()
         && url.fragment().is_none();
-    if plain && matches!(url.scheme(), "http" | "https" | "file") {
+    if has_no_extra_parts && matches!(url.scheme(), "http" | "https" | "file") {
         Ok(AllowlistEntry::Prefix(url))
     } else {
-        Err(rejection(entry, why))
+        Err(rejection(entry, reason))
     }
 }
 
-fn rejection(url: &str, why: &str) -> NotAllowed {
+fn rejection(url: &str, reason: &str) -> NotAllowed {
     NotAllowed {
         url: redact_url(url),
-        why: why.to_owned(),
+        reason: reason.to_owned(),
     }
 }
 
 impl fmt::Display for NotAllowed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} is not allowed: {}", self.url, self.why)
+        write!(f, "{} is not allowed: {}", self.url, self.reason)
     }
 }
 
@@ -262,22 +269,22 @@ mod tests {
     #[test]
     fn encoded_slash_requires_whole_host_entry() {
         let url = "https://gitlab.example/api/v4/projects/db%2Faegis/packages/generic/a/1.1.0/a";
-        for whole in [
+        for whole_host_entry in [
             "https://",
             "https://gitlab.example",
             "https://gitlab.example/",
         ] {
             assert!(
-                allows(&["https://gitlab.example/api/", whole], url),
-                "{whole}"
+                allows(&["https://gitlab.example/api/", whole_host_entry], url),
+                "{whole_host_entry}"
             );
         }
         let list = ["file:///srv/", "https://gitlab.example/api/"];
         let rejection = Origins::parse(list).unwrap().check(url).unwrap_err();
         let command = "`aegis-updates cluster set --url-allow \
                        file:///srv/,https://gitlab.example/api/,https://gitlab.example/`";
-        assert!(rejection.why.contains("encoded slash"), "{rejection}");
-        assert!(rejection.why.ends_with(command), "{rejection}");
+        assert!(rejection.reason.contains("encoded slash"), "{rejection}");
+        assert!(rejection.reason.ends_with(command), "{rejection}");
     }
 
     #[test]

@@ -233,12 +233,12 @@ impl Plan {
                     ..
                 }),
                 RollbackCause {
-                    scope: Scope::Nodes(more),
+                    scope: Scope::Nodes(additional),
                     class,
                     since_run_ms,
                 },
             ) => {
-                covered.extend(more);
+                covered.extend(additional);
                 RollbackCause {
                     scope: Scope::Nodes(covered),
                     class,
@@ -518,16 +518,16 @@ mod tests {
             ("rolled_back", Plan::rolled_back),
             ("cancelled", Plan::cancelled),
         ];
-        let mut found = BTreeSet::new();
+        let mut actual_edges = BTreeSet::new();
         for from in &statuses {
-            for (event, act) in events {
+            for (event, apply_event) in events {
                 let mut plan = plan(from.clone());
-                if act(&mut plan).is_ok() && plan.status != *from {
-                    found.insert((from.name(), event, plan.status.name()));
+                if apply_event(&mut plan).is_ok() && plan.status != *from {
+                    actual_edges.insert((from.name(), event, plan.status.name()));
                 }
             }
         }
-        assert_eq!(found, EDGES.iter().copied().collect::<BTreeSet<_>>());
+        assert_eq!(actual_edges, EDGES.iter().copied().collect::<BTreeSet<_>>());
     }
 
     #[test]

@@ -495,7 +495,7 @@ mod tests {
                 detail: detail(),
             },
         ];
-        let mut found = BTreeSet::new();
+        let mut actual_edges = BTreeSet::new();
         for from in &statuses {
             let events = [
                 ("stage", from.stage()),
@@ -512,10 +512,10 @@ mod tests {
             ];
             for (event, to) in events {
                 if let Some(to) = to.ok().filter(|to| to != from) {
-                    found.insert((from.kind(), event, to.kind()));
+                    actual_edges.insert((from.kind(), event, to.kind()));
                 }
             }
         }
-        assert_eq!(found, EDGES.iter().copied().collect::<BTreeSet<_>>());
+        assert_eq!(actual_edges, EDGES.iter().copied().collect::<BTreeSet<_>>());
     }
 }

@@ -20,7 +20,7 @@ pub fn check(source: &str, origins: &Origins) -> Result<(), NotAllowed> {
     if !source.contains(PLACEHOLDER) {
         return Err(NotAllowed {
             url,
-            why: "a release source must contain {version}, as in https://releases.example.com/{version}/aegis-server"
+            reason: "a release source must contain {version}, as in https://releases.example.com/{version}/aegis-server"
                 .to_owned(),
         });
     }

@@ -185,26 +185,26 @@ impl Strategy {
     /// Returns how many databases must stay healthy when another goes down, in a cluster of `nodes`
     /// nodes.
     pub fn min_available_of(&self, nodes: usize) -> usize {
-        let others = nodes.saturating_sub(self.max_unavailable as usize);
+        let remaining = nodes.saturating_sub(self.max_unavailable as usize);
         self.min_available
-            .map_or(majority(nodes).min(others), |configured| {
+            .map_or(majority(nodes).min(remaining), |configured| {
                 configured as usize
             })
     }
 
     /// Estimates how long updating `nodes` nodes takes if nothing blocks or fails.
     pub fn estimate_duration(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
-        let at_once = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);
-        let waves = nodes.div_ceil(at_once.max(1)) as u64;
+        let batch_size = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);
+        let batches = nodes.div_ceil(batch_size.max(1)) as u64;
         let waits = [
             deadlines.drain_grace,
             deadlines.ready_settle,
             deadlines.soak,
         ];
-        let per_wave = waits
+        let batch_ms = waits
             .iter()
             .fold(TYPICAL_RESTART.0, |sum, wait| sum.saturating_add(wait.0));
-        Millis(per_wave.saturating_mul(waves))
+        Millis(batch_ms.saturating_mul(batches))
     }
 
     /// Returns how much of the update window must remain for a node's update to start.
@@ -217,9 +217,9 @@ impl Strategy {
         remaining_nodes: usize,
         has_started: bool,
     ) -> Millis {
-        let all = self.estimate_duration(remaining_nodes, &self.deadlines);
-        if !has_started && all.0 <= window.length_ms() {
-            all
+        let total_duration = self.estimate_duration(remaining_nodes, &self.deadlines);
+        if !has_started && total_duration.0 <= window.length_ms() {
+            total_duration
         } else {
             self.estimate_duration(1, &self.deadlines)
         }

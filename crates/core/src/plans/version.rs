@@ -41,14 +41,14 @@ fn strip_v_prefix(text: &str) -> &str {
 fn parse_reported(text: &str) -> Option<Version> {
     let text = strip_v_prefix(text);
     // Split off any pre-release or build suffix, and normalize the numbers before it.
-    let (numbers, label) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
+    let (numbers, suffix) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));
     let numbers: Result<Vec<u64>, _> = numbers.split('.').map(str::parse).collect();
     let (major, minor, patch) = match numbers.ok()?[..] {
         [major, minor] => (major, minor, 0),
         [major, minor, patch] => (major, minor, patch),
         _ => return None,
     };
-    Version::parse(&format!("{major}.{minor}.{patch}{label}")).ok()
+    Version::parse(&format!("{major}.{minor}.{patch}{suffix}")).ok()
 }
 
 #[cfg(test)]

@@ -29,12 +29,12 @@ impl Window {
 
     /// Returns the time until the window closes, or `None` if it is closed.
     pub fn left_ms(&self, wall_ms: u64) -> Option<u64> {
-        let opened_at = |day: u64| self.opening_ms(day).filter(|begin| *begin <= wall_ms);
+        let opened_at = |day: u64| self.opening_ms(day).filter(|start_ms| *start_ms <= wall_ms);
         let today = wall_ms / MINUTE_MS / MINUTES_PER_DAY;
         // A window that spans midnight belongs to the day on which it opens.
         let days = [Some(today), today.checked_sub(1)];
         let ends = days.into_iter().flatten().filter_map(opened_at);
-        let ends = ends.map(|begin| begin.saturating_add(self.length_ms()));
+        let ends = ends.map(|start_ms| start_ms.saturating_add(self.length_ms()));
         ends.filter(|end| *end > wall_ms)
             .max()
             .map(|end| end - wall_ms)
@@ -43,9 +43,9 @@ impl Window {
     /// Returns the time until the window next opens.
     pub fn begins_in_ms(&self, wall_ms: u64) -> u64 {
         let today = wall_ms / MINUTE_MS / MINUTES_PER_DAY;
-        let mut begins = (today..=today + 7).filter_map(|day| self.opening_ms(day));
-        let next = begins.find(|begin| *begin > wall_ms);
-        next.map_or(0, |begin| begin - wall_ms)
+        let mut openings = (today..=today + 7).filter_map(|day| self.opening_ms(day));
+        let next = openings.find(|start_ms| *start_ms > wall_ms);
+        next.map_or(0, |start_ms| start_ms - wall_ms)
     }
 
     pub fn length_ms(&self) -> u64 {
@@ -61,8 +61,9 @@ impl Window {
     /// not open that day.
     fn opening_ms(&self, day: u64) -> Option<u64> {
         let weekday = usize::try_from((day + EPOCH_WEEKDAY) % 7).ok()?;
-        let is_on = self.days.get(weekday).copied().unwrap_or_default();
-        is_on.then(|| (day * MINUTES_PER_DAY + self.start_minute).saturating_mul(MINUTE_MS))
+        let opens_that_day = self.days.get(weekday).copied().unwrap_or_default();
+        opens_that_day
+            .then(|| (day * MINUTES_PER_DAY + self.start_minute).saturating_mul(MINUTE_MS))
     }
 }
 
@@ -76,24 +77,24 @@ impl FromStr for Window {
             )
         };
         let (days, hours) = text.trim().split_once(' ').ok_or_else(invalid)?;
-        let (begins, ends) = hours.trim().split_once('-').ok_or_else(invalid)?;
+        let (start_text, end_text) = hours.trim().split_once('-').ok_or_else(invalid)?;
         // Parses `daily` or one day's name into a flag for each weekday.
-        let named = |day: &str| match day.to_ascii_lowercase().as_str() {
+        let parse_day = |day: &str| match day.to_ascii_lowercase().as_str() {
             DAILY => Some([true; 7]),
             day => {
-                let at = DAYS.iter().position(|name| *name == day)?;
-                Some(std::array::from_fn(|index| index == at))
+                let day_index = DAYS.iter().position(|name| *name == day)?;
+                Some(std::array::from_fn(|index| index == day_index))
             }
         };
-        let mut all = [false; 7];
+        let mut open_days = [false; 7];
         for day in days.split(',') {
-            let selected_days = named(day).ok_or_else(invalid)?;
-            all = std::array::from_fn(|index| all[index] || selected_days[index]);
+            let selected_days = parse_day(day).ok_or_else(invalid)?;
+            open_days = std::array::from_fn(|index| open_days[index] || selected_days[index]);
         }
         Ok(Self {
-            days: all,
-            start_minute: minute(begins).ok_or_else(invalid)?,
-            end_minute: minute(ends).ok_or_else(invalid)?,
+            days: open_days,
+            start_minute: minute(start_text).ok_or_else(invalid)?,
+            end_minute: minute(end_text).ok_or_else(invalid)?,
         })
     }
 }
@@ -107,15 +108,15 @@ fn minute(text: &str) -> Option<u64> {
 
 impl fmt::Display for Window {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let named = DAYS.iter().zip(self.days).filter(|(_, is_on)| *is_on);
-        let named: Vec<&str> = named.map(|(name, _)| *name).collect();
-        let days = match named.len() {
+        let day_names = DAYS.iter().zip(self.days).filter(|(_, is_open)| *is_open);
+        let day_names: Vec<&str> = day_names.map(|(name, _)| *name).collect();
+        let days = match day_names.len() {
             7 => DAILY.to_owned(),
-            _ => named.join(","),
+            _ => day_names.join(","),
         };
-        let [begins, ends] =
-            [self.start_minute, self.end_minute].map(|at| format!("{:02}:{:02}", at / 60, at % 60));
-        write!(f, "{days} {begins}-{ends}")
+        let [start, end] = [self.start_minute, self.end_minute]
+            .map(|minutes| format!("{:02}:{:02}", minutes / 60, minutes % 60));
+        write!(f, "{days} {start}-{end}")
     }
 }
 

@@ -93,7 +93,7 @@ pub enum AttestationError {
     Disputed { builder: String },
     #[error(
         "this host requires build certificates from {needed} builder(s) for the same source, but found {}",
-        describe_found(.found)
+        describe_certificates(.found)
     )]
     Missing {
         needed: NonZeroUsize,
@@ -128,7 +128,7 @@ impl AttestationError {
     }
 }
 
-fn describe_found(names: &BTreeSet<String>) -> String {
+fn describe_certificates(names: &BTreeSet<String>) -> String {
     if names.is_empty() {
         "no valid certificate".to_owned()
     } else {

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use super::strict_json::StrictJson;
 use crate::base::digest::Digest;
 
-const PAYLOAD: &str = "application/vnd.in-toto+json";
-const STATEMENT: &str = "https://in-toto.io/Statement/v1";
+const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
+const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
 
 /// A DSSE envelope. The signature covers the payload's exact bytes, and is verified before the
 /// payload is trusted.
@@ -69,21 +69,25 @@ pub(super) struct Resource {
 
 /// Returns DSSE's pre-authentication encoding of `payload`, which is what gets signed.
 pub fn pre_auth_encoding(payload: &[u8]) -> Vec<u8> {
-    let header = format!("DSSEv1 {} {PAYLOAD} {} ", PAYLOAD.len(), payload.len());
+    let header = format!(
+        "DSSEv1 {} {PAYLOAD_TYPE} {} ",
+        PAYLOAD_TYPE.len(),
+        payload.len()
+    );
     [header.as_bytes(), payload].concat()
 }
 
 /// Decodes base64. DSSE allows both the standard and the URL-safe alphabet.
 fn decode_base64(text: &str) -> Option<Vec<u8>> {
-    let decode_base64 = STANDARD.decode(text);
-    decode_base64.or_else(|_| URL_SAFE.decode(text)).ok()
+    let decoded = STANDARD.decode(text);
+    decoded.or_else(|_| URL_SAFE.decode(text)).ok()
 }
 
 impl Certificate {
     /// Creates an envelope. `signature` must cover `pre_auth_encoding(payload)`.
     pub fn signed(payload: &[u8], signature: &[u8]) -> Self {
         Self {
-            payload_type: PAYLOAD.to_owned(),
+            payload_type: PAYLOAD_TYPE.to_owned(),
             payload: STANDARD.encode(payload),
             signatures: vec![Signature {
                 keyid: String::new(),
@@ -99,8 +103,8 @@ impl Certificate {
             subject: Vec<Resource>,
         }
         let payload = decode_base64(&self.payload).unwrap_or_default();
-        let any = serde_json::from_slice(&payload);
-        any.is_ok_and(|Subjects { subject }| is_match(&subject, file))
+        let parsed = serde_json::from_slice(&payload);
+        parsed.is_ok_and(|Subjects { subject }| contains_digest(&subject, file))
     }
 
     /// Returns the signing key and the statement, if one of `keys` signed it.
@@ -108,7 +112,7 @@ impl Certificate {
         &self,
         keys: &'a BTreeSet<Vec<u8>>,
     ) -> Option<(&'a Vec<u8>, Statement<P>)> {
-        if self.payload_type != PAYLOAD {
+        if self.payload_type != PAYLOAD_TYPE {
             return None;
         }
         let payload = decode_base64(&self.payload)?;
@@ -134,7 +138,7 @@ pub fn verify_signature(key: &[u8], message: &[u8], signature: &[u8]) -> bool {
 }
 
 /// Returns whether one of `subjects` has the SHA-256 `file`.
-fn is_match(subjects: &[Resource], file: &Digest) -> bool {
+fn contains_digest(subjects: &[Resource], file: &Digest) -> bool {
     let (file, mut subjects) = (file.to_string(), subjects.iter());
     subjects.any(|subject| subject.digest.get("sha256") == Some(&file))
 }
@@ -142,7 +146,7 @@ fn is_match(subjects: &[Resource], file: &Digest) -> bool {
 impl<P: Predicate> Statement<P> {
     pub(super) fn new(file: &Digest, predicate: P) -> Self {
         Self {
-            kind: STATEMENT.to_owned(),
+            kind: STATEMENT_TYPE.to_owned(),
             subject: vec![Resource {
                 name: Some("program".to_owned()),
                 uri: None,
@@ -164,11 +168,12 @@ impl<P: Predicate> Statement<P> {
         // The first parse only rejects ambiguous JSON.
         serde_json::from_slice::<StrictJson>(payload).ok()?;
         let statement: Self = serde_json::from_slice(payload).ok()?;
-        let is_match = statement.kind == STATEMENT && statement.predicate_type == P::TYPE;
-        is_match.then_some(statement)
+        let has_expected_type =
+            statement.kind == STATEMENT_TYPE && statement.predicate_type == P::TYPE;
+        has_expected_type.then_some(statement)
     }
 
     pub(super) fn has_subject(&self, file: &Digest) -> bool {
-        is_match(&self.subject, file)
+        contains_digest(&self.subject, file)
     }
 }

@@ -14,7 +14,7 @@ use super::builders::AttestationError;
 use super::certificate::{Certificate, Predicate, Resource, Statement};
 use crate::base::digest::Digest;
 
-const ATTRIBUTE: &str = "BUILT_IN_TEE";
+const TEE_ATTRIBUTE: &str = "BUILT_IN_TEE";
 
 /// A SCAI report: the attributes that its producer asserts about a file.
 #[derive(Serialize, Deserialize)]
@@ -52,7 +52,7 @@ impl TeeAttestation<'_> {
         let evidence = [("sha256".to_owned(), self.evidence.to_string())].into();
         let report = Report {
             attributes: vec![Attribute {
-                attribute: ATTRIBUTE.to_owned(),
+                attribute: TEE_ATTRIBUTE.to_owned(),
                 evidence: Some(resource(Some("evidence".to_owned()), None, evidence)),
             }],
             producer: Some(resource(None, Some(self.verifier.to_owned()), [].into())),
@@ -77,7 +77,7 @@ pub fn verify(
                 evidence.is_some_and(|evidence| evidence.digest.contains_key("sha256"))
             };
             statement.has_subject(file)
-                && attributes.any(|entry| entry.attribute == ATTRIBUTE && has_evidence(entry))
+                && attributes.any(|entry| entry.attribute == TEE_ATTRIBUTE && has_evidence(entry))
         })
     };
     if verifiers.is_empty() || certificates.iter().any(attests) {

@@ -89,8 +89,8 @@ impl Manifest {
     pub fn merge_previous(self, previous: &Self) -> Self {
         let mut critical = self.critical;
         // `program` is not inherited, so its critical marker is not either.
-        let known = previous.critical.iter().filter(|name| *name != "program");
-        critical.extend(known.cloned());
+        let inherited = previous.critical.iter().filter(|name| *name != "program");
+        critical.extend(inherited.cloned());
         critical.sort();
         critical.dedup();
         let certificates = if self.certificates.is_empty() {
@@ -121,8 +121,8 @@ impl Manifest {
     /// critical.
     pub fn read(custom: Value) -> Result<Self, String> {
         let manifest: Self = serde_json::from_value(custom).map_err(|error| error.to_string())?;
-        let unknown = |name: &&String| !KNOWN_FIELDS.contains(&name.as_str());
-        match manifest.critical.iter().find(unknown) {
+        let is_unknown = |name: &&String| !KNOWN_FIELDS.contains(&name.as_str());
+        match manifest.critical.iter().find(is_unknown) {
             Some(name) => Err(format!(
                 "the manifest has a critical field `{name}` that this version of aegis-updates does not support; upgrade aegis-updates first"
             )),

@@ -100,11 +100,11 @@ impl Versions {
     /// raised them to the maximum (TUF 1.0, section 5.3.11). Each host still compares the versions
     /// of roles whose keys are unchanged.
     pub const fn may_replace(&self, known: &Self) -> bool {
-        let same_root = self.root == known.root
+        let is_same_root_and_not_older = self.root == known.root
             && self.timestamp >= known.timestamp
             && self.snapshot >= known.snapshot
             && self.targets >= known.targets;
-        same_root || self.root > known.root
+        is_same_root_and_not_older || self.root > known.root
     }
 }
 

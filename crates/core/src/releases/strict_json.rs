@@ -7,14 +7,14 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 
 /// Every integer up to this value is exactly representable as an `f64`.
-const EXACT_MAX: u64 = 1 << 53;
+const MAX_EXACT_INTEGER: u64 = 1 << 53;
 
 /// Deserializes successfully from any unambiguous JSON, and discards the content.
 pub struct StrictJson;
 
 impl<'de> Deserialize<'de> for StrictJson {
-    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        from.deserialize_any(StrictVisitor)
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_any(StrictVisitor)
     }
 }
 
@@ -40,7 +40,7 @@ impl<'de> Visitor<'de> for StrictVisitor {
     }
 
     fn visit_u64<E: Error>(self, number: u64) -> Result<StrictJson, E> {
-        if number <= EXACT_MAX {
+        if number <= MAX_EXACT_INTEGER {
             Ok(StrictJson)
         } else {
             Err(E::custom(format!(
@@ -54,7 +54,7 @@ impl<'de> Visitor<'de> for StrictVisitor {
     }
 
     fn visit_f64<E: Error>(self, number: f64) -> Result<StrictJson, E> {
-        if number.abs() <= EXACT_MAX as f64 {
+        if number.abs() <= MAX_EXACT_INTEGER as f64 {
             Ok(StrictJson)
         } else {
             Err(E::custom(format!(

@@ -103,7 +103,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
                 let facts = Vec::new();
                 return Outcome { result, facts };
             }
-            KeyLookup::New { keep } => key_to_store = keep.then_some(request),
+            KeyLookup::New { store_reply: keep } => key_to_store = keep.then_some(request),
         }
     }
     let gap_check = if ticks_due && state.head.term.opened {
@@ -118,7 +118,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     // Run the shared checks, then the command.
     let result = gap_check
         .and_then(|()| check_token(state, actor))
-        .and_then(|()| admit(state, reason.as_deref(), command))
+        .and_then(|()| check_admission(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
     let host = match command.proposer() {
         Proposer::Host(node) => Some(node),
@@ -130,7 +130,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
         Err(_) => {}
     }
     if let (Ok(reply), Some(request)) = (&result, key_to_store) {
-        idempotency::keep(state, actor, request, reply);
+        idempotency::store_reply(state, actor, request, reply);
     }
     let facts = append_to_journal(state, context, host);
     Outcome { result, facts }
@@ -208,7 +208,7 @@ fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
 /// The cluster version check keeps a command from taking effect while some member may not support
 /// it. The write fence keeps the state from changing while the members hash it for a state snapshot
 /// (I19).
-fn admit(state: &State, reason: Option<&str>, command: &Command) -> Result<(), Refusal> {
+fn check_admission(state: &State, reason: Option<&str>, command: &Command) -> Result<(), Refusal> {
     if reason.is_some_and(|reason| reason.chars().count() > REASON_LENGTH_MAX) {
         return Err(Refusal::ReasonTooLong {
             limit: REASON_LENGTH_MAX,
@@ -269,7 +269,7 @@ fn append_to_journal(
     let mut records = Vec::with_capacity(context.facts.len());
     let actor = state.name_with_hint(context.actor, host);
     for (ordinal, fact) in (0u32..).zip(context.facts) {
-        let mut append_to_journal = Record {
+        let mut record = Record {
             index: context.position.index,
             ordinal,
             term: context.position.term,
@@ -281,11 +281,11 @@ fn append_to_journal(
             chain: state.head.journal.chain,
             stored_fact: None,
         };
-        append_to_journal.chain = append_to_journal.chain_hash(&state.head.journal.chain);
-        state.head.journal.chain = append_to_journal.chain;
+        record.chain = record.chain_hash(&state.head.journal.chain);
+        state.head.journal.chain = record.chain;
         state.head.journal.count += 1;
-        state.head.journal.last_index = append_to_journal.index;
-        records.push(append_to_journal);
+        state.head.journal.last_index = record.index;
+        records.push(record);
     }
     records
 }

@@ -30,12 +30,14 @@ pub fn are_required(state: &State) -> bool {
 /// Returns the token IDs of the approvers of every scope that contains one of the plan's nodes.
 pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
     // A plan without `requested_nodes` covers every node.
-    let is_touched = |scope: &&Scope| {
+    let overlaps_plan = |scope: &&Scope| {
         let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(&scope.nodes))
     };
-    let touched = state.scopes.values().filter(is_touched);
-    touched.flat_map(|scope| scope.approvers.clone()).collect()
+    let affected_scopes = state.scopes.values().filter(overlaps_plan);
+    affected_scopes
+        .flat_map(|scope| scope.approvers.clone())
+        .collect()
 }
 
 /// Returns the scope approvers who have not approved the plan. Its creator is not required to
@@ -44,13 +46,13 @@ pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
     if !plan.is_update() {
         return Vec::new();
     }
-    let valid_approvals: BTreeSet<&String> = valid_approvals(state, plan)
+    let approved_by: BTreeSet<&String> = valid_approvals(state, plan)
         .map(|approval| &approval.by)
         .collect();
     let is_creator = |id: &String| plan.creator == format!("token {id}");
-    let mut all: Vec<String> = scope_approvers(state, plan).into_iter().collect();
-    all.retain(|id| !valid_approvals.contains(id) && !is_creator(id));
-    all
+    let mut missing: Vec<String> = scope_approvers(state, plan).into_iter().collect();
+    missing.retain(|id| !approved_by.contains(id) && !is_creator(id));
+    missing
 }
 
 /// Returns the total number of approvals that the plan needs. A plan that is not an update needs
@@ -59,8 +61,8 @@ pub fn required_for(state: &State, plan: &Plan) -> usize {
     if !plan.is_update() {
         return 0;
     }
-    let valid_approvals = valid_approvals(state, plan).count();
-    required_count(state).max(valid_approvals + missing_approvers(state, plan).len())
+    let valid_count = valid_approvals(state, plan).count();
+    required_count(state).max(valid_count + missing_approvers(state, plan).len())
 }
 
 /// If approvals are required, checks that a plan's creator authenticated with a token.
@@ -103,18 +105,18 @@ pub fn valid_approvals<'a>(state: &'a State, plan: &'a Plan) -> impl Iterator<It
 /// Returns an error unless the plan has enough valid approvals, including those of all its scope
 /// approvers.
 pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
-    let (required_count, missing_approvers) =
+    let (required_total, absent_approvers) =
         (required_for(state, plan), missing_approvers(state, plan));
-    let by = valid_approvals(state, plan);
-    let by: Vec<String> = by.map(|approval| approval.by.clone()).collect();
-    if by.len() >= required_count && missing_approvers.is_empty() {
+    let approved_by = valid_approvals(state, plan);
+    let approved_by: Vec<String> = approved_by.map(|approval| approval.by.clone()).collect();
+    if approved_by.len() >= required_total && absent_approvers.is_empty() {
         Ok(())
     } else {
         Err(Refusal::NotApproved {
             plan: plan.id,
-            needed: required_count,
-            by,
-            missing: missing_approvers,
+            needed: required_total,
+            by: approved_by,
+            missing: absent_approvers,
         })
     }
 }

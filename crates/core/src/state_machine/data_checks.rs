@@ -20,13 +20,13 @@ const NOTES_MAX: usize = 16;
 const NOTE_CHARS_MAX: usize = 400;
 
 /// Returns the policy for a node's next intent, or `None` if its data is not checked.
-pub fn policy(plan: &Plan, node: &NodeName, is_rolled_back: bool) -> Option<DataPolicy> {
+pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<DataPolicy> {
     // Restoring a database backup discards data on purpose.
     let policy = plan
         .data
         .as_ref()
         .filter(|_| plan.backup_to_restore(node).is_none())?;
-    Some(match (is_rolled_back, plan.is_manual_rollback) {
+    Some(match (is_rolling_back, plan.is_manual_rollback) {
         (false, _) => policy.clone(),
         // A loss that was accepted for the update is not accepted for its rollback.
         (true, true) => plan.rollback_data.clone().unwrap_or_default(),

@@ -42,7 +42,7 @@ impl<'a> ObservedHealth<'a> {
     }
 
     /// Returns a faster form of `healthy` for callers that visit nodes in name order.
-    fn in_order(&self) -> impl FnMut(&NodeName) -> Option<bool> {
+    fn sequential_lookup(&self) -> impl FnMut(&NodeName) -> Option<bool> {
         sorted_lookup(self.0.iter().copied())
     }
 
@@ -55,15 +55,15 @@ impl<'a> ObservedHealth<'a> {
 /// overridden.
 pub fn for_update(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     node: &Node,
 ) -> Vec<BlockedGate> {
     let gates = [
-        slot(state, plan, node).and_then(|()| check_canary_limit(plan, node)),
-        check_min_available(state, observed, plan, node),
-        check_other_nodes_healthy(state, observed, plan, node),
-        check_earlier_zones(state, observed, plan, node),
+        check_free_slot(state, plan, node).and_then(|()| check_canary_limit(plan, node)),
+        check_min_available(state, observed_health, plan, node),
+        check_other_nodes_healthy(state, observed_health, plan, node),
+        check_earlier_zones(state, observed_health, plan, node),
         snapshot_gate(state, plan),
     ];
     let mut blocked: Vec<BlockedGate> = gates.into_iter().filter_map(Result::err).collect();
@@ -80,7 +80,7 @@ pub fn for_update(
 /// indefinitely although its old binary is available.
 pub fn for_rollback(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     node: &Node,
     unhealthy: bool,
@@ -89,8 +89,8 @@ pub fn for_rollback(
         return Vec::new();
     }
     let gates = [
-        check_rollback_slot(state, observed, plan, node),
-        check_min_available(state, observed, plan, node),
+        check_rollback_slot(state, observed_health, plan, node),
+        check_min_available(state, observed_health, plan, node),
     ];
     gates.into_iter().filter_map(Result::err).collect()
 }
@@ -101,7 +101,7 @@ pub fn for_rollback(
 /// freezes, and its entry commits after a grant for n3. The revision and generation still match,
 /// and both hosts would get their permits, so two databases would go down. Counting the slots when
 /// the grant is applied prevents this.
-fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
+fn check_free_slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
     let holders: Vec<&str> = state
         .other_slot_holders(&candidate.name)
         .map(|node| node.name.as_str())
@@ -122,8 +122,8 @@ fn slot(state: &State, plan: &Plan, candidate: &Node) -> Result<(), BlockedGate>
 /// A plan pauses for that confirmation only when no node is in progress. Without this limit, a plan
 /// that updates two nodes at a time would never pause.
 fn check_canary_limit(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> {
-    let wanted = plan.strategy.canary as usize;
-    if wanted == 0 || plan.canary == Canary::Passed {
+    let canary_count = plan.strategy.canary as usize;
+    if canary_count == 0 || plan.canary == Canary::Passed {
         return Ok(());
     }
     let is_canary = |(name, node): &(&NodeName, &Progress)| match node.status {
@@ -135,7 +135,7 @@ fn check_canary_limit(plan: &Plan, candidate: &Node) -> Result<(), BlockedGate> 
     };
     let canary_nodes = plan.nodes.iter().filter(is_canary);
     let canary_nodes: Vec<&str> = canary_nodes.map(|(name, _)| name.as_str()).collect();
-    if canary_nodes.len() < wanted {
+    if canary_nodes.len() < canary_count {
         return Ok(());
     }
     let detail = format!(
@@ -156,11 +156,11 @@ fn slots_max(state: &State, plan: &Plan) -> u32 {
 
 /// Returns the largest `min_available` of all active plans.
 fn databases_needed(state: &State, plan: &Plan) -> usize {
-    let nodes = state.nodes.len();
+    let node_count = state.nodes.len();
     let others = state
         .active_plans()
-        .map(|plan| plan.strategy.min_available_of(nodes));
-    others.fold(plan.strategy.min_available_of(nodes), usize::max)
+        .map(|plan| plan.strategy.min_available_of(node_count));
+    others.fold(plan.strategy.min_available_of(node_count), usize::max)
 }
 
 /// Requires a healthy node that is rolled back to hold a slot already, or to get a free one.
@@ -170,20 +170,20 @@ fn databases_needed(state: &State, plan: &Plan) -> usize {
 /// recovers. Stopping n2 now would make two planned outages where one is allowed.
 fn check_rollback_slot(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     node: &Node,
 ) -> Result<(), BlockedGate> {
     match &node.slot {
-        Some(held) if held.was_healthy => Ok(()),
+        Some(held_slot) if held_slot.was_healthy => Ok(()),
         Some(_) if budget_has_room(state, &node.name, slots_max(state, plan)) => Ok(()),
         Some(_) => {
             let detail = "the node has recovered, so its rollback waits until another node returns to service";
             Err(BlockedGate::new(Gate::Slot, detail))
         }
         None => {
-            slot(state, plan, node)?;
-            match observed.healthy(&node.name) {
+            check_free_slot(state, plan, node)?;
+            match observed_health.healthy(&node.name) {
                 Some(_) => Ok(()),
                 None => Err(no_recent_report(Gate::SafeToStop, &node.name)),
             }
@@ -195,13 +195,20 @@ fn check_rollback_slot(
 ///
 /// A slot counts if its node was healthy when it got the slot, or at its latest grant.
 fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
-    let counts = |node: &&Node| {
-        let healthy_at_slot = node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
+    let counts_against_budget = |node: &&Node| {
+        let healthy_at_slot = node
+            .slot
+            .as_ref()
+            .is_some_and(|check_free_slot| check_free_slot.was_healthy);
         let intent = node.intent.as_ref();
         let grant = intent.and_then(|intent| intent.grant.as_ref());
         healthy_at_slot || grant.is_some_and(|grant| grant.was_healthy)
     };
-    state.other_slot_holders(except).filter(counts).count() < max as usize
+    state
+        .other_slot_holders(except)
+        .filter(counts_against_budget)
+        .count()
+        < max as usize
 }
 
 /// Requires `min_available` healthy databases in the whole cluster, excluding the candidate and all
@@ -213,24 +220,24 @@ fn budget_has_room(state: &State, except: &NodeName, max: u32) -> bool {
 /// after that slot was freed, and leave too few databases.
 pub fn check_min_available(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
     let others = state.other_nodes_without_slot(&candidate.name);
-    let mut health = observed.in_order();
-    let healthy = others.filter(|node| health(&node.name) == Some(true));
-    let (counted, needed) = (healthy.count(), databases_needed(state, plan));
-    if counted >= needed {
+    let mut health_of = observed_health.sequential_lookup();
+    let healthy = others.filter(|node| health_of(&node.name) == Some(true));
+    let (healthy_count, needed) = (healthy.count(), databases_needed(state, plan));
+    if healthy_count >= needed {
         return Ok(());
     }
-    let are = if counted == 1 {
+    let noun_and_verb = if healthy_count == 1 {
         "database is"
     } else {
         "databases are"
     };
     let detail = format!(
-        "{counted} {are} known to be healthy besides {}; the minimum is {needed}",
+        "{healthy_count} {noun_and_verb} known to be healthy besides {}; the minimum is {needed}",
         candidate.name
     );
     Err(BlockedGate::new(Gate::Databases, detail))
@@ -246,18 +253,18 @@ pub fn check_min_available(
 /// block each other, because the update may be what repairs them.
 fn check_other_nodes_healthy(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    let unhealthy = observed.is_unhealthy(&candidate.name);
-    let mut health = observed.in_order();
+    let is_candidate_unhealthy = observed_health.is_unhealthy(&candidate.name);
+    let mut health_of = observed_health.sequential_lookup();
     for node in state.other_nodes_without_slot(&candidate.name) {
         let status = || plan.nodes.get(&node.name).map(|node| &node.status);
-        match health(&node.name) {
+        match health_of(&node.name) {
             Some(true) => {}
             _ if matches!(status(), Some(Status::Skipped { .. })) => {}
-            Some(false) if unhealthy && status().is_some() => {}
+            Some(false) if is_candidate_unhealthy && status().is_some() => {}
             Some(false) => {
                 let detail = format!("{} is unhealthy", node.name);
                 return Err(BlockedGate::new(Gate::Outsiders, detail));
@@ -274,22 +281,22 @@ fn check_other_nodes_healthy(
 /// zone has run it. An unhealthy candidate is exempt, because unhealthy nodes are updated first.
 fn check_earlier_zones(
     state: &State,
-    observed: &ObservedHealth<'_>,
+    observed_health: &ObservedHealth<'_>,
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    if plan.strategy.order != Order::Zone || observed.is_unhealthy(&candidate.name) {
+    if plan.strategy.order != Order::Zone || observed_health.is_unhealthy(&candidate.name) {
         return Ok(());
     }
     let is_earlier = |name| {
         let other = state.nodes.get(name);
         other.is_some_and(|other| other.zone < candidate.zone)
     };
-    let behind = plan.nodes.iter().find(|(name, progress)| {
+    let unfinished_node = plan.nodes.iter().find(|(name, progress)| {
         let done = matches!(progress.status, Status::Updated | Status::Skipped { .. });
         is_earlier(*name) && !done
     });
-    behind.map_or(Ok(()), |(other, _)| {
+    unfinished_node.map_or(Ok(()), |(other, _)| {
         let detail = format!("{other} is in an earlier zone and has not been updated");
         Err(BlockedGate::new(Gate::PreviousWave, detail))
     })

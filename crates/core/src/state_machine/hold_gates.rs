@@ -40,18 +40,18 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     };
     // Count at least one node: a node whose update is started again is no longer waiting, but still
     // needs the time.
-    let left = plan.nodes.values().filter(is_waiting).count().max(1);
+    let remaining = plan.nodes.values().filter(is_waiting).count().max(1);
     let has_started = plan.cost.first_drain_run_ms.is_some();
     let needed = plan
         .strategy
-        .required_window_time(window, left, has_started)
+        .required_window_time(window, remaining, has_started)
         .0;
     let begins_in = format_duration(window.begins_in_ms(now));
     let detail = match window.left_ms(now) {
-        Some(left) if left >= needed => return Ok(()),
-        Some(left) => format!(
+        Some(remaining) if remaining >= needed => return Ok(()),
+        Some(remaining) => format!(
             "the update window {window} (UTC) closes in {}, which is too soon; it reopens in {begins_in}",
-            format_duration(left)
+            format_duration(remaining)
         ),
         None => format!("the update window {window} (UTC) opens in {begins_in}"),
     };
@@ -61,25 +61,29 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
 /// Returns the holds that have not expired, each with the name of its holder.
 pub fn active_holds(state: &State) -> impl Iterator<Item = (&String, &Hold)> {
     let now = state.head.clock.wall_ms;
-    let active_holds = state.head.holds.iter();
-    active_holds.filter(move |(_, hold)| hold.until_wall_ms > now)
+    let all_holds = state.head.holds.iter();
+    all_holds.filter(move |(_, hold)| hold.until_wall_ms > now)
 }
 
 /// Returns an error while a hold is active. The message describes the hold that expires last.
 pub fn hold(state: &State) -> Result<(), BlockedGate> {
-    let mut all: Vec<_> = active_holds(state).collect();
-    all.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
-    let Some(((by, hold), others)) = all.split_first() else {
+    let mut sorted_holds: Vec<_> = active_holds(state).collect();
+    sorted_holds.sort_by_key(|(_, hold)| Reverse(hold.until_wall_ms));
+    let Some(((holder, hold), others)) = sorted_holds.split_first() else {
         return Ok(());
     };
-    let left = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
-    let (left, why, by) = (format_duration(left), &hold.reason, actor_name(by));
-    let others: Vec<&str> = others.iter().map(|(by, _)| actor_name(by)).collect();
-    let also = if others.is_empty() {
+    let remaining = hold.until_wall_ms.saturating_sub(state.head.clock.wall_ms);
+    let (remaining, why, holder) = (format_duration(remaining), &hold.reason, actor_name(holder));
+    let others: Vec<&str> = others
+        .iter()
+        .map(|(holder, _)| actor_name(holder))
+        .collect();
+    let others_suffix = if others.is_empty() {
         String::new()
     } else {
         format!(" (also held by {})", format_names(&others))
     };
-    let detail = format!("rolls are held by {by} for another {left}: {why}{also}");
+    let detail =
+        format!("rolls are held by {holder} for another {remaining}: {why}{others_suffix}");
     Err(BlockedGate::new(Gate::Hold, detail))
 }

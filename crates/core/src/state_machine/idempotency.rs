@@ -13,7 +13,7 @@ pub enum KeyLookup {
     /// table is full.
     Resolved(Result<Reply, Refusal>),
     /// The command must run. `store_reply` is false if there is no room to store its reply.
-    New { keep: bool },
+    New { store_reply: bool },
 }
 
 /// Deletes expired keys and looks up this one.
@@ -30,8 +30,10 @@ pub fn look_up(
     request: &RequestKey,
     class: Class,
 ) -> KeyLookup {
-    let horizon = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
-    state.requests.retain(|entry| entry.wall_ms >= horizon);
+    let expiry_cutoff_ms = state.head.clock.wall_ms.saturating_sub(REQUEST_KEY_TTL.0);
+    state
+        .requests
+        .retain(|entry| entry.wall_ms >= expiry_cutoff_ms);
     let stored = state.requests.get(&(actor.clone(), request.key.clone()));
     if let Some(stored) = stored {
         let key = request.key.clone();
@@ -46,10 +48,10 @@ pub fn look_up(
     let limit = match actor_key_count >= REQUEST_KEYS_PER_PRINCIPAL_MAX {
         true => REQUEST_KEYS_PER_PRINCIPAL_MAX,
         false if state.requests.len() >= REQUEST_KEYS_MAX => REQUEST_KEYS_MAX,
-        false => return KeyLookup::New { keep: true },
+        false => return KeyLookup::New { store_reply: true },
     };
     match class {
-        Class::EmergencyStop => KeyLookup::New { keep: false },
+        Class::EmergencyStop => KeyLookup::New { store_reply: false },
         Class::Ordinary | Class::ManagedState => {
             KeyLookup::Resolved(Err(Refusal::RequestTableFull { limit }))
         }
@@ -58,7 +60,7 @@ pub fn look_up(
 
 /// Stores the reply to an accepted write. Refusals are not stored, because they changed nothing and
 /// a retry may succeed.
-pub fn keep(state: &mut State, actor: &Principal, request: &RequestKey, reply: &Reply) {
+pub fn store_reply(state: &mut State, actor: &Principal, request: &RequestKey, reply: &Reply) {
     state.requests.insert(Request {
         actor: actor.clone(),
         key: request.clone(),

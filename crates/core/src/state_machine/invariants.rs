@@ -46,7 +46,7 @@ impl fmt::Display for Violation {
 /// Returns every violation in the state.
 pub fn check(state: &State) -> Vec<Violation> {
     let mut violations = Vec::new();
-    live(state, &mut violations);
+    check_active_plans(state, &mut violations);
     for node in state.nodes.values() {
         let name = || node.name.clone();
         if let Some(intent) = &node.intent {
@@ -82,10 +82,10 @@ pub fn check(state: &State) -> Vec<Violation> {
 }
 
 /// Checks the active plans for shared nodes, an exceeded budget and a missing rollback cause.
-fn live(state: &State, violations: &mut Vec<Violation>) {
-    let live = || state.plans.values().filter(|plan| plan.status.is_active());
-    for second in live() {
-        let earlier = live().filter(|first| first.id < second.id);
+fn check_active_plans(state: &State, violations: &mut Vec<Violation>) {
+    let active_plans = || state.plans.values().filter(|plan| plan.status.is_active());
+    for second in active_plans() {
+        let earlier = active_plans().filter(|first| first.id < second.id);
         for first in earlier {
             let mut names = second.nodes.keys();
             if let Some(node) = names.find(|name| first.nodes.contains_key(name)) {
@@ -99,8 +99,8 @@ fn live(state: &State, violations: &mut Vec<Violation>) {
     }
     // Use the largest budget, because a plan that started later may allow fewer slots than are
     // already held.
-    let widest = live().max_by_key(|plan| plan.strategy.max_unavailable);
-    let Some(plan) = widest else { return };
+    let most_permissive = active_plans().max_by_key(|plan| plan.strategy.max_unavailable);
+    let Some(plan) = most_permissive else { return };
     let was_healthy =
         |node: &&crate::fleet::node::Node| node.slot.as_ref().is_some_and(|slot| slot.was_healthy);
     let (held, allowed) = (
@@ -121,6 +121,6 @@ fn live(state: &State, violations: &mut Vec<Violation>) {
         )
     };
     let without_cause =
-        live().filter(|plan| is_rolling_back(&plan.status) && plan.rollback.is_none());
+        active_plans().filter(|plan| is_rolling_back(&plan.status) && plan.rollback.is_none());
     violations.extend(without_cause.map(|plan| Violation::RollbackWithoutCause { plan: plan.id }));
 }

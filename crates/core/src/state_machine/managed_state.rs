@@ -14,7 +14,7 @@ use crate::base::digest::Digest;
 use crate::base::version;
 
 /// The row kinds (key prefixes) of the operator-managed tables.
-const KINDS: [&str; 6] = [
+const MANAGED_KINDS: [&str; 6] = [
     "plan",
     "token",
     "repository",
@@ -23,7 +23,7 @@ const KINDS: [&str; 6] = [
     "floor",
 ];
 /// The key of the row that holds `Settings`.
-const SETTINGS: &str = "settings";
+const SETTINGS_KEY: &str = "settings";
 
 /// The operator-managed fields of the cluster metadata.
 #[derive(Serialize, Deserialize)]
@@ -42,9 +42,9 @@ pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
         next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
     };
-    let mut rows = vec![(SETTINGS.as_bytes().to_vec(), encode(&settings)?)];
+    let mut rows = vec![(SETTINGS_KEY.as_bytes().to_vec(), encode(&settings)?)];
     let tables = state.tables().into_iter();
-    for table in tables.filter(|table| KINDS.contains(&table.kind())) {
+    for table in tables.filter(|table| MANAGED_KINDS.contains(&table.kind())) {
         rows.extend(table.all()?);
     }
     Ok(rows)
@@ -60,8 +60,8 @@ pub fn digest(state: &State) -> Result<Digest, RowError> {
 pub fn cluster_version<'a>(
     mut rows: impl Iterator<Item = (&'a str, &'a [u8])>,
 ) -> Option<version::Cluster> {
-    let (_, settings) = rows.find(|(key, _)| *key == SETTINGS)?;
-    persistence::cluster_version(SETTINGS, settings).ok()
+    let (_, settings) = rows.find(|(key, _)| *key == SETTINGS_KEY)?;
+    persistence::cluster_version(SETTINGS_KEY, settings).ok()
 }
 
 /// Imports the rows of another cluster's backup.
@@ -69,12 +69,12 @@ pub fn cluster_version<'a>(
 /// Nodes and plans are not imported. Hosts report their state when they join, and the old cluster's
 /// journal has the history of its plans.
 pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
-    let is_settings = |(key, _): &&Stored| key == SETTINGS.as_bytes();
+    let is_settings = |(key, _): &&Stored| key == SETTINGS_KEY.as_bytes();
     let settings = rows.iter().find(is_settings);
     let (_, settings) = settings.ok_or(RowError::MissingSettings)?;
-    let settings: Settings = decode(SETTINGS, settings)?;
-    let others = rows.iter().filter(|row| !is_settings(row));
-    let other = persistence::restore(others.cloned())?;
+    let settings: Settings = decode(SETTINGS_KEY, settings)?;
+    let table_rows = rows.iter().filter(|row| !is_settings(row));
+    let backup_state = persistence::restore(table_rows.cloned())?;
     if let (Some(current), Some(cluster)) = (&mut state.head.cluster, settings.cluster) {
         current.settings = cluster.settings;
     }
@@ -84,12 +84,12 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     let is_access_token = |token: &&Token| token.permission != Permission::Join;
     insert_missing(
         &mut state.tokens,
-        other.tokens.values().filter(is_access_token),
+        backup_state.tokens.values().filter(is_access_token),
     );
-    insert_missing(&mut state.repositories, other.repositories.values());
-    insert_missing(&mut state.quarantine, other.quarantine.values());
-    insert_missing(&mut state.scopes, other.scopes.values());
-    insert_missing(&mut state.floors, other.floors.values());
+    insert_missing(&mut state.repositories, backup_state.repositories.values());
+    insert_missing(&mut state.quarantine, backup_state.quarantine.values());
+    insert_missing(&mut state.scopes, backup_state.scopes.values());
+    insert_missing(&mut state.floors, backup_state.floors.values());
     Ok(())
 }
 

@@ -40,7 +40,9 @@ pub fn check(state: &State, plan: &Plan) -> Result<(), Refusal> {
         .chain([plan])
         .find(|plan| plan.past_point_of_no_return)
     {
-        Some(passed) => Err(Refusal::PastNoReturn { plan: passed.id }),
+        Some(passed_plan) => Err(Refusal::PastNoReturn {
+            plan: passed_plan.id,
+        }),
         None => Ok(()),
     }
 }
@@ -79,9 +81,9 @@ pub fn is_inherited(state: &State, release: &Release, nodes: Option<&BTreeSet<No
                 .nodes
                 .values()
                 .filter(|node| nodes.is_none_or(|nodes| nodes.contains(&node.name)));
-            let mut others =
+            let mut unconverted_nodes =
                 selected.filter(|node| node.database.installed != Some(irreversible.sha256));
-            others.any(|node| {
+            unconverted_nodes.any(|node| {
                 let running_version = node
                     .database
                     .version

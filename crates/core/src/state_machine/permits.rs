@@ -24,7 +24,7 @@ use crate::plans::progress::{Progress, Status, Step};
 /// cannot stop its database after a pause or a skip.
 pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), Refusal> {
     let name = || node.name.clone();
-    let stale = || Refusal::StaleGeneration {
+    let stale_error = || Refusal::StaleGeneration {
         node: name(),
         newest: node.generation.to_string(),
     };
@@ -33,9 +33,9 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
         .intent
         .as_ref()
         .filter(|_| permit.generation == node.generation)
-        .ok_or_else(stale)?;
+        .ok_or_else(stale_error)?;
     if !intent.goal.disrupts() {
-        return Err(stale());
+        return Err(stale_error());
     }
     if node.result.is_some() {
         return Err(Refusal::PermitAnswered { node: name() });
@@ -52,7 +52,7 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
     }
     // The plan must still be running in the intent's direction.
     let plan = state.plan(intent.plan)?;
-    let fits = |status: &Status| match intent.goal {
+    let status_matches_goal = |status: &Status| match intent.goal {
         Goal::Update { .. } | Goal::Drain => matches!(status, Status::Updating { .. }),
         _ if plan.is_running_rollback_plan() => matches!(status, Status::Updating { .. }),
         _ => matches!(status, Status::RollingBack { .. }),
@@ -72,7 +72,7 @@ pub fn check_permit(state: &State, node: &Node, permit: &Permit) -> Result<(), R
     }
     // The plan must not disrupt a node that was skipped or has failed.
     match plan.nodes.get(&node.name) {
-        Some(progress) if !fits(&progress.status) => Err(wrong_node_status(
+        Some(progress) if !status_matches_goal(&progress.status) => Err(wrong_node_status(
             &node.name,
             &progress.status,
             "get a permit",
@@ -103,7 +103,7 @@ fn check_hard_fork_barriers(
         None => Some(plan),
     };
     let fork_digest = fork_digest.and_then(|update| Some(update.release.as_ref()?.sha256));
-    let starts_new = goal.target_binary().map(|binary| binary.digest) == fork_digest;
+    let starts_fork_release = goal.target_binary().map(|binary| binary.digest) == fork_digest;
     // Whether another node has yet to reach the barrier for this kind of permit.
     let is_behind = |(name, progress): &(&NodeName, &Progress)| match kind {
         PermitKind::Drain => false,
@@ -122,7 +122,7 @@ fn check_hard_fork_barriers(
                 .get(*name)
                 .and_then(Node::possibly_running_digest);
             // The other node may be running a binary from the opposite side of the fork.
-            running_digest.is_some() && (running_digest == fork_digest) != starts_new
+            running_digest.is_some() && (running_digest == fork_digest) != starts_fork_release
         }
     };
     let mut others = plan.nodes.iter().filter(|(name, _)| **name != node.name);

@@ -11,11 +11,11 @@ use super::table::{Change, RowError, Stored, decode, encode};
 use crate::base::digest::Digest;
 use crate::base::version;
 
-const HEAD: &str = "head";
+const HEAD_KEY: &str = "head";
 
 /// Returns the rows that changed since the last call. The metadata row is always included.
 pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, RowError> {
-    let mut rows = vec![(HEAD.as_bytes().to_vec(), Some(encode(&state.head)?))];
+    let mut rows = vec![(HEAD_KEY.as_bytes().to_vec(), Some(encode(&state.head)?))];
     for table in state.tables_mut() {
         rows.extend(table.take_changes()?);
     }
@@ -24,7 +24,7 @@ pub fn take_changed_rows(state: &mut State) -> Result<Vec<Change>, RowError> {
 
 /// Returns every row of the state, in key order.
 pub fn all_rows(state: &State) -> Result<Vec<Stored>, RowError> {
-    let mut rows = vec![(HEAD.as_bytes().to_vec(), encode(&state.head)?)];
+    let mut rows = vec![(HEAD_KEY.as_bytes().to_vec(), encode(&state.head)?)];
     for table in state.tables() {
         rows.extend(table.all()?);
     }
@@ -40,27 +40,27 @@ pub fn restore(rows: impl Iterator<Item = Stored>) -> Result<State, RowError> {
     let mut rows: Vec<Stored> = rows.collect();
     rows.sort();
     // Check the version first, because this build could misread the rows of an unsupported one.
-    if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD.as_bytes()) {
-        version::Supported::THIS_BUILD.check(cluster_version(HEAD, head)?)?;
+    if let Some((_, head)) = rows.iter().find(|(key, _)| key == HEAD_KEY.as_bytes()) {
+        version::Supported::THIS_BUILD.check(cluster_version(HEAD_KEY, head)?)?;
     }
     let mut state = State::default();
     for (key, value) in rows {
-        let text = String::from_utf8_lossy(&key);
-        let kind = text.split('/').next().unwrap_or_default();
-        let expected_key = if kind == HEAD {
-            state.head = decode(&text, &value)?;
-            HEAD.as_bytes().to_vec()
+        let key_text = String::from_utf8_lossy(&key);
+        let kind = key_text.split('/').next().unwrap_or_default();
+        let expected_key = if kind == HEAD_KEY {
+            state.head = decode(&key_text, &value)?;
+            HEAD_KEY.as_bytes().to_vec()
         } else {
             let mut tables = state.tables_mut().into_iter();
             let table = tables.find(|table| table.kind() == kind);
             let table = table.ok_or_else(|| RowError::UnknownKind {
-                key: text.to_string(),
+                key: key_text.to_string(),
             })?;
-            table.read(&text, &value)?
+            table.read(&key_text, &value)?
         };
         if expected_key != key {
             return Err(RowError::WrongKey {
-                key: text.into_owned(),
+                key: key_text.into_owned(),
             });
         }
     }

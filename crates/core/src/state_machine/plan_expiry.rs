@@ -15,12 +15,12 @@ pub const fn has_expired(plan: &Plan, now_wall_ms: u64) -> bool {
 /// refused command must change nothing.
 pub fn expire_pending(state: &mut State, context: &mut Context<'_>) {
     let now_wall_ms = state.head.clock.wall_ms;
-    let old = state
+    let expired = state
         .plans
         .open()
         .filter(|plan| plan.status == Status::Pending && has_expired(plan, now_wall_ms));
-    let old: Vec<PlanId> = old.map(|plan| plan.id).collect();
-    for id in old {
+    let expired: Vec<PlanId> = expired.map(|plan| plan.id).collect();
+    for id in expired {
         // Cancelling a pending plan cannot fail.
         let _ = transition_plan(state, context, id, |plan| {
             plan.detail = Some("expired before it was executed".to_owned());

@@ -44,24 +44,24 @@ impl Row for Plan {
             Vec::new(),
             without_nodes.as_ref().or(current).map(encode).transpose()?,
         )];
-        let part = |name: &NodeName| format!("/{name}").into_bytes();
+        let part_key = |name: &NodeName| format!("/{name}").into_bytes();
         // Merge the old and new nodes in name order. `unshared_rows` skips the storage that the two
         // copy-on-write maps still share.
         let before = before.map_or_else(Map::default, |plan| plan.nodes.clone());
-        let mut previous = before.unshared_rows(&nodes).peekable();
+        let mut old_rows = before.unshared_rows(&nodes).peekable();
         for (name, node) in nodes.unshared_rows(&before) {
             // An unchanged node shares its allocation with the previous copy of the plan.
-            if previous.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
+            if old_rows.next_if(|(_, old)| ptr::eq(*old, node)).is_some() {
                 continue;
             }
-            while let Some((removed, _)) = previous.next_if(|(old, _)| *old < name) {
-                changes.push((part(removed), None));
+            while let Some((removed, _)) = old_rows.next_if(|(old, _)| *old < name) {
+                changes.push((part_key(removed), None));
             }
             // The node existed before, so it is overwritten and not deleted.
-            previous.next_if(|(old, _)| *old == name);
-            changes.push((part(name), Some(encode(node)?)));
+            old_rows.next_if(|(old, _)| *old == name);
+            changes.push((part_key(name), Some(encode(node)?)));
         }
-        changes.extend(previous.map(|(removed, _)| (part(removed), None)));
+        changes.extend(old_rows.map(|(removed, _)| (part_key(removed), None)));
         Ok(changes)
     }
 

@@ -38,7 +38,7 @@ pub fn add_plan(
     let version = release.as_ref().map(|release| release.version.to_string());
     // Hard forks and irreversible plans must start before the members or administrators change.
     // They store the identity epoch, which counts those changes.
-    let is_fenced = release
+    let is_bound_to_epoch = release
         .as_ref()
         .is_some_and(|release| strategy.hard_fork || release.prevents_rollback());
     let plan = Plan {
@@ -69,7 +69,7 @@ pub fn add_plan(
         approvals: Vec::new(),
         edits: Vec::new(),
         past_point_of_no_return: false,
-        epoch_fence: is_fenced.then_some(state.head.identity_epoch),
+        epoch_fence: is_bound_to_epoch.then_some(state.head.identity_epoch),
         snapshot: None,
         data: None,
         rollback_data: None,
@@ -154,7 +154,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
     let deadlines = plan.strategy.deadlines.clone();
     let hard_fork = plan.strategy.hard_fork;
     let hooks = plan.strategy.hooks.clone();
-    let restore = plan.backup_to_restore(name);
+    let backup_name = plan.backup_to_restore(name);
     // `false`: the node is not being rolled back.
     let data = data_checks::policy(plan, name, false);
     let restart = plan.kind == Kind::Restart;
@@ -172,7 +172,7 @@ pub fn stage(state: &mut State, id: PlanId, name: &NodeName) -> Result<(), Refus
         hard_fork,
         restart,
         hooks,
-        backup_to_restore: restore,
+        backup_to_restore: backup_name,
         data_policy: data,
     });
     node.result = None;
@@ -220,12 +220,12 @@ pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result
         ));
     }
     let is_idle = |node: &Node| node.result.is_some() && node.open_permits.is_empty();
-    let blocks = |node: &&Node| {
+    let blocks_start = |node: &&Node| {
         let is_included = names.contains(&node.name) && is_idle(node);
         let is_in_active_plan = state.active_plan_of(&node.name).is_some();
         node.slot.is_some() && !is_included && !is_in_active_plan
     };
-    for node in state.nodes.values().filter(blocks) {
+    for node in state.nodes.values().filter(blocks_start) {
         let detail = format!(
             "{} is still out of service after an earlier plan",
             node.name

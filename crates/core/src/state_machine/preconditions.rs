@@ -49,12 +49,12 @@ pub fn preview_digest(state: &State, selected: Option<&BTreeSet<NodeName>>) -> O
 /// window. That node would keep running the old version beside the new one. The plan also must not
 /// outlive the replacement of the administrator who arranged it.
 pub const fn check_identity_epoch(state: &State, plan: &Plan) -> Result<(), Refusal> {
-    let now = state.head.identity_epoch;
+    let current_epoch = state.head.identity_epoch;
     match plan.epoch_fence {
-        Some(made) if made != now => Err(Refusal::EpochFenced {
+        Some(creation_epoch) if creation_epoch != current_epoch => Err(Refusal::EpochFenced {
             plan: plan.id,
-            made,
-            now,
+            made: creation_epoch,
+            now: current_epoch,
         }),
         _ => Ok(()),
     }

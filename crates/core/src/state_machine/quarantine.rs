@@ -79,11 +79,12 @@ pub fn quarantine_if_failed(state: &mut State, context: &mut Context<'_>, id: Pl
     let Some(release) = plan.release.as_ref().filter(|_| plan.is_update()) else {
         return;
     };
-    let mut targets = plan
+    let mut rollback_targets = plan
         .nodes
         .values()
         .map(|node| node.rollback_target.as_ref());
-    let ran_before = targets.any(|target| target.map(|old| old.digest) == Some(release.sha256));
+    let ran_before =
+        rollback_targets.any(|target| target.map(|old| old.digest) == Some(release.sha256));
     let Some(reason) = release_failure(plan).filter(|_| !ran_before) else {
         return;
     };

@@ -393,9 +393,9 @@ refusals! {
         "active plans are paused; report this bug and include the output of `aegis-updates journal list`";
 }
 
-fn format_list(all: &[impl ToString]) -> String {
-    let all: Vec<String> = all.iter().map(ToString::to_string).collect();
-    all.join("; ")
+fn format_list(items: &[impl ToString]) -> String {
+    let items: Vec<String> = items.iter().map(ToString::to_string).collect();
+    items.join("; ")
 }
 
 /// Formats the scope approvers whose approval is still missing.

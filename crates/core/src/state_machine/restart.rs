@@ -50,11 +50,11 @@ pub fn targets(
 /// Looks up the version of a binary in the releases and rollback targets of the stored plans.
 pub fn version_of(state: &State, digest: Digest) -> Option<String> {
     state.plans.values().rev().find_map(|plan| {
-        let released = plan.release.as_ref().map(Release::binary);
+        let release_binary = plan.release.as_ref().map(Release::binary);
         let nodes = plan.nodes.values();
-        let found = nodes.filter_map(|node| node.rollback_target.clone());
-        let mut known = released.into_iter().chain(found);
-        known
+        let rollback_targets = nodes.filter_map(|node| node.rollback_target.clone());
+        let mut known_binaries = release_binary.into_iter().chain(rollback_targets);
+        known_binaries
             .find(|binary| binary.digest == digest)
             .map(|binary| binary.version)
     })

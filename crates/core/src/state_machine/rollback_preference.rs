@@ -19,8 +19,8 @@ pub fn for_nodes(
     is_selected: impl Fn(&NodeName) -> bool,
 ) -> Option<RollbackPreference> {
     let scopes = state.scopes.values();
-    let touched = scopes.filter(|scope| scope.nodes.iter().any(&is_selected));
-    touched.filter_map(|scope| scope.rollback).max()
+    let affected_scopes = scopes.filter(|scope| scope.nodes.iter().any(&is_selected));
+    affected_scopes.filter_map(|scope| scope.rollback).max()
 }
 
 /// Returns the preference for an update of `nodes` (`None` for all).

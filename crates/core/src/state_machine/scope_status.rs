@@ -122,21 +122,21 @@ pub fn relevant_plans<'a>(
     state: &'a State,
     nodes: &BTreeSet<NodeName>,
 ) -> (Option<&'a Plan>, Option<&'a Plan>) {
-    let touches = |plan: &&Plan| {
+    let includes_any_node = |plan: &&Plan| {
         let names = plan.requested_nodes.as_ref();
         names.is_none_or(|names| !names.is_disjoint(nodes))
     };
-    let urgency = |plan: &&Plan| match Transition::from_plan(plan) {
+    let precedence = |plan: &&Plan| match Transition::from_plan(plan) {
         Transition::Idle => 0,
         Transition::AwaitingCutover => 1,
         Transition::CuttingOver => 2,
         Transition::RollingBack => 3,
     };
-    let plans = || state.plans.values().filter(touches);
+    let plans = || state.plans.values().filter(includes_any_node);
     let changes_release = |plan: &&Plan| plan.is_update() || plan.is_rollback_plan();
     let deciding_plan = plans()
         .filter(changes_release)
-        .max_by_key(|plan| (urgency(plan), plan.id));
+        .max_by_key(|plan| (precedence(plan), plan.id));
     let deciding_update = deciding_plan.filter(|plan| plan.is_update());
     let newest_started_update =
         || plans().rfind(|plan| plan.is_update() && plan.status != Status::Pending);
@@ -156,10 +156,10 @@ impl ScopeStatus {
     pub fn compute(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
         let (deciding_plan, update) = relevant_plans(state, nodes);
         let known_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
-        let runs = known_nodes.filter_map(|node| Some((&node.name, node.running_digest()?)));
-        let (on_target, off_target): (Vec<_>, Vec<_>) = runs.partition(|(name, runs)| {
+        let running = known_nodes.filter_map(|node| Some((&node.name, node.running_digest()?)));
+        let (on_target, off_target): (Vec<_>, Vec<_>) = running.partition(|(name, running)| {
             let target = update.and_then(|plan| plan.target_of(name));
-            target.is_some_and(|target| target.digest == *runs)
+            target.is_some_and(|target| target.digest == *running)
         });
         Self {
             residency: match (on_target.is_empty(), off_target.is_empty()) {

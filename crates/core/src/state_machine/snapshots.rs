@@ -55,19 +55,22 @@ pub fn fenced_at(state: &State, index: u64) -> Option<SnapshotId> {
 /// Runs after every accepted command, and depends only on the current state.
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
     // Propose a snapshot after enough identity epochs or plans.
-    let since = state.head.snapshot_identity_epoch;
-    let epochs = state.head.identity_epoch.saturating_sub(since);
+    let last_snapshot_identity_epoch = state.head.snapshot_identity_epoch;
+    let epochs_elapsed = state
+        .head
+        .identity_epoch
+        .saturating_sub(last_snapshot_identity_epoch);
     let cluster = state.head.cluster.as_ref();
-    let every = cluster.map_or(0, |cluster| cluster.settings.snapshot_every);
+    let epoch_interval = cluster.map_or(0, |cluster| cluster.settings.snapshot_every);
     // A snapshot that is due by plan count waits for an active plan. A script is then unlikely to
     // be creating or executing one, which the fence would reject.
-    let plans = state
+    let plans_since_snapshot = state
         .head
         .plans_created
         .saturating_sub(state.head.plans_at_last_snapshot);
-    let is_due =
-        epochs >= every || (plans >= SNAPSHOT_EVERY_PLANS && state.active_plan().is_some());
-    if every > 0 && is_due && state.snapshots.open().next().is_none() {
+    let is_due = epochs_elapsed >= epoch_interval
+        || (plans_since_snapshot >= SNAPSHOT_EVERY_PLANS && state.active_plan().is_some());
+    if epoch_interval > 0 && is_due && state.snapshots.open().next().is_none() {
         let next = ProposeSnapshot::default();
         // No other snapshot is open, so the proposal cannot be refused.
         let _ = next.open(state, context, "the cluster".to_owned());
@@ -108,7 +111,7 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
 fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
     let text = state.stored_text();
     let aborted = |why: String| Some(Status::Aborted { why });
-    let is_late = |until_run_ms: u64| state.run_ms() >= until_run_ms;
+    let has_passed = |until_run_ms: u64| state.run_ms() >= until_run_ms;
     if snapshot.identity_epoch != state.head.identity_epoch {
         return aborted(text.snapshot_epoch_changed());
     }
@@ -117,7 +120,7 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
             index,
             until_run_ms,
         } => (index, until_run_ms),
-        Status::Waiting { until_run_ms } if is_late(until_run_ms) => {
+        Status::Waiting { until_run_ms } if has_passed(until_run_ms) => {
             return aborted(match snapshot.missing_backups().next() {
                 Some(node) => text.backup_timed_out(node),
                 None => text.snapshot_cluster_busy(),
@@ -128,7 +131,7 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
     // Count the voters that reported each digest.
     let voters = &state.head.membership.voters;
     let needed = majority(voters.len());
-    let mut counted: BTreeMap<Digest, usize> = BTreeMap::new();
+    let mut votes_by_digest: BTreeMap<Digest, usize> = BTreeMap::new();
     for (name, digest) in &snapshot.reported_digests {
         let is_voter = |member| voters.contains(member);
         if state
@@ -136,10 +139,13 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
             .get(name)
             .is_some_and(|node| is_voter(&node.member))
         {
-            *counted.entry(*digest).or_default() += 1;
+            *votes_by_digest.entry(*digest).or_default() += 1;
         }
     }
-    match counted.into_iter().find(|(_, count)| *count >= needed) {
+    match votes_by_digest
+        .into_iter()
+        .find(|(_, count)| *count >= needed)
+    {
         Some((digest, _)) if snapshot.expected.is_some_and(|expected| expected != digest) => {
             aborted(text.snapshot_digest_mismatch())
         }
@@ -149,7 +155,7 @@ fn final_status(state: &State, snapshot: &Snapshot) -> Option<Status> {
             chain: state.head.journal.chain,
             journal: state.head.journal.last_index,
         }),
-        None if is_late(until_run_ms) => aborted(text.snapshot_no_majority(
+        None if has_passed(until_run_ms) => aborted(text.snapshot_no_majority(
             voters.len(),
             needed,
             snapshot.reported_digests.len(),
@@ -192,7 +198,7 @@ fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<F
     let mut signatures = snapshot.signatures.clone();
     signatures.retain(|node, _| agrees(node));
     let cluster = state.head.cluster.as_ref();
-    let completion_facts = Fact::SnapshotCompleted {
+    let completed = Fact::SnapshotCompleted {
         snapshot: snapshot.id,
         epoch: snapshot.epoch,
         digest,
@@ -200,19 +206,19 @@ fn completion_facts(state: &State, snapshot: &Snapshot, digest: Digest) -> Vec<F
         cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
         signatures,
     };
-    let differs = |node| Fact::SnapshotCompared {
+    let mismatch_fact = |node| Fact::SnapshotCompared {
         snapshot: snapshot.id,
         node,
         same: false,
     };
-    once(completion_facts)
-        .chain(others.into_iter().map(differs))
+    once(completed)
+        .chain(others.into_iter().map(mismatch_fact))
         .collect()
 }
 
 /// Deletes plans that are too old to roll back, and snapshots that newer ones supersede.
 fn prune_history(state: &mut State) {
-    let since = state.head.clock.wall_ms.saturating_sub(ROLLBACK_WINDOW.0);
+    let cutoff_ms = state.head.clock.wall_ms.saturating_sub(ROLLBACK_WINDOW.0);
     let newest = |count: usize| -> BTreeSet<PlanId> {
         let ids = state.plans.keys().rev();
         ids.take(count).copied().collect()
@@ -224,7 +230,7 @@ fn prune_history(state: &mut State) {
     let offers = state
         .repositories
         .values()
-        .flat_map(|known| &known.metadata.offers);
+        .flat_map(|repository| &repository.metadata.offers);
     let mut offered: BTreeSet<Digest> = offers.map(|release| release.sha256).collect();
     // `remove` is true only once per release, which selects its newest plan.
     let must_keep = |plan: &&Plan| {
@@ -244,7 +250,7 @@ fn prune_history(state: &mut State) {
             .map(|plan| plan.id),
     );
     state.plans.retain(|plan| {
-        let is_recent = |final_status| final_status >= since && recent.contains(&plan.id);
+        let is_recent = |ended_ms| ended_ms >= cutoff_ms && recent.contains(&plan.id);
         newest.contains(&plan.id) || plan.ended_wall_ms.is_none_or(is_recent)
     });
     let newest: BTreeSet<SnapshotId> = {

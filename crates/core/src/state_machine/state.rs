@@ -295,8 +295,8 @@ impl State {
     /// loss, a node of an active plan may be down, or a state snapshot is open.
     pub fn has_pending_deadline(&self) -> bool {
         let is_running = |plan: &Plan| {
-            let moving = matches!(plan.status, Status::InProgress | Status::RollingBack);
-            moving || plan.rollback_notice_until_run_ms.is_some()
+            let is_progressing = matches!(plan.status, Status::InProgress | Status::RollingBack);
+            is_progressing || plan.rollback_notice_until_run_ms.is_some()
         };
         let holds_slot = |node: &Node| node.slot.is_some();
         self.active_plans().any(is_running)
@@ -337,9 +337,9 @@ impl State {
     }
 
     /// Like `name_of`, but checks `likely_node` first to avoid a scan of all nodes.
-    pub fn name_with_hint(&self, actor: &Principal, likely: Option<&NodeName>) -> String {
-        let likely = likely.and_then(|name| self.nodes.get(name));
-        let mut nodes = likely.into_iter().chain(self.nodes.values());
+    pub fn name_with_hint(&self, actor: &Principal, likely_node: Option<&NodeName>) -> String {
+        let likely_node = likely_node.and_then(|name| self.nodes.get(name));
+        let mut nodes = likely_node.into_iter().chain(self.nodes.values());
         let mut node = |member| match nodes.find(|node| node.member == member) {
             Some(node) => node.name.to_string(),
             None => member.to_string(),

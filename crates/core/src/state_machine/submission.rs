@@ -53,10 +53,10 @@ pub fn run_ms(elapsed_ms: u64, since_applied_ms: u64) -> Option<u64> {
     // Earlier unapplied entries already cover this much time. The new entry gets what remains of
     // the step.
     let pending_ms = since_applied_ms.saturating_sub(elapsed_ms);
-    let counts_ms = since_applied_ms
+    let allowed_ms = since_applied_ms
         .min(RUN_STEP_MAX.0)
         .saturating_sub(pending_ms);
-    (counts_ms < elapsed_ms.min(RUN_STEP_MAX.0)).then_some(counts_ms)
+    (allowed_ms < elapsed_ms.min(RUN_STEP_MAX.0)).then_some(allowed_ms)
 }
 
 #[cfg(test)]

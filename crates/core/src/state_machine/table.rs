@@ -91,7 +91,7 @@ pub trait Row: Clone + Serialize + DeserializeOwned {
 pub struct Table<R: Row> {
     rows: Map<R::Key, R>,
     /// The keys changed since the last write, with the previous value of each row that had parts.
-    touched: BTreeMap<R::Key, Option<R>>,
+    dirty: BTreeMap<R::Key, Option<R>>,
     /// The keys of all open rows. It can also hold rows that were changed since the last write and
     /// are not open.
     open: BTreeSet<R::Key>,
@@ -100,7 +100,7 @@ pub struct Table<R: Row> {
 impl<R: Row> Table<R> {
     pub fn insert(&mut self, row: R) {
         let key = row.key();
-        self.touch(&key);
+        self.mark_dirty(&key);
         if row.is_open() {
             self.open.insert(key.clone());
         }
@@ -110,7 +110,7 @@ impl<R: Row> Table<R> {
     pub fn get_mut(&mut self, key: &R::Key) -> Option<&mut R> {
         // Do not mark a missing row as changed.
         self.rows.get(key)?;
-        self.touch(key);
+        self.mark_dirty(key);
         // The caller may reopen the row.
         self.open.insert(key.clone());
         self.rows.get_mut(key)
@@ -118,23 +118,26 @@ impl<R: Row> Table<R> {
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut R> {
         // The caller may change or reopen any row.
-        self.rows.clone().keys().for_each(|key| self.touch(key));
+        self.rows
+            .clone()
+            .keys()
+            .for_each(|key| self.mark_dirty(key));
         self.open.extend(self.rows.keys().cloned());
         self.rows.values_mut()
     }
 
     pub fn remove(&mut self, key: &R::Key) -> Option<R> {
         self.rows.get(key)?;
-        self.touch(key);
+        self.mark_dirty(key);
         self.open.remove(key);
         self.rows.remove(key)
     }
 
     /// Marks a row as changed. Call it before the change, so that it can save the previous value.
-    fn touch(&mut self, key: &R::Key) {
-        if !self.touched.contains_key(key) {
-            let written = self.rows.get(key).filter(|row| row.has_parts());
-            self.touched.insert(key.clone(), written.cloned());
+    fn mark_dirty(&mut self, key: &R::Key) {
+        if !self.dirty.contains_key(key) {
+            let previous = self.rows.get(key).filter(|row| row.has_parts());
+            self.dirty.insert(key.clone(), previous.cloned());
         }
     }
 
@@ -166,7 +169,7 @@ impl<R: Row> Default for Table<R> {
     fn default() -> Self {
         Self {
             rows: Map::default(),
-            touched: BTreeMap::new(),
+            dirty: BTreeMap::new(),
             open: BTreeSet::new(),
         }
     }
@@ -218,7 +221,7 @@ impl<R: Row> Rows for Table<R> {
 
     fn take_changes(&mut self) -> Result<Vec<Change>, RowError> {
         let mut changes = Vec::new();
-        for (key, before) in std::mem::take(&mut self.touched) {
+        for (key, before) in std::mem::take(&mut self.dirty) {
             let row = self.rows.get(&key);
             if !row.is_some_and(R::is_open) {
                 self.open.remove(&key);
@@ -234,8 +237,8 @@ impl<R: Row> Rows for Table<R> {
     fn all(&self) -> Result<Vec<Stored>, RowError> {
         let mut all = Vec::new();
         for (key, row) in &self.rows {
-            let whole = with_row_prefix::<R>(key, R::changes(None, Some(row))?);
-            all.extend(whole.filter_map(|(key, value)| Some((key, value?))));
+            let writes = with_row_prefix::<R>(key, R::changes(None, Some(row))?);
+            all.extend(writes.filter_map(|(key, value)| Some((key, value?))));
         }
         Ok(all)
     }
@@ -255,7 +258,7 @@ impl<R: Row> Rows for Table<R> {
         let (key, is_written) = (row.key(), !row.has_parts());
         self.insert(row);
         if is_written {
-            self.touched.remove(&key);
+            self.dirty.remove(&key);
         }
         Ok(stored_key::<R>(&key))
     }

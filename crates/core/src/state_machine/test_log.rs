@@ -169,14 +169,14 @@ impl TestCluster {
     /// Applies a report from the node's host for its newest generation.
     pub fn report(&mut self, number: u64, report: Report) -> Result<Reply, Refusal> {
         let node = self.node(number);
-        let seen = Observation {
+        let observation = Observation {
             node: node.name.clone(),
             generation: node.generation,
             sequence: node.sequence + 1,
             database: node.database.clone(),
             report,
         };
-        self.apply_as_member(number, Command::Observe(seen))
+        self.apply_as_member(number, Command::Observe(observation))
     }
 
     /// Reports the result of the node's newest generation. `acted` means that the host used its
@@ -184,13 +184,13 @@ impl TestCluster {
     pub fn report_result(
         &mut self,
         number: u64,
-        answer: IntentResult,
+        result: IntentResult,
         acted: bool,
     ) -> Result<Reply, Refusal> {
         self.report(
             number,
             Report::Finished {
-                outcome: answer,
+                outcome: result,
                 used_restart_permit: acted,
             },
         )
@@ -232,7 +232,7 @@ impl TestCluster {
     /// Builds a grant whose evidence covers all nodes and shows the listed ones as unhealthy.
     pub fn grant(&self, number: u64, purpose: Purpose, unhealthy: &[u64]) -> Command {
         let unhealthy: BTreeSet<NodeName> = unhealthy.iter().map(|number| name(*number)).collect();
-        let seen = |node: &NodeName| Evidence {
+        let evidence_for = |node: &NodeName| Evidence {
             node: node.clone(),
             healthy: !unhealthy.contains(node),
             age_ms: 100,
@@ -243,7 +243,7 @@ impl TestCluster {
             node: name(number),
             expected_generation: self.generation(number),
             purpose,
-            evidence: self.state.nodes.keys().map(seen).collect(),
+            evidence: self.state.nodes.keys().map(evidence_for).collect(),
             others: None,
         })
     }
@@ -258,8 +258,8 @@ impl TestCluster {
 
     /// Whether this command from the leader would be rejected as a stale decision.
     pub fn is_stale(&self, command: Command) -> bool {
-        let refused = self.rejection(LEADER.0, command);
-        matches!(refused, Some(Refusal::StaleDecision { .. }))
+        let refusal = self.rejection(LEADER.0, command);
+        matches!(refusal, Some(Refusal::StaleDecision { .. }))
     }
 
     pub fn generation(&self, number: u64) -> Generation {

@@ -229,10 +229,13 @@ pub fn check_not_stale(
     let current_plan = state.plan(plan)?;
     let node = state.node(name)?;
     if !current_plan.status.is_active() {
-        return Err(stale(format!("plan {plan} is {}", current_plan.status)));
+        return Err(stale_decision(format!(
+            "plan {plan} is {}",
+            current_plan.status
+        )));
     }
     if node.generation != expected_generation {
-        return Err(stale(format!(
+        return Err(stale_decision(format!(
             "{name} is at generation {}",
             node.generation
         )));
@@ -240,7 +243,7 @@ pub fn check_not_stale(
     Ok(())
 }
 
-pub fn stale(detail: String) -> Refusal {
+pub fn stale_decision(detail: String) -> Refusal {
     Refusal::StaleDecision { detail }
 }
 

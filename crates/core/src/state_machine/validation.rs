@@ -35,8 +35,8 @@ pub fn check_request(
     if nodes.is_some_and(BTreeSet::is_empty) {
         return Err(Refusal::EmptyNodes);
     }
-    let all: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
-    let names = nodes.unwrap_or(&all);
+    let all_nodes: BTreeSet<NodeName> = state.nodes.keys().cloned().collect();
+    let names = nodes.unwrap_or(&all_nodes);
     // An observe-only node is monitored, but no operator has armed it (enabled updates on it).
     let is_observe_only =
         |name: &&NodeName| state.nodes.get(name).is_some_and(|node| node.observe_only);
@@ -87,8 +87,8 @@ pub fn check_request(
 /// Rejects a window that is too short to update one node, because the plan would wait forever.
 pub fn check_window(strategy: &Strategy) -> Result<(), Refusal> {
     let node_duration_ms = strategy.estimate_duration(1, &strategy.deadlines).0;
-    let is_short = |window: &&Window| window.length_ms() < node_duration_ms;
-    match strategy.window.as_ref().filter(is_short) {
+    let is_too_short = |window: &&Window| window.length_ms() < node_duration_ms;
+    match strategy.window.as_ref().filter(is_too_short) {
         Some(window) => Err(Refusal::WindowTooShort {
             window: window.to_string(),
             takes: format_duration(node_duration_ms),
@@ -133,7 +133,7 @@ pub fn check_url(state: &State, url: &str) -> Result<(), Refusal> {
     } else {
         match Origins::parse(&allowed).and_then(|origins| origins.check(url)) {
             Ok(_) => return Ok(()),
-            Err(not_allowed) => not_allowed.why,
+            Err(not_allowed) => not_allowed.reason,
         }
     };
     Err(Refusal::UrlNotAllowed {
@@ -174,9 +174,9 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     let voters = state.head.membership.voters.len();
     // Subtract from all nodes, not from the voters. In a large cluster most nodes do not vote, and
     // the leader checks the voters again before it updates each node.
-    let is_short = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
+    let loses_majority = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // A hard fork stops every database by design, and the daemons keep running.
-    if is_short && !strategy.hard_fork {
+    if loses_majority && !strategy.hard_fork {
         let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
         return Err(Refusal::QuorumUnsafe { detail });
     }

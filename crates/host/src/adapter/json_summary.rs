@@ -112,7 +112,7 @@ struct NestedVisitor {
 }
 
 /// Hashes `bytes` with a type tag, so that values of different types get different digests.
-fn leaf(kind: u8, bytes: &[u8]) -> Summary {
+fn tagged_summary(kind: u8, bytes: &[u8]) -> Summary {
     Summary {
         digest: Digest::of(&[&[kind], bytes].concat()),
         length: None,
@@ -136,30 +136,30 @@ impl<'de> Visitor<'de> for NestedVisitor {
     }
 
     fn visit_unit<E>(self) -> Result<Summary, E> {
-        Ok(leaf(b'0', &[]))
+        Ok(tagged_summary(b'0', &[]))
     }
 
     fn visit_bool<E>(self, value: bool) -> Result<Summary, E> {
-        Ok(leaf(b'b', &[u8::from(value)]))
+        Ok(tagged_summary(b'b', &[u8::from(value)]))
     }
 
     fn visit_u64<E>(self, value: u64) -> Result<Summary, E> {
         Ok(Summary {
             number: Some(value),
-            ..leaf(b'u', &value.to_le_bytes())
+            ..tagged_summary(b'u', &value.to_le_bytes())
         })
     }
 
     fn visit_i64<E>(self, value: i64) -> Result<Summary, E> {
-        Ok(leaf(b'i', &value.to_le_bytes()))
+        Ok(tagged_summary(b'i', &value.to_le_bytes()))
     }
 
     fn visit_f64<E>(self, value: f64) -> Result<Summary, E> {
-        Ok(leaf(b'f', &value.to_le_bytes()))
+        Ok(tagged_summary(b'f', &value.to_le_bytes()))
     }
 
     fn visit_str<E>(self, value: &str) -> Result<Summary, E> {
-        Ok(leaf(b's', value.as_bytes()))
+        Ok(tagged_summary(b's', value.as_bytes()))
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Summary, A::Error> {
@@ -172,7 +172,7 @@ impl<'de> Visitor<'de> for NestedVisitor {
         }
         Ok(Summary {
             length: Some(length),
-            ..leaf(b'[', sum.digest().as_bytes())
+            ..tagged_summary(b'[', sum.digest().as_bytes())
         })
     }
 
@@ -181,7 +181,7 @@ impl<'de> Visitor<'de> for NestedVisitor {
         while let Some(name) = map.next_key::<String>()? {
             sum.add(&name, map.next_value_seed(self)?.digest);
         }
-        Ok(leaf(b'{', sum.digest().as_bytes()))
+        Ok(tagged_summary(b'{', sum.digest().as_bytes()))
     }
 }
 

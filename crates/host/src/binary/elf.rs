@@ -19,8 +19,8 @@ pub const MACHINE: u16 = 183;
 pub const MACHINE: u16 = 243;
 
 const HEADER_LENGTH: u64 = 64;
-const SEGMENT_LENGTH: u64 = 56;
-const SECTION_LENGTH: u64 = 64;
+const PROGRAM_HEADER_LENGTH: u64 = 56;
+const SECTION_HEADER_LENGTH: u64 = 64;
 const CLASS_64: u8 = 2;
 const LITTLE_ENDIAN: u8 = 1;
 const TYPE_EXECUTABLE: u16 = 2;
@@ -55,13 +55,13 @@ impl Reader<'_> {
             .map_err(io_context("stat", self.path))
             .map_err(Error::Staging)?
             .len();
-        let magic = self.bytes(0, HEADER_LENGTH.min(length))?;
-        if !magic.starts_with(b"\x7fELF") {
+        let leading_bytes = self.read_range(0, HEADER_LENGTH.min(length))?;
+        if !leading_bytes.starts_with(b"\x7fELF") {
             return Err(self
                 .not_elf("it is neither an ELF file nor an archive (.tar.gz, .tar.zst or .zip)"));
         }
         self.check_range("ELF header", 0, HEADER_LENGTH, length)?;
-        let header = magic;
+        let header = leading_bytes;
         // The header has `e_ident[EI_CLASS]` at offset 4, `e_ident[EI_DATA]` at 5, `e_type` at 16
         // and `e_machine` at 18.
         let machine = u16_at(&header, 18);
@@ -86,15 +86,15 @@ impl Reader<'_> {
     fn check_segments(&self, header: &[u8], length: u64) -> Result<(), Error> {
         // `e_phoff`, `e_phentsize` and `e_phnum`.
         let (offset, size, count) = (u64_at(header, 32), u16_at(header, 54), u16_at(header, 56));
-        if count == 0 || u64::from(size) != SEGMENT_LENGTH {
+        if count == 0 || u64::from(size) != PROGRAM_HEADER_LENGTH {
             return Err(
                 self.not_elf("its program headers are missing or have an unsupported format")
             );
         }
-        let table_length = SEGMENT_LENGTH * u64::from(count);
+        let table_length = PROGRAM_HEADER_LENGTH * u64::from(count);
         self.check_range("program header table", offset, table_length, length)?;
-        let table = self.bytes(offset, table_length)?;
-        for segment in table.chunks_exact(SEGMENT_LENGTH as usize) {
+        let table = self.read_range(offset, table_length)?;
+        for segment in table.chunks_exact(PROGRAM_HEADER_LENGTH as usize) {
             // `p_offset` and `p_filesz`.
             self.check_range("segment", u64_at(segment, 8), u64_at(segment, 32), length)?;
         }
@@ -109,13 +109,13 @@ impl Reader<'_> {
         if offset == 0 || count == 0 {
             return Ok(());
         }
-        if u64::from(size) != SECTION_LENGTH {
+        if u64::from(size) != SECTION_HEADER_LENGTH {
             return Err(self.not_elf("its section headers have an unsupported format"));
         }
-        let table_length = SECTION_LENGTH * u64::from(count);
+        let table_length = SECTION_HEADER_LENGTH * u64::from(count);
         self.check_range("section header table", offset, table_length, length)?;
-        let table = self.bytes(offset, table_length)?;
-        for section in table.chunks_exact(SECTION_LENGTH as usize) {
+        let table = self.read_range(offset, table_length)?;
+        for section in table.chunks_exact(SECTION_HEADER_LENGTH as usize) {
             // `sh_type` is at offset 4, `sh_offset` at 24 and `sh_size` at 32.
             if u32_at(section, 4) != SECTION_NOBITS {
                 self.check_range("section", u64_at(section, 24), u64_at(section, 32), length)?;
@@ -144,7 +144,7 @@ impl Reader<'_> {
 
     /// Reads a range that the caller has checked to be within the file. The largest is a table of
     /// 65,535 headers.
-    fn bytes(&self, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
+    fn read_range(&self, offset: u64, length: u64) -> Result<Vec<u8>, Error> {
         let mut bytes = vec![0; length as usize];
         self.file
             .read_exact_at(&mut bytes, offset)
@@ -213,11 +213,11 @@ mod tests {
         // The step is prime, so the cuts do not line up with aligned structures.
         for length in (0..whole.len()).step_by(509).chain([whole.len() - 1]) {
             let error = check_bytes(&whole[..length]).unwrap_err();
-            let expected = match length {
+            let is_expected_error = match length {
                 0..4 => matches!(error, Error::NotElf { .. }),
                 _ => matches!(error, Error::Truncated { .. }),
             };
-            assert!(expected, "cut at {length}: {error}");
+            assert!(is_expected_error, "cut at {length}: {error}");
         }
     }
 
@@ -264,14 +264,14 @@ mod tests {
         let mut object = host_binary();
         // Set `e_type` to `ET_REL`.
         object[16] = 1;
-        let mut narrow = host_binary();
+        let mut elf32 = host_binary();
         // Set `EI_CLASS` to 32-bit.
-        narrow[4] = 1;
+        elf32[4] = 1;
         for bytes in [
             b"#!/bin/sh\nexit 0\n".to_vec(),
             vec![0; 4096],
             object,
-            narrow,
+            elf32,
         ] {
             let error = check_bytes(&bytes).unwrap_err();
             assert!(matches!(error, Error::NotElf { .. }), "{error}");

@@ -27,7 +27,7 @@ pub(super) fn digest_at(path: &Path) -> Result<Option<Digest>, Error> {
 /// Opens a plain file, and fails if it changes between the check and the open. Returns `None` if it
 /// does not exist.
 pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
-    let Some(seen) = plain_identity(path)? else {
+    let Some(checked_identity) = plain_identity(path)? else {
         return Ok(None);
     };
     let file = OpenOptions::new()
@@ -35,8 +35,8 @@ pub(super) fn open_plain(path: &Path) -> Result<Option<File>, Error> {
         .custom_flags(OFlags::NOFOLLOW.bits() as i32)
         .open(path)
         .map_err(apply_error("open", path))?;
-    let opened = file.metadata().map_err(apply_error("stat", path))?;
-    if FileIdentity::from_metadata(&opened) != seen {
+    let opened_metadata = file.metadata().map_err(apply_error("stat", path))?;
+    if FileIdentity::from_metadata(&opened_metadata) != checked_identity {
         return Err(Error::ModifiedConcurrently {
             path: path.to_owned(),
         });
@@ -52,7 +52,7 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(apply_error("stat", path)(error)),
     };
-    let why = if metadata.is_symlink() {
+    let reason = if metadata.is_symlink() {
         "is a symbolic link; configure the path of its target instead"
     } else if !metadata.is_file() {
         "is not a regular file"
@@ -63,15 +63,15 @@ pub(super) fn plain_identity(path: &Path) -> Result<Option<FileIdentity>, Error>
     };
     Err(Error::NotPlain {
         path: path.to_owned(),
-        why,
+        why: reason,
     })
 }
 
 /// Wraps an I/O error in `Error::Applying`, the error for a failed installation.
 pub(super) fn apply_error(
-    doing: &'static str,
+    operation: &'static str,
     path: &Path,
 ) -> impl FnOnce(io::Error) -> Error + use<> {
-    let failed = io_context(doing, path);
-    move |error| Error::Applying(failed(error))
+    let add_context = io_context(operation, path);
+    move |error| Error::Applying(add_context(error))
 }

@@ -54,36 +54,37 @@ impl Probe {
     /// `lock` is the file lock that lets only one daemon modify this host. The child inherits it,
     /// so a restarted daemon cannot begin an action while the child is alive.
     pub async fn run(&self, binary: &Path, lock: Option<&ExecutorLock>) -> Result<(), Error> {
-        let failed = |outcome: String, output: &File| Error::ProbeFailed {
+        let probe_error = |outcome: String, output: &File| Error::ProbeFailed {
             path: binary.to_owned(),
             outcome,
             output: output_tail(output),
         };
-        let staging = |doing| move |error| Error::Staging(io_context(doing, binary)(error));
+        let staging_error =
+            |operation| move |error| Error::Staging(io_context(operation, binary)(error));
         let output = files::run_blocking(tempfile::tempfile).await;
-        let output = output.map_err(staging("create an output file for"))?;
+        let output = output.map_err(staging_error("create an output file for"))?;
         let mut command = self
             .command(binary, &output, lock)
-            .map_err(staging("prepare"))?;
+            .map_err(staging_error("prepare"))?;
         let mut child = match session::spawn(&mut command).await {
             Ok(child) => child,
-            Err(error) => return Err(failed(format!("failed to start: {error}"), &output)),
+            Err(error) => return Err(probe_error(format!("failed to start: {error}"), &output)),
         };
         // The child leads a new session, so its PID is also the ID of its process group.
-        let leader = child.id();
-        record_process_group(lock, leader).await?;
+        let group_id = child.id();
+        record_process_group(lock, group_id).await?;
         let wait_result = tokio::time::timeout(self.timeout, child.wait()).await;
-        if let Some(leader) = leader {
-            session::kill_group(leader).map_err(staging("stop the test run of"))?;
+        if let Some(group_id) = group_id {
+            session::kill_group(group_id).map_err(staging_error("stop the test run of"))?;
         }
         record_process_group(lock, None).await?;
         match wait_result {
             Ok(Ok(status)) if status.success() => Ok(()),
-            Ok(Ok(status)) => Err(failed(describe_exit(status), &output)),
-            Ok(Err(error)) => Err(staging("wait for")(error)),
+            Ok(Ok(status)) => Err(probe_error(describe_exit(status), &output)),
+            Ok(Err(error)) => Err(staging_error("wait for")(error)),
             Err(_) => {
-                child.wait().await.map_err(staging("wait for"))?;
-                Err(failed(
+                child.wait().await.map_err(staging_error("wait for"))?;
+                Err(probe_error(
                     format!("timed out after {:?}", self.timeout),
                     &output,
                 ))
@@ -142,8 +143,8 @@ fn output_tail(output: &File) -> String {
     let length = output.metadata().map_or(0, |metadata| metadata.len());
     let mut bytes = vec![0; OUTPUT_MAX];
     let start = length.saturating_sub(OUTPUT_MAX as u64);
-    let read = output.read_at(&mut bytes, start).unwrap_or_default();
-    bytes.truncate(read);
+    let bytes_read = output.read_at(&mut bytes, start).unwrap_or_default();
+    bytes.truncate(bytes_read);
     let text = String::from_utf8_lossy(&bytes).trim().to_owned();
     if text.is_empty() {
         "no output".to_owned()
@@ -165,20 +166,20 @@ mod tests {
         probe.run(Path::new("/bin/sh"), None).await
     }
 
-    const LONG: Duration = Duration::from_secs(20);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[tokio::test]
     async fn probe_runs_with_an_empty_environment() {
         // The shell sets a few variables itself, such as `PWD`. Those of the test process must be
         // absent.
-        probe("test -z \"$CARGO_MANIFEST_DIR$HOME$USER\"", LONG)
+        probe("test -z \"$CARGO_MANIFEST_DIR$HOME$USER\"", TEST_TIMEOUT)
             .await
             .unwrap();
     }
 
     #[tokio::test]
     async fn failure_includes_exit_status_and_output() {
-        let error = probe("echo libfoo.so is missing >&2; exit 3", LONG)
+        let error = probe("echo libfoo.so is missing >&2; exit 3", TEST_TIMEOUT)
             .await
             .unwrap_err();
         let text = error.to_string();
@@ -198,14 +199,14 @@ mod tests {
         let pid = std::fs::read_to_string(&file).unwrap();
         // Signal delivery takes a moment. An orphan that has not been reaped still appears as a
         // zombie.
-        let runs = || {
+        let is_running = || {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
             stat.is_ok_and(|stat| !stat.contains(") Z "))
         };
-        let end = tokio::time::Instant::now() + LONG;
-        while runs() {
-            let late = tokio::time::Instant::now() > end;
-            assert!(!late, "the sleeping child still runs");
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
+        while is_running() {
+            let timed_out = tokio::time::Instant::now() > deadline;
+            assert!(!timed_out, "the sleeping child still runs");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
@@ -215,7 +216,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("large");
         let script = format!("head -c 100M /dev/zero > {}", file.display());
-        probe(&script, LONG).await.unwrap_err();
+        probe(&script, TEST_TIMEOUT).await.unwrap_err();
         assert!(std::fs::metadata(&file).unwrap().len() <= 16 << 20);
     }
 }

@@ -65,18 +65,19 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let digests: Vec<Digest> = (0..14_u8).map(|number| Digest::of(&[number])).collect();
-        for (age, digest) in digests.iter().enumerate() {
+        for (mtime_secs, digest) in digests.iter().enumerate() {
             let file = fs::File::create(path(&digest.to_string())).unwrap();
-            let modified = SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(age as u64);
+            let modified =
+                SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(mtime_secs as u64);
             file.set_modified(modified).unwrap();
         }
         fs::write(path(".x.part"), b"half").unwrap();
         let needed = BTreeSet::from([digests[0], digests[13]]);
         assert_eq!(prune(directory.path(), &needed, 2).unwrap(), 10);
-        let left: Vec<usize> = (0..14)
-            .filter(|at| path(&digests[*at].to_string()).exists())
+        let remaining: Vec<usize> = (0..14)
+            .filter(|index| path(&digests[*index].to_string()).exists())
             .collect();
-        assert_eq!(left, [0, 11, 12, 13]);
+        assert_eq!(remaining, [0, 11, 12, 13]);
         assert!(path(".x.part").exists());
     }
 

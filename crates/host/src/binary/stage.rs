@@ -45,11 +45,11 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
     let file = File::open(&path)
         .map_err(io_context("open", &path))
         .map_err(Error::Staging)?;
-    let found = verify::digest_of(&file)
+    let actual = verify::digest_of(&file)
         .map_err(io_context("read", &path))
         .map_err(Error::Staging)?;
-    if found != *expected {
-        return Err(Error::mismatch(&path, expected, found));
+    if actual != *expected {
+        return Err(Error::mismatch(&path, expected, actual));
     }
     elf::check(&file, &path)?;
     fail_point("stage.before");
@@ -64,7 +64,7 @@ fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {
     fail_point("stage.after");
     Ok(Staged {
         path,
-        digest: found,
+        digest: actual,
         size,
     })
 }

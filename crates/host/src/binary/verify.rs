@@ -22,23 +22,23 @@ use crate::files::io_context;
 
 /// The read buffer size. Large enough that the cost of system calls is negligible compared to
 /// hashing.
-const CHUNK: usize = 256 * 1024;
+const CHUNK_SIZE: usize = 256 * 1024;
 /// Cache capacity, enough for a database's current and previous binaries. A full cache is cleared.
-const DIGESTS_MAX: usize = 64;
+const CACHE_CAPACITY: usize = 64;
 
 /// Hashes the whole file without moving its cursor.
 pub fn digest_of(file: &File) -> io::Result<Digest> {
     let mut hasher = Sha256::new();
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     let mut offset = 0;
     loop {
-        let read = file.read_at(&mut chunk, offset)?;
-        if read == 0 {
+        let bytes_read = file.read_at(&mut chunk, offset)?;
+        if bytes_read == 0 {
             return Ok(Digest::from_bytes(hasher.finalize().into()));
         }
         // `read_at` never reports more than the buffer holds.
-        hasher.update(&chunk[..read]);
-        offset += read as u64;
+        hasher.update(&chunk[..bytes_read]);
+        offset += bytes_read as u64;
     }
 }
 
@@ -58,13 +58,13 @@ pub(super) fn verify(path: &Path, expected: &Digest) -> Result<(), Error> {
     let file = File::open(path)
         .map_err(io_context("open", path))
         .map_err(Error::Staging)?;
-    let found = digest_of(&file)
+    let actual = digest_of(&file)
         .map_err(io_context("read", path))
         .map_err(Error::Staging)?;
-    if found == *expected {
+    if actual == *expected {
         Ok(())
     } else {
-        Err(Error::mismatch(path, expected, found))
+        Err(Error::mismatch(path, expected, actual))
     }
 }
 
@@ -97,7 +97,7 @@ impl FileIdentity {
     /// Whether the clock has moved past the file's change time, so that a later write would be
     /// detected. The kernel's timestamps advance only every few milliseconds, and some file systems
     /// store whole seconds. Two writes within one tick are indistinguishable.
-    fn is_in_past_tick(&self) -> bool {
+    fn is_change_time_past(&self) -> bool {
         let now = clock_gettime(ClockId::RealtimeCoarse);
         now.tv_sec != self.changed_s || (self.changed_ns != 0 && now.tv_nsec != self.changed_ns)
     }
@@ -107,7 +107,7 @@ impl FileIdentity {
 /// that identity. The identity is `None` if the file changed while it was being read.
 pub(super) fn digest_with_identity(file: &File) -> io::Result<(Digest, Option<FileIdentity>)> {
     let identity = FileIdentity::from_metadata(&file.metadata()?);
-    while !identity.is_in_past_tick() {
+    while !identity.is_change_time_past() {
         #[expect(
             clippy::disallowed_methods,
             reason = "blocking work, and only time ends it"
@@ -147,23 +147,23 @@ impl DigestCache {
     pub fn hash_file(&self, file: &File) -> io::Result<Digest> {
         let identity = FileIdentity::from_metadata(&file.metadata()?);
         let entry = self.entry(identity);
-        let mut known = entry.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(digest) = *known {
+        let mut cached = entry.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(digest) = *cached {
             return Ok(digest);
         }
-        let (digest, unchanged) = digest_with_identity(file)?;
-        *known = unchanged
-            .filter(|unchanged| *unchanged == identity)
+        let (digest, hashed_identity) = digest_with_identity(file)?;
+        *cached = hashed_identity
+            .filter(|hashed_identity| *hashed_identity == identity)
             .map(|_| digest);
         Ok(digest)
     }
 
     fn entry(&self, identity: FileIdentity) -> Arc<Mutex<Option<Digest>>> {
-        let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() >= DIGESTS_MAX && !known.contains_key(&identity) {
-            known.clear();
+        let mut cache = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        if cache.len() >= CACHE_CAPACITY && !cache.contains_key(&identity) {
+            cache.clear();
         }
-        Arc::clone(known.entry(identity).or_default())
+        Arc::clone(cache.entry(identity).or_default())
     }
 
     /// Returns the cache entry for the file at `path`, if there is one and it has this digest.
@@ -171,8 +171,8 @@ impl DigestCache {
     pub fn cached_at(&self, path: &Path, digest: &Digest) -> Option<KnownDigest> {
         let identity = FileIdentity::from_metadata(&fs::symlink_metadata(path).ok()?);
         let entry = self.entry(identity);
-        let known = entry.try_lock().ok()?;
-        let digest = known.filter(|known| known == digest)?;
+        let cached = entry.try_lock().ok()?;
+        let digest = cached.filter(|cached| cached == digest)?;
         Some(KnownDigest { identity, digest })
     }
 
@@ -188,8 +188,8 @@ impl DigestCache {
     pub fn insert(&self, KnownDigest { identity, digest }: KnownDigest) {
         let entry = self.entry(identity);
         // If the entry is locked, another thread is already hashing the file.
-        if let Ok(mut known) = entry.try_lock() {
-            *known = Some(digest);
+        if let Ok(mut cached) = entry.try_lock() {
+            *cached = Some(digest);
         }
     }
 }
@@ -202,11 +202,11 @@ mod tests {
     async fn verify_detects_a_flipped_bit() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("binary");
-        let mut bytes = vec![7; CHUNK + 3];
+        let mut bytes = vec![7; CHUNK_SIZE + 3];
         fs::write(&path, &bytes).unwrap();
         let expected = Digest::of(&bytes);
         verify_sha256(&path, &expected).await.unwrap();
-        bytes[CHUNK] ^= 1;
+        bytes[CHUNK_SIZE] ^= 1;
         fs::write(&path, &bytes).unwrap();
         let error = verify_sha256(&path, &expected).await.unwrap_err();
         assert!(
@@ -220,19 +220,19 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         fs::write(&path, b"text").unwrap();
-        let (theirs, ours) = (DigestCache::default(), DigestCache::default());
-        let digest = theirs.hash_path(&path).unwrap();
-        let known = theirs.cached_at(&path, &digest).unwrap();
+        let (source_cache, target_cache) = (DigestCache::default(), DigestCache::default());
+        let digest = source_cache.hash_path(&path).unwrap();
+        let known = source_cache.cached_at(&path, &digest).unwrap();
         // Hashing the file cannot produce this digest, so it must come from the cache.
-        let planted = Digest::of(b"their word");
-        ours.insert(KnownDigest {
-            digest: planted,
+        let fake_digest = Digest::of(b"their word");
+        target_cache.insert(KnownDigest {
+            digest: fake_digest,
             ..known
         });
-        assert_eq!(ours.hash_path(&path).unwrap(), planted);
-        assert_eq!(theirs.cached_at(&path, &planted), None);
+        assert_eq!(target_cache.hash_path(&path).unwrap(), fake_digest);
+        assert_eq!(source_cache.cached_at(&path, &fake_digest), None);
         fs::write(&path, b"tex2").unwrap();
-        assert_eq!(ours.hash_path(&path).unwrap(), Digest::of(b"tex2"));
+        assert_eq!(target_cache.hash_path(&path).unwrap(), Digest::of(b"tex2"));
     }
 
     #[test]
@@ -242,9 +242,9 @@ mod tests {
         let digests = DigestCache::default();
         fs::write(&path, b"old").unwrap();
         assert_eq!(digests.hash_path(&path).unwrap(), Digest::of(b"old"));
-        let aside = directory.path().join("aside");
-        fs::write(&aside, b"new").unwrap();
-        fs::rename(&aside, &path).unwrap();
+        let replacement = directory.path().join("aside");
+        fs::write(&replacement, b"new").unwrap();
+        fs::rename(&replacement, &path).unwrap();
         assert_eq!(digests.hash_path(&path).unwrap(), Digest::of(b"new"));
         assert_eq!(digests.entries.lock().unwrap().len(), 2);
     }

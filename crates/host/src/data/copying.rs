@@ -60,11 +60,11 @@ pub async fn copy_entries(
 fn copy_contents(entries: &[PathBuf], to: &Path, keep_going: &AtomicBool) -> Result<(), Error> {
     for from in entries {
         let to = to.join(from.file_name().unwrap_or_default());
-        let kind = fs::symlink_metadata(from).map_err(io_context("stat", from))?;
-        if kind.is_dir() {
+        let metadata = fs::symlink_metadata(from).map_err(io_context("stat", from))?;
+        if metadata.is_dir() {
             fs::create_dir_all(&to).map_err(io_context("create the directory", &to))?;
             copy_contents(&files::entries(from)?, &to, keep_going)?;
-        } else if kind.is_file() {
+        } else if metadata.is_file() {
             let source = File::open(from).map_err(io_context("open", from))?;
             let target = File::create(&to).map_err(io_context("create", &to))?;
             copy::copy_cancellable(&source, &target, keep_going)
@@ -83,7 +83,7 @@ async fn copy_metadata(
     to: &Path,
     lock: &ExecutorLock,
 ) -> Result<(), DataCopyError> {
-    let failed = |error: std::io::Error| DataCopyError::Copy(error.to_string());
+    let copy_error = |error: std::io::Error| DataCopyError::Copy(error.to_string());
     let mut command = Command::new("cp");
     let options: [OsString; 3] = ["-a".into(), "--attributes-only".into(), "-t".into()];
     command
@@ -93,22 +93,22 @@ async fn copy_metadata(
         .args(entries)
         .env("LC_ALL", "C")
         // `cp` never reads its input. Passing the lock file here makes it inherit the lock.
-        .stdin(lock.for_child().map_err(failed)?)
+        .stdin(lock.for_child().map_err(copy_error)?)
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true);
     session::set_new_session(&mut command, ResourceLimits::default(), None);
-    let child = session::spawn(&mut command).await.map_err(failed)?;
+    let child = session::spawn(&mut command).await.map_err(copy_error)?;
     lock.record_child(child.id()).await?;
-    let output = child.wait_with_output().await.map_err(failed)?;
+    let output = child.wait_with_output().await.map_err(copy_error)?;
     if output.status.success() {
         Ok(())
     } else {
         let stderr = String::from_utf8_lossy(&output.stderr);
-        let first = stderr
+        let first_line = stderr
             .lines()
             .next()
             .unwrap_or("`cp` failed without an error message");
-        Err(DataCopyError::Copy(first.to_owned()))
+        Err(DataCopyError::Copy(first_line.to_owned()))
     }
 }

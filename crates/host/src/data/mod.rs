@@ -82,7 +82,7 @@ impl DatabaseDataDir {
     ///
     /// The newest copy that belongs to a different binary is kept, so that two consecutive updates
     /// can both be rolled back.
-    pub async fn copy(&self, wanted: &DataCopy, lock: &ExecutorLock) -> Result<(), DataCopyError> {
+    pub async fn copy(&self, request: &DataCopy, lock: &ExecutorLock) -> Result<(), DataCopyError> {
         let (
             data,
             DataCopy {
@@ -90,14 +90,14 @@ impl DatabaseDataDir {
                 plan,
                 ..
             },
-        ) = (self.clone(), wanted.clone());
+        ) = (self.clone(), request.clone());
         let destination = self.copy_root().join(format!("{plan}-{source}"));
-        let (known, copying) = (destination.clone(), self.copy_root().join(COPYING));
+        let (existing_copy, copying) = (destination.clone(), self.copy_root().join(COPYING));
         let temporary = copying.clone();
         // Make room and list the entries to copy. `None` means that the copy already exists.
         let entries = run_blocking(move || {
             data.finish_restore()?;
-            if known.exists() {
+            if existing_copy.exists() {
                 return Ok(None);
             }
             data.prune_copies(&source)?;
@@ -109,12 +109,13 @@ impl DatabaseDataDir {
             return Ok(());
         };
         if !entries.is_empty() {
-            copying::copy_entries(entries, &copying, wanted.timeout.as_duration(), lock).await?;
+            copying::copy_entries(entries, &copying, request.timeout.as_duration(), lock).await?;
         }
         // Sync the copy before it gets its final name, so that a named copy is always complete.
         let result = run_blocking(move || {
-            let opened = fs::File::open(&copying).map_err(io_context("open", &copying))?;
-            rustix::fs::syncfs(opened).map_err(files::errno_context("sync", &copying))?;
+            let directory_handle =
+                fs::File::open(&copying).map_err(io_context("open", &copying))?;
+            rustix::fs::syncfs(directory_handle).map_err(files::errno_context("sync", &copying))?;
             rename_durably(&copying, &destination)
         });
         Ok(result.await?)
@@ -135,11 +136,15 @@ impl DatabaseDataDir {
                 .to_string_lossy()
                 .into_owned()
         };
-        copies.sort_by_key(|path| fs::metadata(path).and_then(|known| known.modified()).ok());
+        copies.sort_by_key(|path| {
+            fs::metadata(path)
+                .and_then(|copy_metadata| copy_metadata.modified())
+                .ok()
+        });
         // The name of a complete copy starts with its plan ID, which has the prefix `p-`.
-        let is_other =
+        let is_copy_of_other_binary =
             |path: &&PathBuf| name(path).starts_with("p-") && !name(path).ends_with(&source);
-        let retained = copies.iter().rfind(is_other).cloned();
+        let retained = copies.iter().rfind(is_copy_of_other_binary).cloned();
         let obsolete = copies
             .iter()
             .filter(|path| Some(*path) != retained.as_ref());
@@ -148,15 +153,15 @@ impl DatabaseDataDir {
 
     /// Whether data must be restored before this binary starts, because it has a copy or a restore
     /// was interrupted. Blocking.
-    pub fn needs_restore(&self, program: &Digest) -> bool {
-        self.copy_of(program).is_some() || self.copy_root().join(RESTORING).exists()
+    pub fn needs_restore(&self, binary_digest: &Digest) -> bool {
+        self.copy_of(binary_digest).is_some() || self.copy_root().join(RESTORING).exists()
     }
 
     /// Returns the directory of the copy that belongs to this binary, if there is one.
-    fn copy_of(&self, program: &Digest) -> Option<PathBuf> {
-        let program = program.to_string();
+    fn copy_of(&self, binary_digest: &Digest) -> Option<PathBuf> {
+        let binary_digest = binary_digest.to_string();
         let mut copies = fs::read_dir(self.copy_root()).ok()?.filter_map(Result::ok);
-        let copy = copies.find(|copy| copy.file_name().to_string_lossy().ends_with(&program));
+        let copy = copies.find(|copy| copy.file_name().to_string_lossy().ends_with(&binary_digest));
         copy.map(|copy| copy.path())
     }
 
@@ -164,8 +169,8 @@ impl DatabaseDataDir {
     ///
     /// Called once the binary has been verified on the current data, for example after a downgrade.
     /// Its next start would otherwise replace that data with the old copy.
-    pub fn mark_outdated(&self, program: &Digest) -> Result<(), Error> {
-        let Some(copy) = self.copy_of(program) else {
+    pub fn mark_outdated(&self, binary_digest: &Digest) -> Result<(), Error> {
+        let Some(copy) = self.copy_of(binary_digest) else {
             return Ok(());
         };
         let outdated = self.copy_root().join(OUTDATED);
@@ -175,8 +180,8 @@ impl DatabaseDataDir {
 
     /// Restores this binary's copy and moves the current data aside. Returns `false` if there is
     /// nothing to restore. Safe to repeat after a crash. Blocking.
-    pub fn restore(&self, program: &Digest) -> Result<bool, Error> {
-        if let Some(copy) = self.copy_of(program) {
+    pub fn restore(&self, binary_digest: &Digest) -> Result<bool, Error> {
+        if let Some(copy) = self.copy_of(binary_digest) {
             let replaced = self.copy_root().join(REPLACED);
             fs::create_dir_all(&replaced).map_err(io_context("create the directory", &replaced))?;
             for entry in self.entries()? {
@@ -237,10 +242,10 @@ fn size(directory: &Path) -> Result<u64, Error> {
         if is_copy_directory(&entry) {
             continue;
         }
-        let source = fs::symlink_metadata(&entry).map_err(io_context("stat", &entry))?;
+        let metadata = fs::symlink_metadata(&entry).map_err(io_context("stat", &entry))?;
         // `blocks` counts 512-byte units.
-        sum = sum.saturating_add(source.blocks().saturating_mul(512));
-        if source.is_dir() {
+        sum = sum.saturating_add(metadata.blocks().saturating_mul(512));
+        if metadata.is_dir() {
             sum = sum.saturating_add(size(&entry)?);
         }
     }
@@ -293,12 +298,12 @@ mod tests {
         }
 
         async fn copy(&self, source: &Digest, plan: u64) {
-            let wanted = DataCopy {
+            let request = DataCopy {
                 binary: *source,
                 plan: PlanId(plan),
                 timeout: Millis::seconds(20),
             };
-            self.data.copy(&wanted, &self.lock).await.unwrap();
+            self.data.copy(&request, &self.lock).await.unwrap();
         }
     }
 
@@ -323,8 +328,8 @@ mod tests {
         assert_eq!(fixture.read("keys").as_deref(), Some("old"));
         assert_eq!(fixture.read("tables/one").as_deref(), Some("old"));
         assert_eq!(fixture.read("more"), None);
-        let result = fs::metadata(fixture.data.directory.join("keys")).unwrap();
-        assert_eq!(result.permissions().mode() & 0o777, 0o600);
+        let keys_metadata = fs::metadata(fixture.data.directory.join("keys")).unwrap();
+        assert_eq!(keys_metadata.permissions().mode() & 0o777, 0o600);
         let replaced = format!("{COPY_ROOT}/{REPLACED}/more");
         assert_eq!(fixture.read(&replaced).as_deref(), Some("new"));
         assert!(!fixture.data.restore(&old).unwrap());
@@ -338,11 +343,11 @@ mod tests {
     #[tokio::test]
     async fn keeps_copies_of_the_last_two_binaries() {
         let fixture = Fixture::new();
-        let programs = ["1", "2", "3"].map(|name| Digest::of(name.as_bytes()));
-        let [first, second, third] = programs;
-        for (plan, program) in (1..).zip(programs) {
+        let binary_digests = ["1", "2", "3"].map(|name| Digest::of(name.as_bytes()));
+        let [first, second, third] = binary_digests;
+        for (plan, binary_digest) in (1..).zip(binary_digests) {
             fixture.write("keys", &plan.to_string());
-            fixture.copy(&program, plan).await;
+            fixture.copy(&binary_digest, plan).await;
         }
         assert!(!fixture.data.needs_restore(&first));
         assert!(fixture.data.restore(&third).unwrap());
@@ -374,7 +379,7 @@ mod tests {
     async fn interrupted_restore_resumes() {
         // The crash happens before any rename (0), after one entry was moved aside (1), or after
         // the copy was renamed to `RESTORING` (2).
-        for moved in 0..3 {
+        for crash_point in 0..3 {
             let fixture = Fixture::new();
             let old = Digest::of(b"old");
             fixture.write("keys", "old");
@@ -382,25 +387,28 @@ mod tests {
             fixture.write("keys", "new");
             let copy_root = fixture.data.copy_root();
             fs::create_dir_all(copy_root.join(REPLACED)).unwrap();
-            if moved > 0 {
+            if crash_point > 0 {
                 move_into(
                     &fixture.data.directory.join("keys"),
                     &copy_root.join(REPLACED),
                 )
                 .unwrap();
             }
-            if moved > 1 {
+            if crash_point > 1 {
                 let tables = fixture.data.directory.join("tables");
                 move_into(&tables, &copy_root.join(REPLACED)).unwrap();
                 let copy = fixture.data.copy_of(&old).unwrap();
                 fs::rename(copy, copy_root.join(RESTORING)).unwrap();
             }
             assert!(fixture.data.needs_restore(&old));
-            assert!(fixture.data.restore(&old).unwrap(), "crash point {moved}");
+            assert!(
+                fixture.data.restore(&old).unwrap(),
+                "crash point {crash_point}"
+            );
             assert_eq!(
                 fixture.read("keys").as_deref(),
                 Some("old"),
-                "crash point {moved}"
+                "crash point {crash_point}"
             );
             assert!(fixture.data.directory.join("tables").is_dir());
         }

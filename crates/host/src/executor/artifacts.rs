@@ -53,14 +53,15 @@ impl Executor {
         cancel: &CancellationToken,
     ) -> Result<EffectOutput, Failure> {
         self.cancel_prefetch();
-        let fetching = self.fetcher();
-        let signed = fetching.verify_release(target, running).await?;
+        let release_fetcher = self.fetcher();
+        let signed = release_fetcher.verify_release(target, running).await?;
         // The archive's digest, if this host installs a whole release directory.
-        let whole = self.archive_to_unpack(url, signed.as_ref()).await;
-        let whole = whole.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
-        let fetched = fetching.fetch(
+        let archive_digest = self.archive_to_unpack(url, signed.as_ref()).await;
+        let archive_digest =
+            archive_digest.map_err(|why| Failure::new(FailureKind::Permanent, why))?;
+        let fetched = release_fetcher.fetch(
             url,
-            FetchTarget::select(target.digest, whole),
+            FetchTarget::select(target.digest, archive_digest),
             signed,
             timeout,
         );
@@ -68,11 +69,11 @@ impl Executor {
         // scratch anyway.
         let fetched = cancel.run_until_cancelled(fetched).await;
         let fetched = fetched.unwrap_or_else(|| Err(Failure::cancelled()))?;
-        let program = match whole {
+        let binary_path = match archive_digest {
             Some(_) => self.unpack(fetched.path, target.digest).await?,
             None => fetched.path,
         };
-        let staged = stage_binary(&program, &target.digest)
+        let staged = stage_binary(&binary_path, &target.digest)
             .await
             .map_err(binary_failure)?;
         let probe = Probe::new(self.adapter.probe_arguments().to_vec());
@@ -83,13 +84,13 @@ impl Executor {
         // The swap needs a copy of the new binary, and the backup may need one of the old. Check
         // for space now, while every node still serves.
         let paths = self.paths.clone();
-        let space = files::run_blocking(move || {
+        let space_check = files::run_blocking(move || {
             let install_dir = files::parent(paths.install.swap_path());
             require_writable(install_dir)?;
             require_space(install_dir, staged.size, INODES_NEEDED)?;
             require_space(&paths.backups, staged.size, INODES_NEEDED)
         });
-        space.await.map_err(binary_failure)?;
+        space_check.await.map_err(binary_failure)?;
         // Write the copy now, so that it does not add to the time that the node is out of rotation.
         self.prepare(&target.digest, BinarySource::Staged, timeout)
             .await
@@ -118,7 +119,9 @@ impl Executor {
         let Err(error) = verify_sha256(&path, digest).await else {
             return Ok(EffectOutput::Nothing);
         };
-        match peer_fetch::found(&*self.link, backups, digest, &Limits::default()).await {
+        match peer_fetch::fetch_previous_binary(&*self.link, backups, digest, &Limits::default())
+            .await
+        {
             Some(_) => Ok(EffectOutput::Nothing),
             None => Err(Failure::new(
                 FailureKind::Permanent,
@@ -140,8 +143,8 @@ impl Executor {
         let digests = self.digests.clone();
         let work = move |guard: PreparedGuard| async move {
             let _guard = guard;
-            let saved = has_durable_backup(&paths.backups, &digest, &digests);
-            if saved.await.map_err(binary_failure)? {
+            let backup_check = has_durable_backup(&paths.backups, &digest, &digests);
+            if backup_check.await.map_err(binary_failure)? {
                 return Ok(());
             }
             let running = match process.find_process().await.map_err(process_failure)? {
@@ -154,17 +157,19 @@ impl Executor {
             if backup.digest == digest {
                 // Cache the copy's digest now, so that the next update need not hash it while the
                 // node is drained.
-                let saved = has_durable_backup(&paths.backups, &digest, &digests);
-                return saved.await.map(drop).map_err(binary_failure);
+                let backup_check = has_durable_backup(&paths.backups, &digest, &digests);
+                return backup_check.await.map(drop).map_err(binary_failure);
             }
-            let (found, wanted) = (backup.digest.short(), digest.short());
+            let (actual, expected_digest) = (backup.digest.short(), digest.short());
             Err(Failure::new(
                 FailureKind::Permanent,
-                format!("failed to save the previous binary: expected {wanted}, found {found}"),
+                format!(
+                    "failed to save the previous binary: expected {expected_digest}, found {actual}"
+                ),
             ))
         };
-        let doing = "saving the previous binary";
-        self.with_file_lock(doing, time_limit, work).await
+        let operation = "saving the previous binary";
+        self.with_file_lock(operation, time_limit, work).await
     }
 
     /// Writes the binary next to the install path, unless a verified copy is already there.
@@ -175,18 +180,18 @@ impl Executor {
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         let (process, paths, digest) = (self.process.clone(), self.paths.clone(), *digest);
-        let work = move |mut verified: PreparedGuard| async move {
-            if let Some(ready) = verified.as_ref()
-                && ready.digest() == digest
-                && ready.is_ready().await
+        let work = move |mut prepared_guard: PreparedGuard| async move {
+            if let Some(prepared_file) = prepared_guard.as_ref()
+                && prepared_file.digest() == digest
+                && prepared_file.is_ready().await
             {
                 return Ok(());
             }
-            *verified = None;
+            *prepared_guard = None;
             // Reuse an intact copy that a previous daemon process wrote. Otherwise write a new one.
-            let whole = prepared(&paths.install, &digest).await;
-            *verified = match whole.map_err(binary_failure)? {
-                Some(whole) => Some(whole),
+            let existing = prepared(&paths.install, &digest).await;
+            *prepared_guard = match existing.map_err(binary_failure)? {
+                Some(existing) => Some(existing),
                 None => {
                     let source = match from {
                         BinarySource::Staged | BinarySource::Backup => {
@@ -200,18 +205,18 @@ impl Executor {
             };
             Ok(())
         };
-        let doing = "writing the new binary next to the install path";
-        self.with_file_lock(doing, time_limit, work).await
+        let operation = "writing the new binary next to the install path";
+        self.with_file_lock(operation, time_limit, work).await
     }
 
     pub(super) async fn remove_prepared(&self) -> Result<EffectOutput, Failure> {
         let install = self.paths.install.clone();
-        let work = move |mut verified: PreparedGuard| async move {
-            *verified = None;
+        let work = move |mut prepared_guard: PreparedGuard| async move {
+            *prepared_guard = None;
             discard(&install).await.map_err(binary_failure)
         };
-        let doing = "removing the staged binary next to the install path";
-        self.with_file_lock(doing, REMOVE_TIMEOUT, work).await
+        let operation = "removing the staged binary next to the install path";
+        self.with_file_lock(operation, REMOVE_TIMEOUT, work).await
     }
 
     /// Runs `work` under the lock on the prepared files, with a timeout. `operation` describes the
@@ -221,7 +226,7 @@ impl Executor {
     /// the background and keeps the lock, so nothing else touches those files until it finishes.
     async fn with_file_lock<W>(
         &self,
-        doing: &str,
+        operation: &str,
         time_limit: Millis,
         work: impl FnOnce(PreparedGuard) -> W,
     ) -> Result<EffectOutput, Failure>
@@ -229,14 +234,14 @@ impl Executor {
         W: Future<Output = Result<(), Failure>> + Send + 'static,
     {
         let locked_work = async {
-            let verified = self.prepared_binary.clone().lock_owned().await;
+            let prepared_guard = self.prepared_binary.clone().lock_owned().await;
             // A spawned task keeps running if this future is dropped.
-            tokio::spawn(work(verified)).await
+            tokio::spawn(work(prepared_guard)).await
         };
         match timeout(time_limit.as_duration(), locked_work).await {
-            Ok(Ok(done)) => done.map(|()| EffectOutput::Nothing),
+            Ok(Ok(result)) => result.map(|()| EffectOutput::Nothing),
             Ok(Err(panicked)) => Err(Failure::new(FailureKind::Permanent, panicked.to_string())),
-            Err(_) => Err(timed_out(doing, time_limit)),
+            Err(_) => Err(timed_out(operation, time_limit)),
         }
     }
 
@@ -256,17 +261,17 @@ impl Executor {
         locked: bool,
     ) -> Result<EffectOutput, Failure> {
         let install = &self.paths.install;
-        let mut verified = self.prepared_binary.lock().await;
-        if verified.as_ref().map(Prepared::digest) != Some(*digest) {
+        let mut prepared_guard = self.prepared_binary.lock().await;
+        if prepared_guard.as_ref().map(Prepared::digest) != Some(*digest) {
             // A previous daemon process prepared the file for a revert. A revert needs no permit,
             // so there is time to hash it.
             let installed = is_durably_installed(install, digest);
             if installed.await.map_err(binary_failure)? {
                 return Ok(EffectOutput::Nothing);
             }
-            *verified = prepared(install, digest).await.map_err(binary_failure)?;
+            *prepared_guard = prepared(install, digest).await.map_err(binary_failure)?;
         }
-        let Some(ready) = verified.as_mut() else {
+        let Some(prepared_file) = prepared_guard.as_mut() else {
             return Err(Failure::new(
                 FailureKind::Transient,
                 format!(
@@ -278,15 +283,15 @@ impl Executor {
         // Only a swap under a permit waits for a data restore. A reverted node keeps its current
         // data.
         let awaits_data = not_after_ms.is_some() && self.needs_data_restore(*digest).await;
-        ready
+        prepared_file
             .set_locked(locked || awaits_data)
             .await
             .map_err(binary_failure)?;
-        apply_before(ready, not_after_ms)
+        apply_before(prepared_file, not_after_ms)
             .await
             .map_err(binary_failure)?;
-        ready.cache_digest(&self.digests);
-        *verified = None;
+        prepared_file.cache_digest(&self.digests);
+        *prepared_guard = None;
         Ok(EffectOutput::Nothing)
     }
 }
@@ -308,15 +313,15 @@ impl HostPaths {
     async fn stored_binary(&self, digest: Digest, from: BinarySource) -> PathBuf {
         let staged = self.artifacts.join(digest.to_string());
         let backup = self.backups.join(digest.to_string());
-        let (first, other) = match from {
+        let (preferred, fallback) = match from {
             BinarySource::Backup => (backup, staged),
             BinarySource::Staged | BinarySource::Running => (staged, backup),
         };
-        let exists = tokio::fs::try_exists(&first).await;
+        let exists = tokio::fs::try_exists(&preferred).await;
         if exists.unwrap_or(false) {
-            first
+            preferred
         } else {
-            other
+            fallback
         }
     }
 }

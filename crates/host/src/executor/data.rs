@@ -40,8 +40,8 @@ impl Executor {
             ));
         };
         self.check_can_stay_down().await?;
-        let space = run_blocking(move || data.check_disk_space()).await;
-        space.map_err(|error| {
+        let space_check = run_blocking(move || data.check_disk_space()).await;
+        space_check.map_err(|error| {
             let failure = binary_failure(error);
             let help = "if systemd sandboxes the daemon, run `systemctl edit aegis-updates` and add the directory to \
                         `ReadWritePaths=`";
@@ -70,9 +70,9 @@ impl Executor {
     }
 
     /// Whether a data-directory copy must be restored before this binary starts.
-    pub(super) async fn has_data_copy_for(&self, program: Digest) -> bool {
+    pub(super) async fn has_data_copy_for(&self, binary_digest: Digest) -> bool {
         let data = self.paths.data.clone();
-        run_blocking(move || data.is_some_and(|data| data.needs_restore(&program))).await
+        run_blocking(move || data.is_some_and(|data| data.needs_restore(&binary_digest))).await
     }
 
     /// Marks the data-directory copy of `good` as outdated if that binary is running. Called when

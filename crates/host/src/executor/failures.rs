@@ -59,10 +59,10 @@ pub fn adapter_failure(error: adapter::Error) -> Failure {
     Failure::new(FailureKind::Transient, with_source(&error))
 }
 
-pub fn timed_out(doing: &str, after: Millis) -> Failure {
+pub fn timed_out(operation: &str, time_limit: Millis) -> Failure {
     Failure::new(
         FailureKind::TimedOut,
-        format!("{doing} timed out after {after}"),
+        format!("{operation} timed out after {time_limit}"),
     )
 }
 

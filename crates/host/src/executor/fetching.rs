@@ -102,12 +102,12 @@ impl Fetcher {
     pub async fn fetch(
         &self,
         url: &str,
-        wanted: FetchTarget,
+        fetch_target: FetchTarget,
         signed: Option<SignedRelease>,
         time_limit: Millis,
     ) -> Result<Downloaded, Failure> {
         let origins = Origins::parse(self.link.origins());
-        let origins = origins.map_err(|refused| binary_failure(refused.into()))?;
+        let origins = origins.map_err(|error| binary_failure(error.into()))?;
         let client = Client::new(origins, &self.paths.fetch_config, CONNECT_TIMEOUT)
             .map_err(binary_failure)?;
         let limits = Limits::default();
@@ -117,7 +117,7 @@ impl Fetcher {
             ..limits
         };
         let directory = &self.paths.artifacts;
-        let fetched = fetch(&*self.link, &client, url, directory, wanted, &limits);
+        let fetched = fetch(&*self.link, &client, url, directory, fetch_target, &limits);
         fetched.await.map_err(binary_failure)
     }
 
@@ -125,13 +125,13 @@ impl Fetcher {
     async fn prefetch(&self, release: &Release) -> Result<(), Failure> {
         // A host that installs release directories behind a link needs the whole archive.
         let archive = archive_digest(&release.url).filter(|_| self.paths.install.link().is_some());
-        let wanted = FetchTarget::select(release.sha256, archive);
-        let path = self.paths.artifacts.join(wanted.digest().to_string());
+        let fetch_target = FetchTarget::select(release.sha256, archive);
+        let path = self.paths.artifacts.join(fetch_target.digest().to_string());
         if tokio::fs::try_exists(path).await.unwrap_or(false) {
             return Ok(());
         }
         let signed = self.verify_release(&release.binary(), None).await?;
-        let fetched = self.fetch(&release.url, wanted, signed, PREFETCH_TIMEOUT);
+        let fetched = self.fetch(&release.url, fetch_target, signed, PREFETCH_TIMEOUT);
         fetched.await.map(drop)
     }
 }

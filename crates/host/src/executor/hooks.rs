@@ -89,10 +89,10 @@ pub struct HookRunner {
 }
 
 impl HookRunner {
-    pub fn new(node: String, read: ConfigLoader) -> Arc<Self> {
+    pub fn new(node: String, loader: ConfigLoader) -> Arc<Self> {
         Arc::new(Self {
             node,
-            config_loader: read,
+            config_loader: loader,
             check_failure: Mutex::default(),
             undrain_failure: Mutex::default(),
             after_hooks_done: Mutex::default(),
@@ -106,8 +106,8 @@ impl HookRunner {
     }
 
     async fn load_config(&self) -> Result<(Checks, Hooks), String> {
-        let read = Arc::clone(&self.config_loader);
-        run_blocking(move || read()).await
+        let loader = Arc::clone(&self.config_loader);
+        run_blocking(move || loader()).await
     }
 
     /// Returns a problem to report to the operator: a failing check during the soak (the
@@ -154,13 +154,14 @@ impl HookRunner {
             .load_config()
             .await
             .map_err(|why| Failure::new(FailureKind::Transient, why))?;
-        let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "._-:+".contains(letter);
+        let is_safe_char =
+            |character: char| character.is_ascii_alphanumeric() || "._-:+".contains(character);
         let why = if hooks.restore.is_empty() {
             let what = "restore a backup automatically; set `restore` under [hooks] in this host's configuration";
             adapter::Error::Unsupported { what }.to_string()
         } else if backup.is_empty()
             || backup.starts_with(['.', '-'])
-            || !backup.chars().all(is_plain)
+            || !backup.chars().all(is_safe_char)
         {
             format!(
                 "the database returned the backup name {backup:?}, which is not safe to pass to the restore hook"
@@ -176,8 +177,9 @@ impl HookRunner {
         let Restore { backup, timeout } = restore;
         let command = self.restore_command(backup).await?;
         let variables = [("NODE", self.node.as_str()), ("BACKUP", backup)];
-        let ran = subprocess::run_locked(lock, &command, &variables, timeout.as_duration()).await;
-        ran.map_err(|error| {
+        let hook_result =
+            subprocess::run_locked(lock, &command, &variables, timeout.as_duration()).await;
+        hook_result.map_err(|error| {
             Failure::new(
                 FailureKind::Permanent,
                 format!("failed to restore database backup {backup}: {error}"),
@@ -198,15 +200,15 @@ impl HookRunner {
     }
 
     /// Runs one phase of each named hook in order, and stops at the first failure.
-    pub async fn run_named(&self, names: &[NodeName], when: HookPhase) -> Result<(), Failure> {
+    pub async fn run_named(&self, names: &[NodeName], phase: HookPhase) -> Result<(), Failure> {
         for (name, named) in self.resolve_named(names).await? {
-            let (command, when) = match when {
+            let (command, phase) = match phase {
                 HookPhase::Before => (named.before, "before"),
                 HookPhase::After => (named.after, "after"),
             };
-            let ran = subprocess::run(&command, &self.node, "", HOOK_TIMEOUT).await;
-            ran.map_err(|error| {
-                let why = format!("hook {name}.{when} failed: {error}");
+            let hook_result = subprocess::run(&command, &self.node, "", HOOK_TIMEOUT).await;
+            hook_result.map_err(|error| {
+                let why = format!("hook {name}.{phase} failed: {error}");
                 Failure::new(FailureKind::Permanent, why)
             })?;
         }
@@ -223,7 +225,7 @@ impl HookRunner {
         }
         let config_error = |why| Failure::new(FailureKind::Transient, why);
         let (_, hooks) = self.load_config().await.map_err(config_error)?;
-        let found = names.iter().map(|name| {
+        let resolved = names.iter().map(|name| {
             let named = hooks.named.get(name).cloned();
             named.map(|named| (name.clone(), named)).ok_or_else(|| {
                 let why = format!(
@@ -232,7 +234,7 @@ impl HookRunner {
                 Failure::new(FailureKind::Permanent, why)
             })
         });
-        found.collect()
+        resolved.collect()
     }
 
     /// Runs the `after_undrain` hook. A failure never keeps the node out of rotation, but no other
@@ -245,10 +247,10 @@ impl HookRunner {
     async fn run_after_undrain(&self) {
         let result = match self.load_config().await {
             Ok((_, hooks)) => {
-                let ran =
+                let hook_result =
                     subprocess::run(&hooks.after_undrain, &self.node, "", UNDRAIN_HOOK_TIMEOUT)
                         .await;
-                ran.map_err(|error| error.to_string())
+                hook_result.map_err(|error| error.to_string())
             }
             Err(why) => Err(why),
         };
@@ -344,8 +346,8 @@ mod tests {
     async fn undrain_retry_is_dropped_after_a_new_drain() {
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("heard");
-        let hook = |what: &str| {
-            let script = format!("echo {what} >> {}", log.display());
+        let hook = |marker: &str| {
+            let script = format!("echo {marker} >> {}", log.display());
             vec!["/bin/sh".to_owned(), "-c".to_owned(), script]
         };
         let hooks = Hooks {
@@ -353,8 +355,8 @@ mod tests {
             after_undrain: hook("back"),
             ..Hooks::default()
         };
-        let read = move || Ok((Checks::default(), hooks.clone()));
-        let runner = HookRunner::new("n1".to_owned(), Arc::new(read));
+        let loader = move || Ok((Checks::default(), hooks.clone()));
+        let runner = HookRunner::new("n1".to_owned(), Arc::new(loader));
         let long_ago = Instant::now() - UNDRAIN_RETRY_INTERVAL;
         *lock_unpoisoned(&runner.undrain_failure) = Some((long_ago, "it failed".to_owned()));
         runner.retry_undrain_hook();
@@ -383,8 +385,8 @@ mod tests {
             named: [(names[0].clone(), named)].into(),
             ..Hooks::default()
         };
-        let read = move || Ok((Checks::default(), hooks.clone()));
-        let runner = HookRunner::new("n1".to_owned(), Arc::new(read));
+        let loader = move || Ok((Checks::default(), hooks.clone()));
+        let runner = HookRunner::new("n1".to_owned(), Arc::new(loader));
         runner.run_named(&[], HookPhase::Before).await.unwrap();
         assert!(!log.exists());
         runner.require_named(&names).await.unwrap();

@@ -142,11 +142,11 @@ impl Executor {
     async fn check_capabilities(
         &self,
         hooks: &[NodeName],
-        delegate: bool,
+        hands_over_work: bool,
         copy_data: bool,
     ) -> Result<(), Failure> {
         self.hook_runner.require_named(hooks).await?;
-        if delegate {
+        if hands_over_work {
             let supported = self.adapter.can_delegate();
             supported.map_err(|error| Failure::new(FailureKind::Permanent, error.to_string()))?;
         }
@@ -168,11 +168,11 @@ impl Executor {
                 running,
                 url,
                 back_up_data,
-                hands_over_work: delegates,
+                hands_over_work: needs_handover,
                 hooks,
                 timeout,
             } => {
-                self.check_capabilities(hooks, *delegates, *back_up_data)
+                self.check_capabilities(hooks, *needs_handover, *back_up_data)
                     .await?;
                 self.stage(target, running.as_deref(), url, *timeout, cancel)
                     .await
@@ -188,8 +188,8 @@ impl Executor {
             Effect::Undrain => self.undrain().await,
             Effect::Flush {
                 timeout,
-                hands_over_work: delegates,
-            } => self.flush(*timeout, *delegates).await,
+                hands_over_work: needs_handover,
+            } => self.flush(*timeout, *needs_handover).await,
             Effect::BackUp { digest, timeout } => {
                 self.retire_copy(*digest).await?;
                 self.back_up(digest, *timeout).await
@@ -211,16 +211,16 @@ impl Executor {
             } => self.stop(*timeout, *stays_down).await,
             Effect::Start {
                 digest,
-                launch_config: with,
+                launch_config: launch,
                 copy,
                 restore,
                 timeout,
             } => {
-                self.prepare_data(digest, *with, copy.as_ref()).await?;
+                self.prepare_data(digest, *launch, copy.as_ref()).await?;
                 if let Some(restore) = restore {
                     self.restore(restore).await?;
                 }
-                self.start(digest, *with, *timeout).await
+                self.start(digest, *launch, *timeout).await
             }
             Effect::Data(effect) => self.run_data_effect(effect, cancel).await,
             Effect::AskPeers { timeout } => self.ask_peers(*timeout).await,

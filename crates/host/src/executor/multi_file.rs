@@ -67,23 +67,27 @@ impl Executor {
     pub(super) async fn unpack(
         &self,
         archive: PathBuf,
-        program: Digest,
+        binary_digest: Digest,
     ) -> Result<PathBuf, Failure> {
         let install = self.paths.install.clone();
-        let unpacked = run_blocking(move || release_dirs::unpack(&archive, &install, &program));
+        let unpacked =
+            run_blocking(move || release_dirs::unpack(&archive, &install, &binary_digest));
         unpacked.await.map_err(binary_failure)
     }
 
     /// Checks that the rollback target's release directory exists and that its binary is intact.
     /// The multi-file counterpart of `check_backup`.
-    pub(super) async fn check_unpacked(&self, program: &Digest) -> Result<EffectOutput, Failure> {
-        let (install, digest) = (self.paths.install.clone(), *program);
-        let root = run_blocking(move || {
-            let root = release_dirs::release_root(&digest, &install)?;
-            Ok(install.program_of(&root))
+    pub(super) async fn check_unpacked(
+        &self,
+        binary_digest: &Digest,
+    ) -> Result<EffectOutput, Failure> {
+        let (install, digest) = (self.paths.install.clone(), *binary_digest);
+        let binary_path = run_blocking(move || {
+            let binary_path = release_dirs::release_root(&digest, &install)?;
+            Ok(install.program_of(&binary_path))
         });
-        let checked = match root.await {
-            Ok(path) => verify_sha256(&path, program).await,
+        let checked = match binary_path.await {
+            Ok(path) => verify_sha256(&path, binary_digest).await,
             Err(error) => Err(error),
         };
         match checked {

@@ -19,7 +19,7 @@ use crate::process::{Error, RunningProcess, proc};
 use crate::readiness::{ReadinessSwitch, State};
 
 /// The health detail for a database that is down because its binary has no execute permission.
-const LOCKED: &str = "the binary is locked until a plan starts the database";
+const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
 
 impl Executor {
     /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
@@ -40,8 +40,8 @@ impl Executor {
                 (None, installed, Some(self.process_not_found_message()))
             }
             Ok((running, installed)) => {
-                let unhealthy = running.as_ref().filter(|_| !health.healthy);
-                let process_error = match unhealthy {
+                let unhealthy_process = running.as_ref().filter(|_| !health.healthy);
+                let process_error = match unhealthy_process {
                     Some(running) => self.port_mismatch(running.identity.pid).await,
                     None => None,
                 };
@@ -50,7 +50,7 @@ impl Executor {
             Err(error) => (None, None, Some(error.to_string())),
         };
         let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
-        let managed = self.process.manager_status().await;
+        let manager_state = self.process.manager_status().await;
         let is_locked = !is_running && self.is_locked().await;
         HealthProbe {
             at_ms,
@@ -65,14 +65,14 @@ impl Executor {
             process_error,
             process: running
                 .map(|running| to_process(running.identity, self.process.restarts_after_crash())),
-            detail: match (is_running, managed.stopped_by_operator) {
+            detail: match (is_running, manager_state.stopped_by_operator) {
                 (true, _) => (!healthy).then_some(health.detail),
-                (false, _) if is_locked => Some(LOCKED.to_owned()),
-                (false, true) => Some(format!("stopped through {}", managed.name)),
+                (false, _) if is_locked => Some(LOCKED_DETAIL.to_owned()),
+                (false, true) => Some(format!("stopped through {}", manager_state.name)),
                 (false, false) => Some("no database process found".to_owned()),
             },
             serves_alone: self.adapter.serves_without_peers(),
-            manager: managed,
+            manager: manager_state,
         }
     }
 
@@ -94,9 +94,9 @@ impl Executor {
     /// whole cluster.
     async fn port_mismatch(&self, pid: u32) -> Option<String> {
         let port = self.paths.port;
-        let listens = run_blocking(move || proc::listens_elsewhere(pid, port)).await?;
+        let actual_port = run_blocking(move || proc::listens_elsewhere(pid, port)).await?;
         Some(format!(
-            "the database listens on port {listens}, but `database.address` has port {port}; correct the \
+            "the database listens on port {actual_port}, but `database.address` has port {port}; correct the \
              configuration and restart the daemon"
         ))
     }

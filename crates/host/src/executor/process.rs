@@ -58,10 +58,10 @@ impl Executor {
             .map_err(process_failure)?;
         fail_point("start.after");
         if running.digest != *digest {
-            let (found, wanted) = (running.digest.short(), digest.short());
+            let (actual, expected) = (running.digest.short(), digest.short());
             return Err(Failure::new(
                 FailureKind::Permanent,
-                format!("the database started with binary {found} instead of {wanted}"),
+                format!("the database started with binary {actual} instead of {expected}"),
             ));
         }
         Ok(EffectOutput::Started {

@@ -17,7 +17,7 @@ use crate::binary::prune::prune;
 use crate::binary::{Error, discard, find_any_prepared};
 use crate::files;
 
-const PRUNE_EVERY: Duration = Duration::from_secs(60);
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// How many unreferenced downloads to keep. Enough for the binary that a pending plan has staged,
 /// and the archive that it came in.
 const STAGED_KEPT: usize = 2;
@@ -53,7 +53,7 @@ impl Executor {
     /// otherwise fill up.
     pub(super) async fn prune(&self) {
         let is_due = |last: &mut Option<Instant>| {
-            let due = last.is_none_or(|last| last.elapsed() >= PRUNE_EVERY);
+            let due = last.is_none_or(|last| last.elapsed() >= PRUNE_INTERVAL);
             *last = if due { Some(Instant::now()) } else { *last };
             due
         };
@@ -65,7 +65,7 @@ impl Executor {
         ) {
             return;
         }
-        let Ok(mut verified) = self.prepared_binary.try_lock() else {
+        let Ok(mut prepared_guard) = self.prepared_binary.try_lock() else {
             return;
         };
         let needed = self
@@ -73,12 +73,12 @@ impl Executor {
             .lock()
             .unwrap_or_else(PoisonError::into_inner)
             .clone();
-        if verified.is_none() {
+        if prepared_guard.is_none() {
             // A previous daemon process may have left a prepared binary.
-            *verified = find_any_prepared(&self.paths.install).await.unwrap_or(None);
+            *prepared_guard = find_any_prepared(&self.paths.install).await.unwrap_or(None);
         }
         // Remove the binary next to the install path if no update needs it.
-        if verified
+        if prepared_guard
             .take_if(|prepared| !needed.contains(&prepared.digest()))
             .is_some()
             && let Err(error) = discard(&self.paths.install).await
@@ -86,13 +86,13 @@ impl Executor {
             tracing::warn!(%error, "failed to remove an unused staged binary next to the install path");
         }
         // Prune the downloads, the backups and the unpacked release directories.
-        let mut staged = needed.clone();
-        staged.extend(self.offered_digests());
+        let mut needed_downloads = needed.clone();
+        needed_downloads.extend(self.offered_digests());
         let paths = self.paths.clone();
         let keep_count = paths.fetch_config.releases_kept;
         let keep_count = keep_count.map_or(BACKUPS_KEPT, NonZeroUsize::get);
         let pruned = files::run_blocking(move || {
-            let artifacts = prune(&paths.artifacts, &staged, STAGED_KEPT)?;
+            let artifacts = prune(&paths.artifacts, &needed_downloads, STAGED_KEPT)?;
             let backups = prune(&paths.backups, &needed, keep_count)?;
             let unpacked = release_dirs::prune(&paths.install, &needed, keep_count)?;
             Ok::<_, Error>(artifacts + backups + unpacked)

@@ -45,17 +45,17 @@ impl Executor {
 
     /// Waits until the database has no active client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
-        let end = Instant::now() + time_limit.as_duration();
+        let deadline = Instant::now() + time_limit.as_duration();
         loop {
-            let connected = count_active_connections(self.paths.port)
+            let connection_count = count_active_connections(self.paths.port)
                 .await
                 .map_err(process_failure)?;
-            if connected == 0 {
+            if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);
             }
-            if Instant::now() + CONNECTION_POLL_INTERVAL >= end {
-                let doing = format!("waiting for {connected} connections to close");
-                return Err(timed_out(&doing, time_limit));
+            if Instant::now() + CONNECTION_POLL_INTERVAL >= deadline {
+                let operation = format!("waiting for {connection_count} connections to close");
+                return Err(timed_out(&operation, time_limit));
             }
             sleep(CONNECTION_POLL_INTERVAL).await;
         }
@@ -66,10 +66,10 @@ impl Executor {
     pub(super) async fn flush(
         &self,
         time_limit: Millis,
-        delegates: bool,
+        hands_over_work: bool,
     ) -> Result<EffectOutput, Failure> {
         let flushed = async {
-            if delegates {
+            if hands_over_work {
                 self.adapter.delegate().await?;
             }
             self.adapter.flush().await
@@ -104,7 +104,10 @@ impl Executor {
         if !self.adapter.health_of(peer).await?.healthy {
             return None;
         }
-        let seen = self.adapter.peer_view(peer).await.ok()?;
-        Some((peer.name.clone(), seen.map(|seen| seen.last_seen_ms)))
+        let peer_entry = self.adapter.peer_view(peer).await.ok()?;
+        Some((
+            peer.name.clone(),
+            peer_entry.map(|peer_entry| peer_entry.last_seen_ms),
+        ))
     }
 }

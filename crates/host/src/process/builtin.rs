@@ -49,7 +49,7 @@ pub struct BuiltinManager {
     spawn_lock: Mutex<()>,
     /// The digest of the installed binary, if known. It is sent with a start request, so that the
     /// supervisor need not hash the file.
-    installed: Memory<Option<KnownDigest>>,
+    installed_digest: Memory<Option<KnownDigest>>,
     /// Set once the supervisor has been asked to switch to the installed aegis-updates binary.
     reexec_requested: AtomicBool,
 }
@@ -87,7 +87,7 @@ impl ProcessManager for BuiltinManager {
 
     fn set_installed_digest(&self, installed: Option<KnownDigest>) {
         *self
-            .installed
+            .installed_digest
             .lock()
             .unwrap_or_else(PoisonError::into_inner) = installed;
     }
@@ -142,16 +142,18 @@ impl ProcessManager for BuiltinManager {
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus> {
         Box::pin(async move {
             let status = self.status().await.ok();
-            let configured = status
+            let comparison = status
                 .as_ref()
                 .and_then(|status| status.config_comparison.clone());
-            let (difference, unreadable) = match configured {
+            let (difference, unreadable) = match comparison {
                 Some(ConfigComparison::Unreadable { why }) => (None, Some(why)),
-                Some(ConfigComparison::Differs { difference: how }) => (Some(how), None),
+                Some(ConfigComparison::Differs {
+                    difference: description,
+                }) => (Some(description), None),
                 Some(ConfigComparison::Matches) | None => (None, None),
             };
             let unreadable = unreadable.map(|why| format!("invalid configuration: {why}"));
-            let is_ours = status
+            let is_supervised = status
                 .as_ref()
                 .is_some_and(|status| status.started_by_supervisor);
             // A difference from the configuration is expected if the supervisor started the
@@ -161,12 +163,12 @@ impl ProcessManager for BuiltinManager {
                 name: "its own supervisor".to_owned(),
                 stopped_by_operator: false,
                 drift: unreadable.or_else(|| {
-                    let difference = difference.clone().filter(|_| !is_ours)?;
+                    let difference = difference.clone().filter(|_| !is_supervised)?;
                     Some(format!(
                         "the database was started outside aegis-updates and does not match its configuration: {difference}"
                     ))
                 }),
-                pending_changes: difference.filter(|_| is_ours),
+                pending_changes: difference.filter(|_| is_supervised),
                 log_hint: self.settings.log.display().to_string(),
                 restarts: status.as_ref().map_or(0, |status| status.restarts),
                 problem: status.and_then(|status| status.problem),
@@ -184,7 +186,7 @@ impl BuiltinManager {
             commands,
             spawn_count: AtomicUsize::new(0),
             spawn_lock: Mutex::default(),
-            installed: Memory::default(),
+            installed_digest: Memory::default(),
             reexec_requested: AtomicBool::default(),
         }
     }
@@ -205,7 +207,7 @@ impl BuiltinManager {
 
     fn start_request(&self, expected: Digest, launch_config: LaunchConfig) -> Request {
         let installed = self
-            .installed
+            .installed_digest
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         Request::Start {
@@ -227,20 +229,20 @@ impl BuiltinManager {
             return Ok(status);
         }
         // A new supervisor starts the database, so first check that no other process has its port.
-        let end = Instant::now() + PORT_RELEASE_TIMEOUT;
+        let deadline = Instant::now() + PORT_RELEASE_TIMEOUT;
         loop {
             match self.check_port_owner().await {
-                Err(Error::ForeignDatabase { pid: None, .. }) if Instant::now() < end => {
+                Err(Error::ForeignDatabase { pid: None, .. }) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(20)).await;
                 }
                 outcome => break outcome?,
             }
         }
         self.spawn_supervisor().await.map_err(Error::Io)?;
-        let end = Instant::now() + SUPERVISOR_START_TIMEOUT;
+        let deadline = Instant::now() + SUPERVISOR_START_TIMEOUT;
         loop {
             match self.status().await {
-                Err(Error::NoSupervisor { .. }) if Instant::now() < end => {
+                Err(Error::NoSupervisor { .. }) if Instant::now() < deadline => {
                     sleep(Duration::from_millis(20)).await;
                 }
                 outcome => return outcome,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 
-use super::external::{ServiceBackend, ServiceState, ServiceStatus, ended, run};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
 use super::{Error, proc};
 use crate::files;
 use crate::install::Install;
@@ -28,10 +28,10 @@ const STOP_UNSUPPORTED: &str = "`manager = \"command\"` cannot keep the database
                        changes the data format";
 
 impl CommandBackend {
-    fn build_command(words: &[String]) -> tokio::process::Command {
-        let (program, arguments) = words
+    fn build_command(command_line: &[String]) -> tokio::process::Command {
+        let (program, arguments) = command_line
             .split_first()
-            .map_or(("", words), |(first, rest)| (first.as_str(), rest));
+            .map_or(("", command_line), |(first, rest)| (first.as_str(), rest));
         let mut command = tokio::process::Command::new(program);
         command.args(arguments);
         command
@@ -47,7 +47,7 @@ impl ServiceBackend for CommandBackend {
         Box::pin(async move {
             let (install, port) = (self.install.clone(), self.port);
             let pid = files::run_blocking(move || proc::find_database(&install, port)).await;
-            let status = ended(&self.name(), Self::build_command(&self.status)).await?;
+            let status = run_unchecked(&self.name(), Self::build_command(&self.status)).await?;
             let state = match status.status.code() {
                 Some(0) if pid.is_some() => ServiceState::Up,
                 Some(0) => ServiceState::AwaitingRestart,

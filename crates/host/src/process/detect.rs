@@ -78,9 +78,9 @@ fn identify_pm2(pid: u32, title: &[String]) -> DetectedManager {
     let home = title
         .rsplit_once('(')
         .and_then(|(_, home)| home.split(')').next());
-    let names = proc::environment(pid).unwrap_or_default();
+    let variables = proc::environment(pid).unwrap_or_default();
     DetectedManager::Pm2 {
-        name: names.get("name").cloned().unwrap_or_default(),
+        name: variables.get("name").cloned().unwrap_or_default(),
         home: PathBuf::from(home.unwrap_or_default()),
     }
 }
@@ -105,11 +105,11 @@ fn is_main_process(pid: u32, unit: &str) -> bool {
     let output = command
         .args(["show", "--property", "MainPID", "--value", unit])
         .output();
-    let main = output.ok().and_then(|output| {
+    let main_pid = output.ok().and_then(|output| {
         let text = String::from_utf8_lossy(&output.stdout).into_owned();
         text.trim().parse::<u32>().ok()
     });
-    main.is_some_and(|main| main == pid || proc::parent(pid) == Some(main))
+    main_pid.is_some_and(|main_pid| main_pid == pid || proc::parent(pid) == Some(main_pid))
 }
 
 #[cfg(test)]

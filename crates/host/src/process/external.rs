@@ -145,13 +145,13 @@ impl ExternalManager {
             return Ok(None);
         };
         let install = self.install.clone();
-        let found = files::run_blocking(move || {
+        let database_process = files::run_blocking(move || {
             proc::find_in_process_tree(pid, &install.executable_paths())
                 .and_then(ProcessIdentity::from_pid)
         });
-        let found = found.await;
-        self.cache().identity = found;
-        Ok(found)
+        let database_process = database_process.await;
+        self.cache().identity = database_process;
+        Ok(database_process)
     }
 
     /// Returns the process that was last asked to stop.
@@ -184,17 +184,17 @@ impl ExternalManager {
     /// The caller has to apply a timeout.
     async fn wait_for_start(&self) -> Result<ProcessIdentity, Error> {
         let (mut start_requested, started_at) = (false, Instant::now());
-        let ended = self.last_stopped().await;
+        let stopped_process = self.last_stopped().await;
         loop {
             match self.find().await? {
-                Some(identity) if Some(identity) != ended => return Ok(identity),
+                Some(identity) if Some(identity) != stopped_process => return Ok(identity),
                 // The old process is still shutting down.
                 Some(_) => {}
                 None => {
                     let state = self.refresh_status().await?.state;
-                    let waits = state == ServiceState::AwaitingRestart
+                    let expects_auto_restart = state == ServiceState::AwaitingRestart
                         && started_at.elapsed() < AUTO_RESTART_TIMEOUT;
-                    if state != ServiceState::Up && !waits {
+                    if state != ServiceState::Up && !expects_auto_restart {
                         if start_requested && state == ServiceState::Failed {
                             let why =
                                 format!("{} stopped trying to restart it", self.backend.name());
@@ -274,7 +274,7 @@ impl ProcessManager for ExternalManager {
                 };
             };
             self.request_stop(identity, stays_down).await?;
-            let ended = async {
+            let wait_for_exit = async {
                 while identity.is_running() {
                     sleep(POLL_INTERVAL).await;
                 }
@@ -282,7 +282,9 @@ impl ProcessManager for ExternalManager {
             let on_timeout = |_| Error::StillStopping {
                 timeout: stop_timeout,
             };
-            timeout(stop_timeout, ended).await.map_err(on_timeout)
+            timeout(stop_timeout, wait_for_exit)
+                .await
+                .map_err(on_timeout)
         })
     }
 
@@ -290,7 +292,7 @@ impl ProcessManager for ExternalManager {
     fn start(
         &self,
         _expected: Digest,
-        _with: LaunchConfig,
+        _launch_config: LaunchConfig,
     ) -> BoxFuture<'_, Result<ProcessIdentity, Error>> {
         Box::pin(self.wait_for_start())
     }
@@ -316,7 +318,7 @@ impl ProcessManager for ExternalManager {
 /// error. `manager` names the manager in error messages.
 pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
     let program = command.as_std().get_program().to_owned();
-    let output = ended(manager, command).await?;
+    let output = run_unchecked(manager, command).await?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
@@ -329,8 +331,8 @@ pub async fn run(manager: &str, command: Command) -> Result<String, Error> {
 }
 
 /// Runs a command with a timeout, and leaves its exit status for the caller to interpret.
-pub async fn ended(manager: &str, mut command: Command) -> Result<Output, Error> {
-    let failed = |why: String| Error::Manager {
+pub async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output, Error> {
+    let manager_error = |why: String| Error::Manager {
         manager: manager.to_owned(),
         why,
     };
@@ -338,6 +340,6 @@ pub async fn ended(manager: &str, mut command: Command) -> Result<Output, Error>
     let program = command.as_std().get_program().display();
     timeout(COMMAND_TIMEOUT, output)
         .await
-        .map_err(|_| failed(format!("`{program}` timed out after {COMMAND_TIMEOUT:?}")))?
-        .map_err(|error| failed(format!("failed to run `{program}`: {error}")))
+        .map_err(|_| manager_error(format!("`{program}` timed out after {COMMAND_TIMEOUT:?}")))?
+        .map_err(|error| manager_error(format!("failed to run `{program}`: {error}")))
 }

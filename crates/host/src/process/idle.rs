@@ -90,8 +90,8 @@ fn established_sockets(family: u8, wildcard: SocketId, port: u16) -> io::Result<
     }
 }
 
-fn u32_at(bytes: &[u8], at: usize) -> Option<u32> {
-    let field = bytes.get(at..at + 4)?;
+fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
+    let field = bytes.get(offset..offset + 4)?;
     Some(u32::from_ne_bytes(field.try_into().ok()?))
 }
 
@@ -133,19 +133,22 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let mut client = TcpStream::connect(("127.0.0.1", port)).unwrap();
-        let (mut served, _) = listener.accept().unwrap();
+        let (mut server_side, _) = listener.accept().unwrap();
         client.write_all(b"question").unwrap();
-        served.read_exact(&mut [0; 8]).unwrap();
-        served.write_all(b"answer").unwrap();
+        server_side.read_exact(&mut [0; 8]).unwrap();
+        server_side.write_all(b"answer").unwrap();
         client.read_exact(&mut [0; 6]).unwrap();
         assert_eq!(idle_connections(port).unwrap().len(), 0);
-        let end = Instant::now() + Duration::from_secs(10);
+        let deadline = Instant::now() + Duration::from_secs(10);
         while idle_connections(port).unwrap().is_empty() {
-            assert!(Instant::now() < end, "the connection never became idle");
+            assert!(
+                Instant::now() < deadline,
+                "the connection never became idle"
+            );
             std::thread::yield_now();
         }
         client.write_all(b"question").unwrap();
-        served.read_exact(&mut [0; 8]).unwrap();
+        server_side.read_exact(&mut [0; 8]).unwrap();
         assert_eq!(
             idle_connections(port).unwrap().len(),
             0,

@@ -86,55 +86,55 @@ impl Launch {
 
     /// Returns the environment without the variables that any session has.
     pub fn database_variables(&self) -> impl Iterator<Item = (&String, &String)> {
-        let all = self.environment.iter();
-        all.filter(|(name, _)| is_database_variable(name))
+        let variables = self.environment.iter();
+        variables.filter(|(name, _)| is_database_variable(name))
     }
 
     /// Describes how this running database differs from `desired`, or returns `None` if a restart
     /// would change nothing. Environment variables are listed by name only.
-    pub fn describe_difference(&self, wanted: &Self) -> Option<String> {
-        let mut all = Vec::new();
+    pub fn describe_difference(&self, desired: &Self) -> Option<String> {
+        let mut differences = Vec::new();
         // Flags that only one side has.
-        let (running, configured) = (options(&self.arguments), options(&wanted.arguments));
-        for (words, some, others) in [
+        let (running, configured) = (options(&self.arguments), options(&desired.arguments));
+        for (label, flags, other_flags) in [
             ("running with", &running, &configured),
             ("configured with", &configured, &running),
         ] {
-            let only = some.iter().filter(|option| !others.contains(option));
-            let only: Vec<_> = only.map(FlagWithValues::to_string).collect();
-            if !only.is_empty() {
-                all.push(format!("{words} {}", only.join(" ")));
+            let unmatched = flags.iter().filter(|option| !other_flags.contains(option));
+            let unmatched: Vec<_> = unmatched.map(FlagWithValues::to_string).collect();
+            if !unmatched.is_empty() {
+                differences.push(format!("{label} {}", unmatched.join(" ")));
             }
         }
         // Environment variables. A session variable counts only if it is configured.
-        let names = self.environment.keys().chain(wanted.environment.keys());
+        let names = self.environment.keys().chain(desired.environment.keys());
         let names: BTreeSet<_> = names
-            .filter(|name| is_database_variable(name) || wanted.environment.contains_key(*name))
-            .filter(|name| self.environment.get(*name) != wanted.environment.get(*name))
+            .filter(|name| is_database_variable(name) || desired.environment.contains_key(*name))
+            .filter(|name| self.environment.get(*name) != desired.environment.get(*name))
             .map(String::as_str)
             .collect();
         if !names.is_empty() {
             let names = names.into_iter().collect::<Vec<_>>().join(", ");
-            all.push(format!("environment variables differ: {names}"));
+            differences.push(format!("environment variables differ: {names}"));
         }
         // The working directory and the user.
-        let configured = wanted.working_dir.canonicalize();
-        let configured = configured.unwrap_or_else(|_| wanted.working_dir.clone());
+        let configured = desired.working_dir.canonicalize();
+        let configured = configured.unwrap_or_else(|_| desired.working_dir.clone());
         if self.working_dir != configured {
             let (running, configured) = (self.working_dir.display(), configured.display());
-            all.push(format!(
+            differences.push(format!(
                 "running in {running} instead of the configured {configured}"
             ));
         }
         let user = |launch: &Self| launch.owner.as_ref().map(|owner| owner.user);
-        if let (Some(running), Some(configured)) = (user(self), user(wanted).or_else(current_user))
+        if let (Some(running), Some(configured)) = (user(self), user(desired).or_else(current_user))
             && running != configured
         {
-            all.push(format!(
+            differences.push(format!(
                 "running as user {running} instead of the configured user {configured}"
             ));
         }
-        (!all.is_empty()).then(|| all.join("; "))
+        (!differences.is_empty()).then(|| differences.join("; "))
     }
 }
 
@@ -205,10 +205,11 @@ mod tests {
     use super::*;
 
     fn launch(arguments: &str, environment: &[(&str, &str)]) -> Launch {
-        let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
+        let to_owned_pair =
+            |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Launch {
             arguments: arguments.split_whitespace().map(str::to_owned).collect(),
-            environment: environment.iter().map(own).collect(),
+            environment: environment.iter().map(to_owned_pair).collect(),
             working_dir: PathBuf::from("/srv"),
             owner: None,
             limits: ResourceLimits::default(),
@@ -240,9 +241,9 @@ mod tests {
 
     #[test]
     fn reads_launch_settings_from_proc() {
-        let own = Launch::from_pid(std::process::id()).unwrap();
-        assert_eq!(own.working_dir, std::env::current_dir().unwrap());
-        assert_eq!(own.describe_difference(&own), None);
+        let this_process = Launch::from_pid(std::process::id()).unwrap();
+        assert_eq!(this_process.working_dir, std::env::current_dir().unwrap());
+        assert_eq!(this_process.describe_difference(&this_process), None);
         assert!(Launch::from_pid(u32::MAX).is_none());
     }
 }

@@ -197,11 +197,11 @@ mod tests {
 
     #[test]
     fn reused_pid_is_a_different_process() {
-        let own = ProcessIdentity::from_pid(std::process::id()).unwrap();
-        assert!(own.is_running());
+        let this_process = ProcessIdentity::from_pid(std::process::id()).unwrap();
+        assert!(this_process.is_running());
         let earlier = ProcessIdentity {
-            start_ticks: own.start_ticks - 1,
-            ..own
+            start_ticks: this_process.start_ticks - 1,
+            ..this_process
         };
         assert!(!earlier.is_running());
     }

@@ -48,7 +48,7 @@ struct ProcessEntry {
 #[derive(Debug, Deserialize)]
 struct Pm2Env {
     status: String,
-    #[serde(default = "yes")]
+    #[serde(default = "default_true")]
     autorestart: bool,
     /// A boolean or a list of directories.
     #[serde(default)]
@@ -59,7 +59,7 @@ struct Pm2Env {
     restart_time: u64,
 }
 
-const fn yes() -> bool {
+const fn default_true() -> bool {
     true
 }
 
@@ -68,7 +68,7 @@ impl Pm2 {
         Self { name, home }
     }
 
-    async fn run_pm2(&self, words: &[&str]) -> Result<String, Error> {
+    async fn run_pm2(&self, arguments: &[&str]) -> Result<String, Error> {
         let home = self.home.clone();
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
         let Some(pm2_daemon) = pm2_daemon else {
@@ -87,7 +87,7 @@ impl Pm2 {
         let mut command = Command::new(program);
         let home = files::parent(&self.home);
         command
-            .args(words)
+            .args(arguments)
             .env_clear()
             .env("PATH", &pm2_daemon.path)
             .env("HOME", home)
@@ -110,10 +110,10 @@ impl Pm2 {
         // PM2 may print notices before the JSON.
         let list = output.find("[{").or_else(|| output.find("[]"));
         let list = list.and_then(|at| output.get(at..)).unwrap_or_default();
-        let all: Vec<ProcessEntry> = serde_json::from_str(list.trim())
+        let entries: Vec<ProcessEntry> = serde_json::from_str(list.trim())
             .map_err(|error| self.error(format!("failed to parse the process list: {error}")))?;
-        let mut named = all.into_iter().filter(|listed| listed.name == self.name);
-        match (named.next(), named.next()) {
+        let mut matching = entries.into_iter().filter(|entry| entry.name == self.name);
+        match (matching.next(), matching.next()) {
             (Some(only), None) => Ok(only.into_status()),
             (None, _) => Err(self.error("no process has this name".to_owned())),
             (Some(_), Some(_)) => Err(self.error("several processes have this name".to_owned())),
@@ -138,7 +138,7 @@ impl ProcessEntry {
             "errored" => ServiceState::Failed,
             _ => ServiceState::Up,
         };
-        let watches = !matches!(
+        let watches_files = !matches!(
             watch,
             serde_json::Value::Null | serde_json::Value::Bool(false)
         );
@@ -151,7 +151,7 @@ impl ProcessEntry {
             )
         });
         // Drift is a setting that makes a restart unsafe, so that it needs an operator's consent.
-        let drift = match (watches, kills_early && !autorestart) {
+        let drift = match (watches_files, kills_early && !autorestart) {
             (true, _) => Some(format!(
                 "PM2 watches the database's files and would restart it as soon as the binary is replaced; run \
                  `pm2 restart {name} --watch` to turn watching off"
@@ -270,7 +270,7 @@ mod tests {
             format!(">>>> out of date\n[{{\"name\":\"db\",\"pid\":7,\"pm2_env\":{{{settings}}}}}]")
         };
         let status_of = |settings: &str| pm2.parse_process_list(&list(settings)).unwrap();
-        let runs = status_of(
+        let online_status = status_of(
             "\"status\":\"online\",\"watch\":false,\"kill_timeout\":1600,\"restart_time\":4",
         );
         let expected = ServiceStatus {
@@ -286,7 +286,7 @@ mod tests {
             status_of("\"status\":\"online\",\"kill_timeout\":300000").stop_blocker,
             None
         );
-        assert_eq!(runs, expected);
+        assert_eq!(online_status, expected);
         assert_eq!(
             status_of("\"status\":\"stopped\"").state,
             ServiceState::Stopped

@@ -127,25 +127,26 @@ pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
 /// count because a process manager may start the database through a wrapper script.
 pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
-    let runs = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
-    if runs(pid) {
+    let runs_program = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
+    if runs_program(pid) {
         return Some(pid);
     }
-    let descends = |child: u32| {
+    let is_descendant = |child: u32| {
         let ancestors = std::iter::successors(parent(child), |next| parent(*next));
         ancestors.take(DEPTH_MAX).any(|ancestors| ancestors == pid)
     };
-    let mut all = processes().ok()?.into_iter();
-    all.find(|child| runs(*child) && descends(*child))
+    let mut pids = processes().ok()?.into_iter();
+    pids.find(|child| runs_program(*child) && is_descendant(*child))
 }
 
 /// Finds the process that runs the installed binary. If there are several, returns the one that
 /// listens on `port`.
 pub fn find_database(install: &Install, port: u16) -> Option<u32> {
     let programs = install.executable_paths();
-    let runs = |pid: &u32| executable_path(*pid).is_some_and(|path| programs.contains(&path));
-    let running: Vec<u32> = processes().ok()?.into_iter().filter(runs).collect();
-    let listens = || {
+    let runs_program =
+        |pid: &u32| executable_path(*pid).is_some_and(|path| programs.contains(&path));
+    let running: Vec<u32> = processes().ok()?.into_iter().filter(runs_program).collect();
+    let find_port_owner = || {
         listening(port)
             .ok()?
             .pid
@@ -154,7 +155,7 @@ pub fn find_database(install: &Install, port: u16) -> Option<u32> {
     match running.as_slice() {
         [] => None,
         [only] => Some(*only),
-        _ => listens(),
+        _ => find_port_owner(),
     }
 }
 
@@ -165,15 +166,15 @@ pub fn find_database(install: &Install, port: u16) -> Option<u32> {
 /// own.
 pub fn processes() -> io::Result<Vec<u32>> {
     let pid_namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
-    let ours = pid_namespace("self");
+    let own_namespace = pid_namespace("self");
     let entries = fs::read_dir("/proc")?;
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-    let here = names.filter(|pid| {
+    let in_namespace = names.filter(|pid| {
         // If this user may not read the namespace link, include the process.
-        let theirs = pid_namespace(pid);
-        theirs.is_none() || theirs == ours
+        let namespace = pid_namespace(pid);
+        namespace.is_none() || namespace == own_namespace
     });
-    Ok(here.filter_map(|name| name.parse().ok()).collect())
+    Ok(in_namespace.filter_map(|name| name.parse().ok()).collect())
 }
 
 /// The sockets that listen on a local TCP port.
@@ -205,19 +206,21 @@ pub fn listening(port: u16) -> io::Result<Listening> {
 pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     let mut listening = sockets().ok()?;
     listening.retain(|socket| socket.state == TcpState::Listen);
-    let (there, others): (Vec<_>, Vec<_>) = listening
+    let (on_port, on_other_ports): (Vec<_>, Vec<_>) = listening
         .iter()
         .partition(|socket| socket.local_address.port() == port);
-    let holds = |sockets: &[&TcpNetEntry]| {
+    let owns_any = |sockets: &[&TcpNetEntry]| {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
         count_held_sockets(pid, &inodes) > 0
     };
     // The common cases, which avoid scanning the descriptors once per socket.
-    if holds(&there) || !holds(&others) {
+    if owns_any(&on_port) || !owns_any(&on_other_ports) {
         return None;
     }
-    let own_pid = others.into_iter().find(|socket| holds(&[socket]));
-    own_pid.map(|socket| socket.local_address.port())
+    let owned_socket = on_other_ports
+        .into_iter()
+        .find(|socket| owns_any(&[socket]));
+    owned_socket.map(|socket| socket.local_address.port())
 }
 
 /// Counts the established connections to local port `port` that are not idle and whose client is
@@ -227,49 +230,57 @@ pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     established.retain(|socket| socket.state == TcpState::Established);
     // If a client runs on this host, its end of the connection is listed too. Index those sockets
     // by (server address, client address).
-    let far_ends = established
+    let client_sockets = established
         .iter()
-        .filter(|end| end.remote_address.port() == port);
-    let clients: BTreeMap<(SocketAddr, SocketAddr), u64> = far_ends
-        .map(|end| ((end.remote_address, end.local_address), end.inode))
+        .filter(|socket_entry| socket_entry.remote_address.port() == port);
+    let clients: BTreeMap<(SocketAddr, SocketAddr), u64> = client_sockets
+        .map(|socket_entry| {
+            (
+                (socket_entry.remote_address, socket_entry.local_address),
+                socket_entry.inode,
+            )
+        })
         .collect();
     // Without socket diagnostics, every connection counts as active.
     let idle = idle::idle_connections(port).unwrap_or_default();
-    let is_served =
-        |end: &&TcpNetEntry| end.local_address.port() == port && !idle.contains(&end.inode);
-    let served = established.iter().filter(is_served);
-    let served: Vec<(SocketAddr, SocketAddr)> = served
-        .map(|end| (end.local_address, end.remote_address))
+    let is_active_server_socket = |socket_entry: &&TcpNetEntry| {
+        socket_entry.local_address.port() == port && !idle.contains(&socket_entry.inode)
+    };
+    let active = established.iter().filter(is_active_server_socket);
+    let active: Vec<(SocketAddr, SocketAddr)> = active
+        .map(|socket_entry| (socket_entry.local_address, socket_entry.remote_address))
         .collect();
     // Subtract the connections whose client socket belongs to `own_pid`.
-    let on_this_host = served.iter().filter_map(|ends| clients.get(ends).copied());
-    let on_this_host: Vec<u64> = on_this_host.collect();
-    let ours = if on_this_host.is_empty() {
+    let local_client_inodes = active
+        .iter()
+        .filter_map(|addresses| clients.get(addresses).copied());
+    let local_client_inodes: Vec<u64> = local_client_inodes.collect();
+    let own_count = if local_client_inodes.is_empty() {
         0
     } else {
-        count_held_sockets(own_pid, &on_this_host)
+        count_held_sockets(own_pid, &local_client_inodes)
     };
-    Ok(served.len() - ours)
+    Ok(active.len() - own_count)
 }
 
 /// Lists the TCP sockets. IPv4-mapped IPv6 addresses are reduced to their IPv4 form, so that both
 /// ends of a connection report the same addresses.
 fn sockets() -> io::Result<Vec<TcpNetEntry>> {
-    let mut found = Vec::new();
+    let mut entries = Vec::new();
     for table in [procfs::net::tcp, procfs::net::tcp6] {
         match table() {
-            Ok(sockets) => found.extend(sockets),
+            Ok(sockets) => entries.extend(sockets),
             // A kernel without IPv6 has no second table.
             Err(ProcError::NotFound(_)) => {}
             Err(error) => return Err(io::Error::other(error)),
         }
     }
-    for socket in &mut found {
+    for socket in &mut entries {
         for address in [&mut socket.local_address, &mut socket.remote_address] {
             address.set_ip(address.ip().to_canonical());
         }
     }
-    Ok(found)
+    Ok(entries)
 }
 
 fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
@@ -291,7 +302,7 @@ fn count_held_sockets(pid: u32, inodes: &[u64]) -> usize {
     inodes
         .iter()
         .map(name)
-        .filter(|it| open.contains(it))
+        .filter(|link_target| open.contains(link_target))
         .count()
 }
 
@@ -321,15 +332,15 @@ mod tests {
         let mut unshare = std::process::Command::new("unshare");
         let mut child = unshare.args(["--mount", "sleep", "60"]).spawn().unwrap();
         let pid = child.id();
-        let is_there = || command_line(pid).is_some_and(|words| words[0] == "sleep");
-        while !is_there() && child.try_wait().unwrap().is_none() {
+        let has_started = || command_line(pid).is_some_and(|words| words[0] == "sleep");
+        while !has_started() && child.try_wait().unwrap().is_none() {
             std::thread::yield_now();
         }
-        let (there, found) = (is_there(), processes().unwrap().contains(&pid));
+        let (started, is_listed) = (has_started(), processes().unwrap().contains(&pid));
         child.kill().unwrap();
         child.wait().unwrap();
-        if there {
-            assert!(found)
+        if started {
+            assert!(is_listed)
         } else {
             println!("skipped: requires permission to create a mount namespace")
         }
@@ -406,9 +417,9 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let _client = TcpStream::connect((connect, port)).unwrap();
             let (_served, _) = listener.accept().unwrap();
-            let counted = |own_pid| connections(port, own_pid).unwrap();
-            let found = (counted(NO_PID), counted(std::process::id()));
-            assert_eq!(found, (1, 0), "{listen}");
+            let count_excluding = |own_pid| connections(port, own_pid).unwrap();
+            let counts = (count_excluding(NO_PID), count_excluding(std::process::id()));
+            assert_eq!(counts, (1, 0), "{listen}");
         }
     }
 }

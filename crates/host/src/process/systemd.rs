@@ -32,9 +32,9 @@ impl Systemd {
         Self { unit }
     }
 
-    async fn run_systemctl(&self, verbs: &[&str]) -> Result<(), Error> {
+    async fn run_systemctl(&self, arguments: &[&str]) -> Result<(), Error> {
         let mut command = systemctl();
-        command.args(verbs).arg(&self.unit);
+        command.args(arguments).arg(&self.unit);
         run(&self.name(), command).await.map(drop)
     }
 
@@ -42,13 +42,13 @@ impl Systemd {
         let mut command = systemctl();
         command.args(["show", "--property", PROPERTIES, &self.unit]);
         let output = run(&self.name(), command).await?;
-        let known: BTreeMap<_, _> = output
+        let values: BTreeMap<_, _> = output
             .lines()
             .filter_map(|line| line.split_once('='))
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect();
-        match known.get("LoadState").map(String::as_str) {
-            Some("loaded") => Ok(known),
+        match values.get("LoadState").map(String::as_str) {
+            Some("loaded") => Ok(values),
             Some("masked") => Err(Error::Manager {
                 manager: self.name(),
                 why: format!("the unit is masked; run `systemctl unmask {}`", self.unit),
@@ -75,11 +75,14 @@ fn systemctl() -> Command {
 fn describe_argument_change(running: &[String], unit_args: &str) -> String {
     let unit_args: Vec<&str> = unit_args.split(' ').collect();
     let running: Vec<&str> = running.iter().flat_map(|word| word.split(' ')).collect();
-    let only = |these: &[&str], those: &[&str]| {
-        let only = these.iter().filter(|word| !those.contains(word));
-        only.copied().collect::<Vec<_>>().join(" ")
+    let difference = |these: &[&str], those: &[&str]| {
+        let difference = these.iter().filter(|word| !those.contains(word));
+        difference.copied().collect::<Vec<_>>().join(" ")
     };
-    match (only(&unit_args, &running), only(&running, &unit_args)) {
+    match (
+        difference(&unit_args, &running),
+        difference(&running, &unit_args),
+    ) {
         (added, removed) if added.is_empty() && removed.is_empty() => {
             "with its arguments in a different order".to_owned()
         }
@@ -96,7 +99,7 @@ fn describe_argument_change(running: &[String], unit_args: &str) -> String {
 fn service_status(
     unit: &str,
     properties: &BTreeMap<String, String>,
-    running: Option<Vec<String>>,
+    running_args: Option<Vec<String>>,
     process_env: Option<&BTreeMap<String, String>>,
 ) -> ServiceStatus {
     let lookup = |name: &str| properties.get(name).map_or("", String::as_str);
@@ -107,7 +110,7 @@ fn service_status(
         _ => ServiceState::Up,
     };
     // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
-    let restarts = matches!(lookup("Restart"), "always" | "on-success");
+    let restarts_automatically = matches!(lookup("Restart"), "always" | "on-success");
     let stop_timeout = parse_time_span(lookup("TimeoutStopUSec"));
     let kills_early = stop_timeout.is_some_and(|after| after < MIN_STOP_TIMEOUT);
     let stop_blocker = kills_early.then(|| {
@@ -119,13 +122,13 @@ fn service_status(
     });
     // Report the first of: a restart that could kill the database early, changed arguments, and
     // changed environment variables.
-    let drift = match argv(lookup("ExecStart")).zip(running) {
-        _ if !restarts && kills_early => stop_blocker
+    let drift = match argv(lookup("ExecStart")).zip(running_args) {
+        _ if !restarts_automatically && kills_early => stop_blocker
             .as_ref()
             .map(|why| format!("{why} or Restart=always")),
-        Some((unit_args, running)) if unit_args != running.join(" ") => Some(format!(
+        Some((unit_args, running_args)) if unit_args != running_args.join(" ") => Some(format!(
             "{unit} would restart the database {}, which a rollback cannot undo",
-            describe_argument_change(&running, &unit_args)
+            describe_argument_change(&running_args, &unit_args)
         )),
         // `EnvironmentFile=` overrides `Environment=`, so a unit that has one cannot be compared.
         _ => process_env
@@ -142,7 +145,7 @@ fn service_status(
     ServiceStatus {
         pid: pid.filter(|pid| *pid != 0),
         state,
-        auto_restart: restarts,
+        auto_restart: restarts_automatically,
         drift,
         stop_blocker,
         restart_count: lookup("NRestarts").parse().unwrap_or(0),
@@ -151,15 +154,20 @@ fn service_status(
 
 /// Returns the names of the unit's variables that are missing or different in the process. The
 /// values are left out because they may be secrets.
-fn changed_variables(wanted: &[String], process_env: &BTreeMap<String, String>) -> Vec<String> {
-    let pairs = wanted.iter().filter_map(|word| word.split_once('='));
-    let other = |(name, value): &(&str, &str)| {
+fn changed_variables(
+    unit_variables: &[String],
+    process_env: &BTreeMap<String, String>,
+) -> Vec<String> {
+    let pairs = unit_variables
+        .iter()
+        .filter_map(|word| word.split_once('='));
+    let differs = |(name, value): &(&str, &str)| {
         process_env
             .get(*name)
             .is_none_or(|process_env| process_env != value)
     };
     pairs
-        .filter(other)
+        .filter(differs)
         .map(|(name, _)| name.to_owned())
         .collect()
 }
@@ -168,13 +176,13 @@ fn changed_variables(wanted: &[String], process_env: &BTreeMap<String, String>) 
 /// backslashes with a backslash.
 fn words(text: &str) -> Vec<String> {
     let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
-    let mut letters = text.chars();
-    while let Some(letter) = letters.next() {
-        match letter {
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match character {
             '"' => quoted = !quoted,
-            '\\' => word.extend(letters.next()),
+            '\\' => word.extend(characters.next()),
             ' ' if !quoted => words.push(std::mem::take(&mut word)),
-            letter => word.push(letter),
+            character => word.push(character),
         }
     }
     words.push(word);
@@ -268,53 +276,58 @@ mod tests {
 
     /// Returns the status for the `systemctl show` output `text` and a process with this command
     /// line.
-    fn lookup(text: &str, running: &str) -> ServiceStatus {
+    fn lookup(text: &str, command_line: &str) -> ServiceStatus {
         let pairs = text.lines().filter_map(|line| line.trim().split_once('='));
         let properties = pairs.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let running = running.split_whitespace().map(str::to_owned).collect();
+        let command_line = command_line.split_whitespace().map(str::to_owned).collect();
         let process_env = [("A", "1"), ("B", "two \"words\"")];
         let process_env = process_env.map(|(name, value)| (name.to_owned(), value.to_owned()));
         service_status(
             "aegis.service",
             &properties.collect(),
-            Some(running),
+            Some(command_line),
             Some(&process_env.into()),
         )
     }
 
     #[test]
     fn parses_systemctl_show_output() {
-        let running = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nTimeoutStopUSec=1min 30s\n\
+        let active_unit = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nTimeoutStopUSec=1min 30s\n\
                     ExecStart={ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; pid=12 }";
-        let service_status = lookup(running, "/x/db --port 1");
+        let status = lookup(active_unit, "/x/db --port 1");
         assert_eq!(
             (
-                service_status.pid,
-                service_status.state,
-                service_status.auto_restart,
-                service_status.restart_count
+                status.pid,
+                status.state,
+                status.auto_restart,
+                status.restart_count
             ),
             (Some(12), ServiceState::Up, true, 2)
         );
-        assert_eq!(service_status.drift, None);
+        assert_eq!(status.drift, None);
         // A changed environment is drift, unless the unit has an environment file.
-        let with =
-            |given| lookup(&format!("{running}\nEnvironment={given}"), "/x/db --port 1").drift;
-        assert_eq!(with("A=1 \"B=two \\\"words\\\"\""), None);
+        let drift_with_env = |environment| {
+            lookup(
+                &format!("{active_unit}\nEnvironment={environment}"),
+                "/x/db --port 1",
+            )
+            .drift
+        };
+        assert_eq!(drift_with_env("A=1 \"B=two \\\"words\\\"\""), None);
         assert_eq!(
-            with("A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
+            drift_with_env("A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
             None
         );
-        let drift = with("A=2 C=3").unwrap();
+        let drift = drift_with_env("A=2 C=3").unwrap();
         assert!(drift.contains("different values for `A`, `C`"), "{drift}");
         // So are changed arguments.
-        let drift = lookup(running, "/x/db --port 2").drift.unwrap();
+        let drift = lookup(active_unit, "/x/db --port 2").drift.unwrap();
         assert!(drift.contains("with `1` instead of `2`"), "{drift}");
         // Without automatic restarts, a short stop timeout is drift too.
-        let never = running.replace("always", "no");
-        let drift = lookup(&never, "/x/db --port 1").drift.unwrap();
+        let no_restart = active_unit.replace("always", "no");
+        let drift = lookup(&no_restart, "/x/db --port 1").drift.unwrap();
         assert!(drift.contains("TimeoutStopSec=300"), "{drift}");
-        let no_timeout = never.replace("1min 30s", "infinity");
+        let no_timeout = no_restart.replace("1min 30s", "infinity");
         assert_eq!(lookup(&no_timeout, "/x/db --port 1").drift, None);
         for (text, state) in [
             (
@@ -324,8 +337,8 @@ mod tests {
             ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
             ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
         ] {
-            let service_status = lookup(text, "");
-            assert_eq!((service_status.pid, service_status.state), (None, state));
+            let status = lookup(text, "");
+            assert_eq!((status.pid, status.state), (None, state));
         }
     }
 

@@ -62,7 +62,7 @@ impl Protector {
         busy.extend(changing);
         // Peers can change the replicated model unless the write listener is intercepting their
         // writes.
-        if baseline.replicates && !self.is_holding() {
+        if baseline.replicates && !self.is_intercepting_writes() {
             busy.insert(REPLICATED_MODEL.to_owned());
         }
         // Set aside the losses that the plan accepts (`--accept-loss`).
@@ -97,9 +97,12 @@ impl Protector {
             };
             for loss in ambiguous {
                 match &confirmed {
-                    Some(confirmed) => {
-                        losses.extend(confirmed.iter().find(|it| it.model == loss.model).cloned())
-                    }
+                    Some(confirmed) => losses.extend(
+                        confirmed
+                            .iter()
+                            .find(|candidate| candidate.model == loss.model)
+                            .cloned(),
+                    ),
                     // Without that test, only an emptied table counts as a loss.
                     None if loss.emptied => losses.push(loss),
                     None => notes.push(format!(

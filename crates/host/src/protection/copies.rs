@@ -247,13 +247,13 @@ fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> R
 /// Copies one file, and tries again if it changes meanwhile. Returns `false` if it changed during
 /// every attempt.
 fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
-    let stamp = |file: &File| {
+    let length_and_mtime = |file: &File| {
         let metadata = file.metadata().map_err(io_context("read", from))?;
         Ok::<_, Error>((metadata.len(), metadata.mtime(), metadata.mtime_nsec()))
     };
     for _ in 0..COPY_ATTEMPTS {
         let source = File::open(from).map_err(io_context("open", from))?;
-        let before = stamp(&source)?;
+        let before = length_and_mtime(&source)?;
         let target = File::create(to).map_err(io_context("create", to))?;
         copy::copy_contents(&source, &target).map_err(io_context("copy to", to))?;
         if before.0 == 0 {
@@ -265,7 +265,7 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
             )]
             std::thread::sleep(Duration::from_millis(10));
         }
-        if stamp(&source)? == before {
+        if length_and_mtime(&source)? == before {
             return Ok(true);
         }
     }

@@ -90,11 +90,11 @@ impl Helper {
 
     /// Runs a job and waits for its result.
     pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, String> {
-        let file = JobFile(self.write(job).await?);
+        let file = JobFile(self.write_job(job).await?);
         let unit = self.transient_unit.as_ref();
         let wrapper = unit.map(|unit| [&unit[..], &["--wait".into()]].concat());
         let output = self
-            .launch(wrapper.unwrap_or_default(), &file.0)
+            .build_command(wrapper.unwrap_or_default(), &file.0)
             .stderr(Stdio::piped())
             .output()
             .await;
@@ -109,10 +109,10 @@ impl Helper {
 
     /// Starts a job that outlives the daemon. It is not the daemon's child, because PM2 kills those.
     pub(super) async fn spawn(&self, job: Job) -> Result<(), String> {
-        let file = self.write(job).await?;
+        let file = self.write_job(job).await?;
         let detach = || vec!["setsid".into(), "--fork".into()];
         let wrapper = self.transient_unit.clone().unwrap_or_else(detach);
-        match self.launch(wrapper, &file).status().await {
+        match self.build_command(wrapper, &file).status().await {
             Ok(status) if status.success() => Ok(()),
             Ok(status) => Err(format!("cannot start the helper process: {status}")),
             Err(error) => Err(format!("cannot start the helper process: {error}")),
@@ -141,7 +141,7 @@ impl Helper {
     }
 
     /// Writes a job to a new file, and returns its path.
-    async fn write(&self, job: Job) -> Result<PathBuf, String> {
+    async fn write_job(&self, job: Job) -> Result<PathBuf, String> {
         let helper = self.clone();
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
@@ -155,7 +155,7 @@ impl Helper {
     }
 
     /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.
-    fn launch(&self, wrapper: Vec<OsString>, job: &Path) -> Command {
+    fn build_command(&self, wrapper: Vec<OsString>, job: &Path) -> Command {
         let mut words = wrapper.iter().chain(&self.command);
         let mut command = Command::new(words.next().cloned().unwrap_or_default());
         command

@@ -92,10 +92,10 @@ impl Protector {
 
     /// Returns the data directory of a database that is started with `launch`, if it is known.
     fn data_dir_of(&self, launch: &Launch) -> Option<PathBuf> {
-        let named = argument(&launch.arguments, &["--data-dir", "-d"]);
-        let named = named.map(|directory| launch.working_dir.join(directory));
+        let from_arguments = argument(&launch.arguments, &["--data-dir", "-d"]);
+        let from_arguments = from_arguments.map(|directory| launch.working_dir.join(directory));
         match *self.adapter {
-            Adapter::Aegis(_) => named.or_else(|| self.data_dir.clone()),
+            Adapter::Aegis(_) => from_arguments.or_else(|| self.data_dir.clone()),
             // Another database may give these flags a different meaning.
             Adapter::Http(_) => self.data_dir.clone(),
         }

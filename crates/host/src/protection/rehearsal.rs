@@ -49,9 +49,9 @@ impl Protector {
             unknown.join(", ")
         );
         let mut notes = Vec::from_iter((!unknown.is_empty()).then_some(not_checked));
-        let is_unknown =
+        let is_misspelt =
             |model: &&String| !live.inventory.0.contains_key(*model) && *model != REPLICATED_WRITES;
-        let misspelt = task.policy.accept_loss.iter().filter(is_unknown);
+        let misspelt = task.policy.accept_loss.iter().filter(is_misspelt);
         notes.extend(
             misspelt.map(|model| {
                 format!("--accept-loss {model} has no effect: there is no such model")
@@ -59,7 +59,7 @@ impl Protector {
         );
         // Check that the peers' writes can be stored during the restart, and then rehearse. If both
         // fail, report both.
-        let listener = self.check_listener(task, &live).await;
+        let listener_check = self.check_listener(task, &live).await;
         let rehearsed = if task.policy.skip_rehearsal {
             Ok(vec![
                 "the rehearsal was skipped (--skip-rehearsal)".to_owned(),
@@ -72,7 +72,7 @@ impl Protector {
         } else {
             self.rehearse_upgrade(task, &live).await
         };
-        match (rehearsed, listener) {
+        match (rehearsed, listener_check) {
             (Ok(rehearsed), Ok(())) => notes.extend(rehearsed),
             (Err(first), Err(second)) => return Err(format!("{first}. Also, {second}")),
             (Err(why), Ok(())) | (Ok(_), Err(why)) => return Err(why),
@@ -93,13 +93,13 @@ impl Protector {
                 .map_err(|refusal| format!("the database runs without --data-dir, so {refusal}"));
         };
         // The new binary starts with the configured launch settings, if there are any.
-        let read = self.configured_launch.clone();
-        let launch = run_blocking(move || read())
+        let read_launch = self.configured_launch.clone();
+        let launch = run_blocking(move || read_launch())
             .await
             .unwrap_or_else(|| live.launch.clone());
         if self
             .data_dir_of(&launch)
-            .is_some_and(|next| next != data_dir)
+            .is_some_and(|configured_dir| configured_dir != data_dir)
         {
             return Err(format!(
                 "the configured data directory is not the one in use. {SKIP_ADVICE}"
@@ -115,17 +115,20 @@ impl Protector {
             result = self.run_trial(task, live, None, steps.clone()).await?;
         }
         let mut losses = result.live.suspected_losses(new_inventory(&result, 0)?);
-        let mut new = 0;
+        let mut new_step_index = 0;
         // Writes during the copy can look like a loss. Running the current binary on a fresh copy
         // first gives an exact reference.
         if losses.iter().any(|loss| !task.policy.accepts(&loss.model)) {
             steps.insert(0, current);
             result = self.run_trial(task, live, None, steps).await?;
-            new = 1;
+            new_step_index = 1;
             let control = control_inventory(&result)?;
             let mut volatile = result.live.restart_losses(control);
-            volatile.retain(|loss| losses.iter().any(|first| first.model == loss.model));
-            losses = verdict::merge(control.losses(new_inventory(&result, new)?), volatile);
+            volatile.retain(|loss| losses.iter().any(|suspected| suspected.model == loss.model));
+            losses = verdict::merge(
+                control.losses(new_inventory(&result, new_step_index)?),
+                volatile,
+            );
         }
         let mut notes = verdict::judge_upgrade(losses, &task.policy)?;
         let torn = result.live.torn.iter();
@@ -134,8 +137,8 @@ impl Protector {
         }));
         if task.target != live.binary {
             notes.extend(rollback_note(
-                new_inventory(&result, new)?,
-                result.inventory(new + 1),
+                new_inventory(&result, new_step_index)?,
+                result.inventory(new_step_index + 1),
             ));
         }
         Ok(notes)
@@ -184,12 +187,12 @@ impl Protector {
             let saved = self
                 .run_trial(task, live, Some(task.target), vec![step])
                 .await?;
-            let observed = saved.steps.first().and_then(|step| step.as_ref().ok());
-            for (model, earlier) in observed
+            let step_output = saved.steps.first().and_then(|step| step.as_ref().ok());
+            for (model, saved_digest) in step_output
                 .into_iter()
                 .flat_map(|StepOutput { digests, .. }| digests)
             {
-                if self.adapter.content_digest(model, &data_dir).await == Ok(*earlier) {
+                if self.adapter.content_digest(model, &data_dir).await == Ok(*saved_digest) {
                     facts.unchanged.insert(model.clone());
                 }
             }
@@ -210,13 +213,13 @@ impl Protector {
         if state.copy_of(task.target).is_none() {
             return Ok(RollbackDecision::default());
         }
-        let tried = async {
+        let trial_run = async {
             let old = self
                 .build_rollback_step(&state, task.target, baseline)
                 .await?;
             self.run_trial(task, baseline, None, vec![old]).await
         };
-        let mut unreadable = match tried.await {
+        let mut unreadable = match trial_run.await {
             Ok(result) => unreadable(&baseline.inventory, result.inventory(0)),
             // The copy is as new as the data, so restoring all of it loses nothing.
             Err(_) if is_exact => baseline.inventory.losses(&Inventory::default()),
@@ -298,13 +301,13 @@ impl Protector {
         target: Digest,
         live: &Baseline,
     ) -> Result<Step, String> {
-        let read = self.configured_launch.clone();
-        let is_supervised = run_blocking(move || read().is_some()).await;
-        let earlier = state.copy_of(target).map(|copy| &copy.launch);
-        let earlier = earlier.filter(|earlier| {
-            is_supervised && self.data_dir_of(earlier) == self.data_dir_of(&live.launch)
+        let read_launch = self.configured_launch.clone();
+        let is_supervised = run_blocking(move || read_launch().is_some()).await;
+        let previous_launch = state.copy_of(target).map(|copy| &copy.launch);
+        let previous_launch = previous_launch.filter(|previous_launch| {
+            is_supervised && self.data_dir_of(previous_launch) == self.data_dir_of(&live.launch)
         });
-        self.build_step(target, earlier.unwrap_or(&live.launch))
+        self.build_step(target, previous_launch.unwrap_or(&live.launch))
             .await
     }
 
@@ -349,7 +352,7 @@ impl Protector {
         saved: Option<Digest>,
         steps: Vec<Step>,
     ) -> Result<TrialResult, String> {
-        let ran = async {
+        let trial_run = async {
             let running = self.process.find_process().await.ok().flatten();
             let trial = Trial {
                 data_dir: self
@@ -367,7 +370,8 @@ impl Protector {
             result.live.fill_gaps(&baseline.inventory);
             Ok::<_, String>(result)
         };
-        ran.await
+        trial_run
+            .await
             .map_err(|why| format!("the rehearsal cannot run: {why}. {SKIP_ADVICE}"))
     }
 }

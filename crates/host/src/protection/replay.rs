@@ -21,7 +21,7 @@ use super::state::{Baseline, RowGaps, WriteHold};
 use super::verdict::accept_flag;
 use crate::process::launch::argument;
 
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one attempt waits for the replay. The host state machine retries until its own
 /// deadline.
@@ -37,8 +37,8 @@ impl Protector {
     }
 
     /// Whether the listener is running and receives the peers' writes.
-    pub(super) fn is_holding(&self) -> bool {
-        self.control().is_holding()
+    pub(super) fn is_intercepting_writes(&self) -> bool {
+        self.control().is_intercepting_writes()
     }
 
     /// Fails before any node is drained if this host needs the listener and cannot run it.
@@ -47,13 +47,13 @@ impl Protector {
         task: &DataTask,
         live: &Baseline,
     ) -> Result<(), String> {
-        let checked = async {
+        let check = async {
             match self.listener_settings(live).await? {
                 Some(_) => self.helper.run(Job::ProbeListener).await,
                 None => Ok(()),
             }
         };
-        checked
+        check
             .await
             .or_else(|why| without_listener(task, &why).map(drop))
     }
@@ -65,7 +65,7 @@ impl Protector {
         task: &DataTask,
         baseline: &Baseline,
     ) -> Result<Option<String>, String> {
-        let held = async {
+        let attempt = async {
             // Reuse the settings of an earlier attempt. Otherwise save them, together with the row
             // count differences that exist before the restart.
             let hold = match self.load_state().await?.hold {
@@ -85,10 +85,14 @@ impl Protector {
             };
             self.may_hold_writes.store(true, Ordering::Relaxed);
             self.control().hold()?;
-            self.await_listener(&hold.listener, START_TIMEOUT, Control::is_holding)
-                .await
+            self.await_listener(
+                &hold.listener,
+                START_TIMEOUT,
+                Control::is_intercepting_writes,
+            )
+            .await
         };
-        match held.await {
+        match attempt.await {
             Ok(()) => Ok(None),
             Err(why) => without_listener(task, &why).map(Some),
         }
@@ -123,9 +127,9 @@ impl Protector {
                     .and_then(|before| before.get(&table))
                     .is_none_or(|before| *before != gap)
                 {
-                    let word = if gap < 0 { "fewer" } else { "more" };
+                    let direction = if gap < 0 { "fewer" } else { "more" };
                     notes.push(format!(
-                        "table {table} has {} {word} rows than on {peer}",
+                        "table {table} has {} {direction} rows than on {peer}",
                         gap.abs()
                     ));
                 }
@@ -171,7 +175,7 @@ impl Protector {
         timeout: Duration,
         is_done: fn(&Control) -> bool,
     ) -> Result<(), String> {
-        let (control, end) = (self.control(), Instant::now() + timeout);
+        let (control, deadline) = (self.control(), Instant::now() + timeout);
         let mut is_started = false;
         while !is_done(&control) {
             if !is_started && !control.is_running() {
@@ -183,13 +187,13 @@ impl Protector {
             if let Some(error) = control.take_error() {
                 return Err(error);
             }
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return Err(format!(
                     "the write listener has {} statements left",
                     control.pending_count()
                 ));
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -198,10 +202,10 @@ impl Protector {
     /// are those in the database's `--peers` argument and the other cluster members.
     async fn listener_settings(&self, baseline: &Baseline) -> Result<Option<Settings>, String> {
         let arguments = &baseline.launch.arguments;
-        let named = argument(arguments, &["--peers"]).unwrap_or_default();
-        let named = named.split(',').map(|peer| peer.trim().to_owned());
+        let argument_peers = argument(arguments, &["--peers"]).unwrap_or_default();
+        let argument_peers = argument_peers.split(',').map(|peer| peer.trim().to_owned());
         let members = self.link.peers().into_iter().map(|peer| peer.address);
-        let names: BTreeSet<String> = named
+        let names: BTreeSet<String> = argument_peers
             .chain(members)
             .filter(|peer| !peer.is_empty())
             .collect();
@@ -261,29 +265,29 @@ impl Protector {
     /// Returns this node's row count minus each peer's, for the tables where they differ.
     async fn compare_rows(&self) -> RowGaps {
         let peers = self.link.peers();
-        let theirs = join_all(
+        let peer_counts = join_all(
             peers
                 .iter()
                 .map(|peer| self.adapter.row_counts(&peer.address)),
         );
-        let (Some(local_counts), theirs) =
-            tokio::join!(self.adapter.row_counts(&self.address), theirs)
+        let (Some(local_counts), peer_counts) =
+            tokio::join!(self.adapter.row_counts(&self.address), peer_counts)
         else {
             return RowGaps::new();
         };
         let mut gaps = RowGaps::new();
         for (peer, tables) in peers
             .iter()
-            .zip(&theirs)
+            .zip(&peer_counts)
             .filter_map(|(peer, tables)| Some((peer, tables.as_ref()?)))
         {
             for table in local_counts.keys().chain(tables.keys()) {
-                let [ours, theirs] = [&local_counts, tables]
+                let [local_count, peer_counts] = [&local_counts, tables]
                     .map(|rows| rows.get(table).map_or(0, |n| n.cast_signed()));
-                if ours != theirs {
+                if local_count != peer_counts {
                     gaps.entry(peer.name.clone())
                         .or_default()
-                        .insert(table.clone(), ours - theirs);
+                        .insert(table.clone(), local_count - peer_counts);
                 }
             }
         }
@@ -304,10 +308,10 @@ fn without_listener(task: &DataTask, why: &str) -> Result<String, String> {
 
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
 pub async fn resolve_one(address: &str) -> Result<SocketAddr, String> {
-    let found = lookup_host(address)
+    let addresses = lookup_host(address)
         .await
         .map_err(|error| format!("cannot resolve {address}: {error}"))?;
-    found
+    addresses
         .min_by_key(SocketAddr::is_ipv6)
         .ok_or_else(|| format!("{address} has no IP address"))
 }

@@ -62,10 +62,10 @@ impl Protector {
         let has_leftover = state.restart.is_some();
         // Detect the rollback of a failed update. The current binary's counts may already lack
         // data, so the baseline from before that update is used instead.
-        let failed = state
-            .restart
-            .filter(|failed| task.is_rollback && task.is_quiesced && failed.is_started);
-        let follows_failure = failed.is_some();
+        let failed_restart = state.restart.filter(|failed_restart| {
+            task.is_rollback && task.is_quiesced && failed_restart.is_started
+        });
+        let follows_failure = failed_restart.is_some();
         if has_leftover && !follows_failure {
             self.update_state(|state| state.restart = None).await?;
         }
@@ -77,12 +77,12 @@ impl Protector {
         let is_live = live.is_some();
         // The baseline is exact if no write can have reached the database since it was taken.
         let is_exact = is_live
-            || failed
-                .as_ref()
-                .is_some_and(|failed| failed.is_exact && state.hold.is_some() == self.is_holding());
+            || failed_restart.as_ref().is_some_and(|failed_restart| {
+                failed_restart.is_exact && state.hold.is_some() == self.is_intercepting_writes()
+            });
         // Use the best baseline available. Without any, there is nothing to check.
         let Some(mut baseline) = live
-            .or(failed.map(|failed| failed.baseline))
+            .or(failed_restart.map(|failed_restart| failed_restart.baseline))
             .or(state.last_known)
         else {
             return Ok(());
@@ -103,7 +103,7 @@ impl Protector {
         if is_live {
             (baseline.inventory, baseline.busy) = self.sample_inventory(SAMPLE_DURATION).await;
         }
-        if baseline.replicates && !self.is_holding() {
+        if baseline.replicates && !self.is_intercepting_writes() {
             baseline.busy.insert(REPLICATED_MODEL.to_owned());
         }
         let restart = Restart {
@@ -294,7 +294,7 @@ impl Protector {
         }
         self.helper.run::<()>(Job::Save(save)).await?;
         let newer = data_dir.join(copies::DIRECTORY).join(copies::NEWER);
-        let restored = |model| {
+        let restore_note = |model| {
             format!(
                 "restored {model} from before the roll; the newer files are in {}",
                 newer.display()
@@ -302,7 +302,7 @@ impl Protector {
         };
         restart.files_done = true;
         self.update_state(|state| {
-            state.notes.extend(models.iter().map(restored));
+            state.notes.extend(models.iter().map(restore_note));
             (state.copies, state.restart) = (retained_copies, Some(restart));
         })
         .await

@@ -132,10 +132,10 @@ impl Protector {
             RunningProcess::find(&*self.process, &std::sync::Arc::new(DigestCache::default()))
                 .await;
         let running = running.map_err(|error| error.to_string())?;
-        let found = running
+        let process_info = running
             .and_then(|running| Some((running.digest, Launch::from_pid(running.identity.pid)?)));
         let (binary, launch) =
-            found.ok_or("cannot read the arguments of the database's process")?;
+            process_info.ok_or("cannot read the arguments of the database's process")?;
         Ok(Some(Baseline {
             binary,
             launch,
@@ -150,14 +150,14 @@ impl Protector {
         &self,
         duration: Duration,
     ) -> (Inventory, BTreeSet<String>) {
-        let end = Instant::now() + duration;
+        let deadline = Instant::now() + duration;
         let (mut last, mut busy) = (self.adapter.inventory().await, BTreeSet::new());
         loop {
             sleep(SAMPLE_PAUSE).await;
             let next = self.adapter.inventory().await;
             busy.extend(last.differences(&next));
             last = next;
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 return (last, busy);
             }
         }

@@ -35,7 +35,7 @@ use crate::supervisor::log;
 /// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
 /// daemon could mistake it for the live database.
 const PRIVATE_TMPFS: &str = "/dev/shm";
-const POLL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const LOG_LINES: usize = 5;
 const LOG_LINE_CHARS: usize = 160;
 
@@ -87,7 +87,7 @@ impl TrialResult {
     /// started".
     pub fn inventory(&self, step: usize) -> Result<&Inventory, &str> {
         match self.steps.get(step) {
-            Some(Ok(observed)) => Ok(&observed.inventory),
+            Some(Ok(output)) => Ok(&output.inventory),
             Some(Err(why)) => Err(why),
             None => Err("was not started"),
         }
@@ -111,50 +111,50 @@ pub async fn probe() -> Result<(), String> {
 
 /// Copies the data, runs this program again inside the namespaces, and removes the copy. Removing
 /// the job file cancels the trial.
-pub async fn run(trial: &Trial, job: &Path, adapter: &Adapter) -> Result<TrialResult, String> {
-    let saved = trial.saved.map(|binary| {
+pub async fn run(trial: &Trial, job_file: &Path, adapter: &Adapter) -> Result<TrialResult, String> {
+    let saved_copy = trial.saved.map(|binary| {
         trial
             .data_dir
             .join(copies::DIRECTORY)
             .join(binary.to_string())
     });
-    let source = saved.as_ref().unwrap_or(&trial.data_dir);
+    let source = saved_copy.as_ref().unwrap_or(&trial.data_dir);
     // Refuse to run if a second database would not fit in memory.
-    let needed = trial
+    let needed_bytes = trial
         .memory_bytes
         .unwrap_or_else(|| copies::data_bytes(source));
     if let Some(available) =
-        read_proc_bytes("/proc/meminfo", "MemAvailable:").filter(|free| *free < needed)
+        read_proc_bytes("/proc/meminfo", "MemAvailable:").filter(|free| *free < needed_bytes)
     {
         return Err(format!(
             "it needs {} MiB of memory and {} MiB are available",
-            needed >> 20,
+            needed_bytes >> 20,
             available >> 20
         ));
     }
     // Count the live records before and after the copy, to tell concurrent writes from data loss.
-    let count = async || {
-        if saved.is_none() && adapter.health().await.healthy {
+    let live_inventory = async || {
+        if saved_copy.is_none() && adapter.health().await.healthy {
             adapter.inventory().await
         } else {
             Inventory::default()
         }
     };
-    let before = count().await;
-    let (_, changing) = copies::copy_to_scratch(source, &trial.data_dir)?;
-    let after = count().await;
+    let before = live_inventory().await;
+    let (_, changing_files) = copies::copy_to_scratch(source, &trial.data_dir)?;
+    let after = live_inventory().await;
     // A model (a kind of data, such as `sql`) is torn if its files kept changing during the copy.
     let is_torn = |model: &&String| {
         let files = adapter.model_files(model);
-        changing
+        changing_files
             .iter()
             .any(|path| files.iter().any(|file| path.starts_with(source.join(file))))
     };
     let torn = before.0.keys().filter(is_torn).cloned().collect();
     // Run the steps, unless the job file is removed or the daemon exits first.
     let cancelled = async {
-        while job.exists() && trial.daemon.is_none_or(ProcessIdentity::is_running) {
-            sleep(POLL * 5).await;
+        while job_file.exists() && trial.daemon.is_none_or(ProcessIdentity::is_running) {
+            sleep(POLL_INTERVAL * 5).await;
         }
     };
     let steps = tokio::select! {
@@ -238,13 +238,13 @@ pub async fn run_isolated(
     for (index, step) in trial.steps.iter().enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut child = start(step, &directory, install).await?;
-        let mut result = observe(&mut child, trial, step, adapter).await;
+        let mut result = wait_and_count(&mut child, trial, step, adapter).await;
         // The last binary needs no clean stop, because no later step reads its data.
         if result.is_ok() && index + 1 < trial.steps.len() {
             result = stop(&mut child, trial.stop_timeout).await.and(result);
         }
         let has_failed = result.is_err();
-        results.push(result.map_err(|why| with_log(why, &directory.join("log"))));
+        results.push(result.map_err(|why| append_log_tail(why, &directory.join("log"))));
         if has_failed {
             break;
         }
@@ -277,16 +277,16 @@ async fn isolate(data_dir: &Path) -> Result<(), String> {
 
 /// Places the step's release in `directory` and starts it, with its output in `directory/log`.
 async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child, String> {
-    let failed =
+    let start_error =
         |error: std::io::Error| format!("cannot start {}: {error}", step.release.display());
-    let executable = || Permissions::from_mode(0o755);
+    let executable_mode = || Permissions::from_mode(0o755);
     let release = directory.join(install.swap_path().file_name().unwrap_or_default());
     fs::create_dir(directory)
-        .and_then(|()| fs::set_permissions(directory, executable()))
-        .map_err(failed)?;
+        .and_then(|()| fs::set_permissions(directory, executable_mode()))
+        .map_err(start_error)?;
     // A multi-file release is mounted read-only. A single binary is copied.
     if install.link().is_some() {
-        fs::create_dir(&release).map_err(failed)?;
+        fs::create_dir(&release).map_err(start_error)?;
         run_tool(
             tool_command("mount")
                 .args(["--bind", "-o", "ro"])
@@ -296,10 +296,10 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
         .await?;
     } else {
         fs::copy(&step.release, &release)
-            .and_then(|_| fs::set_permissions(&release, executable()))
-            .map_err(failed)?;
+            .and_then(|_| fs::set_permissions(&release, executable_mode()))
+            .map_err(start_error)?;
     }
-    let log = File::create(directory.join("log")).map_err(failed)?;
+    let log = File::create(directory.join("log")).map_err(start_error)?;
     let launch = &step.launch;
     let mut command = Command::new(install.program_of(&release));
     command
@@ -310,7 +310,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
     command
         .env_remove("NOTIFY_SOCKET")
         .stdin(Stdio::null())
-        .stdout(log.try_clone().map_err(failed)?)
+        .stdout(log.try_clone().map_err(start_error)?)
         .stderr(log);
     // Switch to the database's user only outside a user namespace. Such a namespace denies
     // `setgroups` and maps a single user, which is already the database's.
@@ -321,35 +321,35 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
         launch.limits,
         launch.owner.as_ref().filter(|_| has_all_users),
     );
-    session::spawn(&mut command).await.map_err(failed)
+    session::spawn(&mut command).await.map_err(start_error)
 }
 
 /// Waits until the started database is healthy, then counts its records and hashes its content.
-async fn observe(
+async fn wait_and_count(
     child: &mut Child,
     trial: &Trial,
     step: &Step,
     adapter: &Adapter,
 ) -> Result<StepOutput, String> {
     let mut last_probe = String::new();
-    let healthy = async {
+    let until_healthy = async {
         loop {
             let health = adapter.health().await;
             if health.healthy {
                 break;
             }
             last_probe = health.detail;
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let waited = tokio::select! {
+    let wait_result = tokio::select! {
         status = child.wait() => return Err(match status {
             Ok(status) => format!("exited ({status})"),
             Err(error) => format!("was lost: {error}"),
         }),
-        waited = timeout(trial.start_timeout.as_duration(), healthy) => waited,
+        wait_result = timeout(trial.start_timeout.as_duration(), until_healthy) => wait_result,
     };
-    waited.map_err(|_| {
+    wait_result.map_err(|_| {
         format!(
             "was not healthy after {} ({last_probe})",
             trial.start_timeout
@@ -381,7 +381,7 @@ async fn stop(child: &mut Child, limit: Millis) -> Result<(), String> {
 }
 
 /// Appends the last lines of the log at `path` to an error message.
-fn with_log(why: String, path: &Path) -> String {
+fn append_log_tail(why: String, path: &Path) -> String {
     let printable = |line: &String| {
         // Drops colour codes: an escape character starts one and `m` ends it.
         let mut parts = line.split('\u{1b}');

@@ -43,11 +43,11 @@ impl LiveCounts {
     /// Returns the records that any restart loses. `control` is the inventory that the currently
     /// installed binary produced on the copy, like the control in an experiment.
     pub fn restart_losses(&self, control: &Inventory) -> Vec<Loss> {
-        let busy = self.before.differences(&self.after);
+        let changed_models = self.before.differences(&self.after);
         let mut losses = self.suspected_losses(control);
         losses.retain(|loss| {
             // Concurrent writes explain a lower count, but not a model that is completely empty.
-            let is_explained = busy.contains(&loss.model) && !loss.emptied;
+            let is_explained = changed_models.contains(&loss.model) && !loss.emptied;
             !is_explained && !self.before.is_approximate(&loss.model)
         });
         losses
@@ -57,7 +57,7 @@ impl LiveCounts {
 /// Joins two lists of losses, with one entry per model.
 pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
     for loss in second {
-        if !first.iter().any(|known| known.model == loss.model) {
+        if !first.iter().any(|existing| existing.model == loss.model) {
             first.push(loss);
         }
     }
@@ -65,8 +65,8 @@ pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
 }
 
 pub fn format_losses(losses: &[Loss]) -> String {
-    let each: Vec<_> = losses.iter().map(Loss::to_string).collect();
-    each.join("; ")
+    let descriptions: Vec<_> = losses.iter().map(Loss::to_string).collect();
+    descriptions.join("; ")
 }
 
 /// Returns the flag that accepts these models in addition to those already accepted.
@@ -129,20 +129,20 @@ pub fn judge_rollback(
         }
         decision.restore.insert(model.to_owned());
         if !facts.unchanged.contains(model) {
-            let what = format!(
+            let description = format!(
                 "changes to {model} since the roll, because the old binary cannot read the new files"
             );
-            lost.push((model, what));
+            lost.push((model, description));
         }
     }
     // Add what the restart itself loses.
-    let is_new = |loss: &&Loss| {
+    let is_not_yet_listed = |loss: &&Loss| {
         facts
             .unreadable
             .iter()
-            .all(|known| known.model != loss.model)
+            .all(|unreadable_loss| unreadable_loss.model != loss.model)
     };
-    let volatile = facts.volatile.iter().filter(is_new);
+    let volatile = facts.volatile.iter().filter(is_not_yet_listed);
     lost.extend(volatile.map(|loss| (loss.model.as_str(), loss.to_string())));
     // The operator must accept each loss. An automatic rollback (`recovery`) only reports them.
     let (allowed, refused): (Vec<_>, Vec<_>) = lost
@@ -150,10 +150,13 @@ pub fn judge_rollback(
         .partition(|(model, _)| policy.recovery || policy.accepts(model));
     if !refused.is_empty() {
         let flag = accept_flag(policy, refused.iter().map(|(model, _)| *model));
-        let what: Vec<_> = refused.into_iter().map(|(_, what)| what).collect();
+        let description: Vec<_> = refused
+            .into_iter()
+            .map(|(_, description)| description)
+            .collect();
         return Err(format!(
             "the rollback would lose data ({}). To proceed anyway, add {flag}",
-            what.join("; ")
+            description.join("; ")
         ));
     }
     let label = if policy.recovery {
@@ -163,7 +166,7 @@ pub fn judge_rollback(
     };
     decision.notes = allowed
         .iter()
-        .map(|(_, what)| format!("{label} {what}"))
+        .map(|(_, description)| format!("{label} {description}"))
         .collect();
     Ok(decision)
 }

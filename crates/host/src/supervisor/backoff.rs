@@ -49,7 +49,7 @@ impl Backoff {
     pub fn is_crash_loop(&self, now: Instant) -> bool {
         let oldest = self.failure_times.front();
         self.failure_times.len() >= CRASH_LOOP_FAILURES
-            && oldest.is_some_and(|end| now - *end <= CRASH_LOOP_WINDOW)
+            && oldest.is_some_and(|failed_at| now - *failed_at <= CRASH_LOOP_WINDOW)
     }
 }
 

@@ -29,7 +29,7 @@ pub struct DatabaseProcess {
     /// Whether SIGTERM has been sent. A second one could interrupt the database while it saves its
     /// data.
     pub stopping: bool,
-    since: Instant,
+    tracked_since: Instant,
     /// A pidfd, so that signals cannot reach a later process that reuses the PID.
     pidfd: OwnedFd,
     /// `None` for an adopted process. It was started either by an earlier supervisor, or by this
@@ -40,7 +40,7 @@ pub struct DatabaseProcess {
 impl DatabaseProcess {
     /// Spawns the database in its own session, with its output appended to `log`.
     pub async fn start(program: &Path, launch: &Launch, log: &Path) -> Result<Self, Error> {
-        let failed = |doing| io_context(doing, program);
+        let error_context = |operation| io_context(operation, program);
         let path = log.to_owned();
         let log = files::run_blocking(move || log::open(&path)).await?;
         // `spawn` returns the same error for a missing binary and a missing directory.
@@ -56,14 +56,17 @@ impl DatabaseProcess {
             .envs(&launch.environment)
             .current_dir(&launch.working_dir)
             .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(failed("redirect the output of"))?)
+            .stdout(
+                log.try_clone()
+                    .map_err(error_context("redirect the output of"))?,
+            )
             .stderr(log)
             .kill_on_drop(false);
         session::set_new_session(&mut command, launch.limits, launch.owner.as_ref());
         let child = session::spawn(&mut command)
             .await
-            .map_err(failed("start"))?;
-        Self::from_child(child).map_err(failed("watch"))
+            .map_err(error_context("start"))?;
+        Self::from_child(child).map_err(error_context("watch"))
     }
 
     /// Wraps a spawned child. Its PID and start time remain readable until it is reaped, even if it
@@ -91,7 +94,7 @@ impl DatabaseProcess {
         Ok(Self {
             identity,
             stopping: false,
-            since: Instant::now(),
+            tracked_since: Instant::now(),
             pidfd: identity.open_pidfd()?,
             child: None,
         })
@@ -120,7 +123,7 @@ impl DatabaseProcess {
 
     /// Returns the time since the process was started or adopted.
     pub fn uptime(&self) -> Duration {
-        Instant::now() - self.since
+        Instant::now() - self.tracked_since
     }
 
     /// Sends SIGTERM, at most once per process.

@@ -82,16 +82,16 @@ impl SupervisorLoop {
     /// Resumes from the previous supervisor's state and adopts a running database. Fails if it
     /// cannot determine whether a database is running.
     pub async fn resume(settings: Settings, load_settings: SettingsLoader) -> Result<Self, Error> {
-        let requested = settings.clone();
-        let mut state = files::run_blocking(move || SupervisorState::load(&requested)).await?;
+        let settings_copy = settings.clone();
+        let mut state = files::run_blocking(move || SupervisorState::load(&settings_copy)).await?;
         let database = state
             .database
             .and_then(|identity| DatabaseProcess::adopt(identity).ok());
         let identity = database.as_ref().map(|database| database.identity);
         state.set_database(identity);
         // Record how an adopted process was started, so that it can be restarted the same way.
-        let found = identity.filter(|identity| state.started != Some(*identity));
-        if let Some(launch) = found.and_then(|identity| Launch::from_pid(identity.pid)) {
+        let adopted = identity.filter(|identity| state.started != Some(*identity));
+        if let Some(launch) = adopted.and_then(|identity| Launch::from_pid(identity.pid)) {
             // Its digest is unknown, and no plan started it.
             state.record_launch(None, launch, None);
         }
@@ -140,7 +140,7 @@ impl SupervisorLoop {
         let mut rotation_timer = tokio::time::interval(LOG_ROTATION_INTERVAL);
         rotation_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         while self.reexec_path.is_none() {
-            let next = self.next_deadline();
+            let deadline = self.next_deadline();
             tokio::select! {
                 () = &mut shutdown => {
                     self.shut_down().await;
@@ -148,7 +148,7 @@ impl SupervisorLoop {
                 }
                 Some((request, reply)) = inbox.recv() => self.handle(request, reply).await,
                 exit = wait_for_exit(&mut self.database) => self.on_exit(exit).await,
-                () = sleep_until_deadline(next) => self.on_deadline().await,
+                () = sleep_until_deadline(deadline) => self.on_deadline().await,
                 _ = rotation_timer.tick() => self.rotate_log().await,
             }
         }
@@ -173,8 +173,8 @@ impl SupervisorLoop {
                 self.send_reply(reply, Outcome::Done);
             }
             Request::Reexec => {
-                let stops = |database: &DatabaseProcess| database.stopping;
-                let outcome = if self.database.as_ref().is_some_and(stops) {
+                let is_stopping = |database: &DatabaseProcess| database.stopping;
+                let outcome = if self.database.as_ref().is_some_and(is_stopping) {
                     Outcome::StillStopping
                 } else {
                     self.reexec_path = files::run_blocking(reexec::replaced_executable).await;
@@ -210,25 +210,27 @@ impl SupervisorLoop {
     /// Compares the running process's launch settings with the configuration file, unless the
     /// cached result is still fresh.
     async fn refresh_comparison(&mut self) {
-        let known = self.config_comparison.as_ref();
-        if known.is_some_and(|(at, _)| at.elapsed() < COMPARISON_CACHE_TTL) {
+        let cached = self.config_comparison.as_ref();
+        if cached.is_some_and(|(at, _)| at.elapsed() < COMPARISON_CACHE_TTL) {
             return;
         }
         let load_settings = Arc::clone(&self.load_settings);
         let identity = self.database.as_ref().map(|database| database.identity);
-        let compared = files::run_blocking(move || {
+        let comparison_task = files::run_blocking(move || {
             let settings = load_settings()?;
             let running = identity.and_then(|identity| Launch::from_pid(identity.pid));
             Ok::<_, String>(
                 running.and_then(|running| running.describe_difference(&settings.launch())),
             )
         });
-        let configured = match compared.await {
+        let comparison = match comparison_task.await {
             Ok(None) => ConfigComparison::Matches,
-            Ok(Some(how)) => ConfigComparison::Differs { difference: how },
+            Ok(Some(description)) => ConfigComparison::Differs {
+                difference: description,
+            },
             Err(why) => ConfigComparison::Unreadable { why },
         };
-        self.config_comparison = Some((Instant::now(), configured));
+        self.config_comparison = Some((Instant::now(), comparison));
     }
 
     async fn set_desired(&mut self, desired: DesiredState) {
@@ -254,9 +256,10 @@ impl SupervisorLoop {
         }
         let timeout = Duration::from_millis(timeout_ms);
         // If the deadline would overflow, use one year as "no timeout".
-        let end = Instant::now().checked_add(timeout);
-        let end = end.unwrap_or_else(|| Instant::now() + Duration::from_secs(365 * 86_400));
-        self.pending_stops.push((end, reply));
+        let deadline = Instant::now().checked_add(timeout);
+        let deadline =
+            deadline.unwrap_or_else(|| Instant::now() + Duration::from_secs(365 * 86_400));
+        self.pending_stops.push((deadline, reply));
     }
 
     /// Completes the pending stop requests and schedules the next start.
@@ -283,18 +286,18 @@ impl SupervisorLoop {
     /// Fails the stop requests that have timed out, and starts the database if its restart is due.
     async fn on_deadline(&mut self) {
         let now = Instant::now();
-        let (late, waiting) = std::mem::take(&mut self.pending_stops)
+        let (expired, waiting) = std::mem::take(&mut self.pending_stops)
             .into_iter()
-            .partition::<Vec<_>, _>(|(end, _)| *end <= now);
+            .partition::<Vec<_>, _>(|(deadline, _)| *deadline <= now);
         self.pending_stops = waiting;
-        if !late.is_empty()
+        if !expired.is_empty()
             && self.settings.kill_after_stop_timeout
             && let Some(database) = &self.database
             && let Err(error) = database.kill()
         {
             tracing::error!(%error, "failed to kill the database");
         }
-        for (_, reply) in late {
+        for (_, reply) in expired {
             self.send_reply(reply, Outcome::StillStopping);
         }
         if self.start_at.is_some_and(|start| start <= now) && self.database.is_none() {
@@ -340,7 +343,7 @@ impl SupervisorLoop {
     /// A start that the daemon requested uses exactly the expected binary. An automatic start also
     /// accepts any binary on the allowlist. If a different one has been installed, for example by a
     /// package upgrade, it falls back to the last good binary among the backups.
-    async fn select_binary(&self, requested: bool) -> Result<AllowedBinary, String> {
+    async fn select_binary(&self, is_requested: bool) -> Result<AllowedBinary, String> {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
         let expected = self.expected_digest;
         let selection = files::run_blocking(move || {
@@ -354,32 +357,40 @@ impl SupervisorLoop {
             let path = settings.install_path.clone();
             let why = match digests.hash_path(&path) {
                 Err(error) => format!("{error}: {}", error.source),
-                Ok(found) => {
-                    let may_run = match (requested, &allowed) {
+                Ok(installed_digest) => {
+                    let may_run = match (is_requested, &allowed) {
                         // A requested start must find the binary that the daemon expects.
-                        (true, _) if expected.is_some_and(|expected| expected != found) => false,
+                        (true, _)
+                            if expected.is_some_and(|expected| expected != installed_digest) =>
+                        {
+                            false
+                        }
                         // Without an allowlist, any binary may run.
                         (_, None) => true,
-                        (_, Some(allowed)) => expected == Some(found) || allowed.contains(&found),
+                        (_, Some(allowed)) => {
+                            expected == Some(installed_digest)
+                                || allowed.contains(&installed_digest)
+                        }
                     };
                     if may_run {
                         return Ok(AllowedBinary {
                             path,
-                            digest: found,
+                            digest: installed_digest,
                             fallback_reason: None,
                         });
                     }
                     format!(
-                        "{} (SHA-256 {found}) was not installed by a plan",
+                        "{} (SHA-256 {installed_digest}) was not installed by a plan",
                         path.display()
                     )
                 }
             };
             // An automatic start falls back to the first allowed backup that is intact.
-            let backups = allowed.into_iter().flatten().filter(|_| !requested);
+            let backups = allowed.into_iter().flatten().filter(|_| !is_requested);
             let mut backups = backups.map(|digest| (settings.backup_path(&digest), digest));
-            let good = backups.find(|(path, digest)| digests.hash_path(path).ok() == Some(*digest));
-            match good {
+            let good_backup =
+                backups.find(|(path, digest)| digests.hash_path(path).ok() == Some(*digest));
+            match good_backup {
                 Some((path, digest)) => Ok(AllowedBinary {
                     path,
                     digest,
@@ -404,13 +415,13 @@ impl SupervisorLoop {
         digest: &Digest,
         launch_config: Option<LaunchConfig>,
     ) -> Launch {
-        let before = match launch_config {
+        let previous = match launch_config {
             Some(LaunchConfig::Configured { .. }) => None,
             Some(LaunchConfig::Previous { plan }) => self.state.launch_of(digest, plan),
             None => self.state.launch_of(digest, None),
         };
-        if let Some(before) = before {
-            return before.clone();
+        if let Some(previous) = previous {
+            return previous.clone();
         }
         let load_settings = Arc::clone(&self.load_settings);
         match files::run_blocking(move || load_settings()).await {
@@ -421,9 +432,9 @@ impl SupervisorLoop {
         }
         let mut launch = self.settings.launch();
         // Never lower the open file limit below that of the previous process.
-        let before = self.state.newest_launch();
-        let before = before.and_then(|before| before.limits.open_files);
-        launch.limits.open_files = launch.limits.open_files.max(before);
+        let previous = self.state.newest_launch();
+        let previous = previous.and_then(|previous| previous.limits.open_files);
+        launch.limits.open_files = launch.limits.open_files.max(previous);
         launch
     }
 
@@ -439,17 +450,17 @@ impl SupervisorLoop {
             .await
             .map_err(|error| format!("{error}: {}", error.source))?;
         let (digests, pid) = (Arc::clone(&self.digests), database.identity.pid);
-        let running = files::run_blocking(move || {
+        let running_digest = files::run_blocking(move || {
             proc::open_executable(pid).and_then(|file| digests.hash_file(&file))
         });
         // If the file was replaced between the check and the start, an unverified binary is
         // running.
-        if let Ok(running) = running.await
-            && running != program.digest
+        if let Ok(running_digest) = running_digest.await
+            && running_digest != program.digest
         {
             let _ = database.kill();
             return Err(format!(
-                "the binary was replaced with {running} while the database was starting"
+                "the binary was replaced with {running_digest} while the database was starting"
             ));
         }
         let digest = program.digest;
@@ -486,7 +497,7 @@ impl SupervisorLoop {
     }
 
     fn next_deadline(&self) -> Option<Instant> {
-        let stops = self.pending_stops.iter().map(|(end, _)| *end);
+        let stops = self.pending_stops.iter().map(|(deadline, _)| *deadline);
         stops.chain(self.start_at).min()
     }
 
@@ -515,7 +526,7 @@ impl SupervisorLoop {
             config_comparison: self
                 .config_comparison
                 .as_ref()
-                .map(|(_, configured)| configured.clone()),
+                .map(|(_, comparison)| comparison.clone()),
         }
     }
 }

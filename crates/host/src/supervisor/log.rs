@@ -41,15 +41,15 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
     if metadata.len() <= size_max {
         return Ok(false);
     }
-    let older = files_kept.saturating_sub(1);
-    for number in (1..older).rev() {
+    let rotated_files_max = files_kept.saturating_sub(1);
+    for number in (1..rotated_files_max).rev() {
         let from = numbered(path, number);
         if from.exists() {
             let to = numbered(path, number + 1);
             fs::rename(&from, &to).map_err(io_context("rename to", &to))?;
         }
     }
-    let copied = if older > 0 {
+    let copied = if rotated_files_max > 0 {
         let first = numbered(path, 1);
         fs::copy(path, &first).map_err(io_context("copy the log to", &first))
     } else {
@@ -72,13 +72,13 @@ pub fn rotate(path: &Path, size_max: u64, files_kept: u32) -> Result<bool, Error
 pub fn tail(path: &Path, max_lines: usize) -> io::Result<Vec<String>> {
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     let mut file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
-    let begin = file.metadata()?.len().saturating_sub(TAIL_MAX);
-    file.seek(SeekFrom::Start(begin))?;
+    let start_offset = file.metadata()?.len().saturating_sub(TAIL_MAX);
+    file.seek(SeekFrom::Start(start_offset))?;
     let mut bytes = Vec::new();
     file.take(TAIL_MAX).read_to_end(&mut bytes)?;
     let text = String::from_utf8_lossy(&bytes);
     // Skip the first line if the read started in the middle of it.
-    let lines: Vec<&str> = text.lines().skip(usize::from(begin > 0)).collect();
+    let lines: Vec<&str> = text.lines().skip(usize::from(start_offset > 0)).collect();
     let last = lines.iter().skip(lines.len().saturating_sub(max_lines));
     Ok(last.map(|line| (*line).to_owned()).collect())
 }

@@ -59,7 +59,7 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
     // This fails if a service manager or shell already made this process a group leader, which is
     // good enough.
     let _ = rustix::process::setsid();
-    let signals = |kind| {
+    let install_handler = |kind| {
         signal(kind).map_err(|error| {
             Error::Io(io_context("install signal handlers in", Path::new("/"))(
                 error,
@@ -67,9 +67,9 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
         })
     };
     // Installing a handler keeps SIGHUP from terminating the process. The stream is never read.
-    let _hangup = signals(SignalKind::hangup())?;
-    let mut terminate = signals(SignalKind::terminate())?;
-    let mut interrupt = signals(SignalKind::interrupt())?;
+    let _hangup = install_handler(SignalKind::hangup())?;
+    let mut terminate = install_handler(SignalKind::terminate())?;
+    let mut interrupt = install_handler(SignalKind::interrupt())?;
     let shutdown = async {
         tokio::select! {
             _ = terminate.recv() => {}
@@ -115,8 +115,8 @@ pub async fn run(settings: Settings, load_settings: SettingsLoader) -> Result<()
 /// own supervisor, and two supervisors would start two databases.
 async fn wait_until_removed(lock: &File, directory: &Path) {
     let inode = |metadata: std::io::Result<Metadata>| metadata.ok().map(|it| it.ino());
-    let ours = inode(lock.metadata());
-    while inode(tokio::fs::metadata(directory).await) == ours {
+    let locked_inode = inode(lock.metadata());
+    while inode(tokio::fs::metadata(directory).await) == locked_inode {
         tokio::time::sleep(DIRECTORY_CHECK_INTERVAL).await;
     }
 }

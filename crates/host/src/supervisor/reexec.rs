@@ -14,11 +14,11 @@ use std::{fs, io};
 /// now installed there. Blocking.
 pub fn replaced_executable() -> Option<PathBuf> {
     let program = PathBuf::from(std::env::args_os().next()?);
-    let file = |path: &Path| {
+    let file_id = |path: &Path| {
         let metadata = fs::metadata(path).ok()?;
         Some((metadata.dev(), metadata.ino()))
     };
-    let (running, installed) = (file(Path::new("/proc/self/exe"))?, file(&program)?);
+    let (running, installed) = (file_id(Path::new("/proc/self/exe"))?, file_id(&program)?);
     (program.is_absolute() && running != installed).then_some(program)
 }
 

@@ -91,8 +91,8 @@ impl Settings {
     }
 
     /// Returns the path at which the previous binary with this digest is stored.
-    pub fn backup_path(&self, program: &Digest) -> PathBuf {
-        let (install, name) = (self.install(), program.to_string());
+    pub fn backup_path(&self, digest: &Digest) -> PathBuf {
+        let (install, name) = (self.install(), digest.to_string());
         match install.releases_dir() {
             Some(releases) => install.program_of(&releases.join(name)),
             None => self.backups.join(name),

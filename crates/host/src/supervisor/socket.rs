@@ -33,22 +33,22 @@ pub fn path(data_dir: &Path) -> PathBuf {
 /// meantime.
 pub async fn serve(data_dir: PathBuf, commands: mpsc::Sender<Command>) {
     let path = path(&data_dir);
-    let mut failed = false;
+    let mut is_failure_logged = false;
     loop {
         let socket_path = path.clone();
         let listening = files::run_blocking(move || listen(&socket_path)).await;
         match listening.and_then(|(socket, inode)| Ok((UnixListener::from_std(socket)?, inode))) {
             Ok((listener, inode)) => {
-                failed = false;
+                is_failure_logged = false;
                 accept(&listener, &commands, &path, inode).await;
                 continue;
             }
-            Err(error) if !failed => {
+            Err(error) if !is_failure_logged => {
                 tracing::error!(%error, path = %path.display(), "failed to listen on the control socket; the daemon cannot reach the supervisor");
             }
             Err(_) => {}
         }
-        failed = true;
+        is_failure_logged = true;
         sleep(SOCKET_CHECK_INTERVAL).await;
     }
 }
@@ -91,8 +91,8 @@ async fn accept(
                 }
             },
             _ = check_timer.tick() => {
-                let found = tokio::fs::metadata(path).await;
-                if found.map(|found| found.ino()).ok() != Some(inode) {
+                let file_metadata = tokio::fs::metadata(path).await;
+                if file_metadata.map(|file_metadata| file_metadata.ino()).ok() != Some(inode) {
                     return;
                 }
             }
@@ -121,8 +121,8 @@ async fn serve_connection(stream: UnixStream, commands: &mpsc::Sender<Command>) 
 /// Passes a request to the event loop and waits for the reply. Returns `None` if the loop has
 /// ended.
 pub async fn dispatch(commands: &mpsc::Sender<Command>, request: Request) -> Option<Reply> {
-    let (response, reply) = oneshot::channel();
-    commands.send((request, response)).await.ok()?;
+    let (reply_sender, reply) = oneshot::channel();
+    commands.send((request, reply_sender)).await.ok()?;
     reply.await.ok()
 }
 

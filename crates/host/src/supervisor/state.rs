@@ -111,36 +111,38 @@ impl SupervisorState {
     /// Returns the settings that this binary last ran with, or else those of the adopted database.
     /// If `plan` restarted the binary, returns the settings from before that plan.
     pub fn launch_of(&self, digest: &Digest, plan: Option<PlanId>) -> Option<&Launch> {
-        let launched = self.find_record(digest)?;
-        let replaced = launched.replaced.as_ref();
-        let replaced = replaced.filter(|(by, _)| Some(*by) == plan);
-        Some(replaced.map_or(&launched.launch, |(_, launch)| launch))
+        let record = self.find_record(digest)?;
+        let replaced = record.replaced.as_ref();
+        let replaced = replaced.filter(|(replacing_plan, _)| Some(*replacing_plan) == plan);
+        Some(replaced.map_or(&record.launch, |(_, launch)| launch))
     }
 
     /// Returns this binary's record, or else that of the database that was found running.
     fn find_record(&self, digest: &Digest) -> Option<&LaunchRecord> {
         let newest_for = |wanted: Option<&Digest>| {
             let mut newest_first = self.launches.iter().rev();
-            newest_first.find(|launched| launched.digest.as_ref() == wanted)
+            newest_first.find(|record| record.digest.as_ref() == wanted)
         };
         newest_for(Some(digest)).or_else(|| newest_for(None))
     }
 
     pub fn newest_launch(&self) -> Option<&Launch> {
-        self.launches.last().map(|launched| &launched.launch)
+        self.launches.last().map(|record| &record.launch)
     }
 
     /// Records a start. `plan` is set if a plan started the binary with the current configuration,
     /// and is `None` after a crash or for a rollback.
     pub fn record_launch(&mut self, digest: Option<Digest>, launch: Launch, plan: Option<PlanId>) {
-        let known = digest.and_then(|digest| self.find_record(&digest));
-        let replaced = known.and_then(|known| match (plan, &known.replaced) {
+        let previous = digest.and_then(|digest| self.find_record(&digest));
+        let replaced = previous.and_then(|previous| match (plan, &previous.replaced) {
             (None, replaced) => replaced.clone(),
             // The same plan is retrying, so keep the settings from before its first attempt.
-            (Some(plan), Some((by, _))) if *by == plan => known.replaced.clone(),
-            (Some(plan), _) => Some((plan, known.launch.clone())),
+            (Some(plan), Some((replacing_plan, _))) if *replacing_plan == plan => {
+                previous.replaced.clone()
+            }
+            (Some(plan), _) => Some((plan, previous.launch.clone())),
         });
-        self.launches.retain(|launched| launched.digest != digest);
+        self.launches.retain(|record| record.digest != digest);
         self.launches.push(LaunchRecord {
             digest,
             launch,
@@ -199,19 +201,19 @@ fn find_unrecorded_database(settings: &Settings) -> io::Result<Option<ProcessIde
         .filter(runs_database_binary)
         .collect();
     let same_arguments = |pid: &&u32| {
-        let words = proc::command_line(**pid);
-        words.is_some_and(|words| words.get(1..) == Some(settings.arguments.as_slice()))
+        let argv = proc::command_line(**pid);
+        argv.is_some_and(|argv| argv.get(1..) == Some(settings.arguments.as_slice()))
     };
-    let listens = |port| proc::listening(port).ok()?.pid;
-    let found = match running.iter().find(same_arguments) {
+    let listener_pid = |port| proc::listening(port).ok()?.pid;
+    let database_pid = match running.iter().find(same_arguments) {
         Some(pid) => Some(*pid),
         None if running.is_empty() => None,
         None => settings
             .port
-            .and_then(listens)
+            .and_then(listener_pid)
             .filter(|pid| running.contains(pid)),
     };
-    Ok(found.and_then(ProcessIdentity::from_pid))
+    Ok(database_pid.and_then(ProcessIdentity::from_pid))
 }
 
 fn allowlist_path(data_dir: &Path) -> PathBuf {
@@ -243,10 +245,10 @@ mod tests {
             SupervisorState::path(directory.path()),
         );
         let mut state = SupervisorState::load(&settings).unwrap();
-        let new = (None, DesiredState::Up, 0);
+        let initial = (None, DesiredState::Up, 0);
         let summary =
             |state: &SupervisorState| (state.database, state.desired, state.sessions.len());
-        assert_eq!(summary(&state), new);
+        assert_eq!(summary(&state), initial);
         // Within one boot, the state is loaded as it was written.
         state.desired = DesiredState::Down;
         state.set_database(ProcessIdentity::from_pid(std::process::id()));
@@ -255,9 +257,9 @@ mod tests {
         // After a reboot, and if the file is corrupt, it is reset.
         state.boot = "an earlier boot".to_owned();
         state.write(&path).unwrap();
-        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), initial);
         std::fs::write(&path, b"{").unwrap();
-        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), new);
+        assert_eq!(summary(&SupervisorState::load(&settings).unwrap()), initial);
     }
 
     /// A restart plan applies the current configuration to the same binary, so its rollback has to
@@ -274,18 +276,18 @@ mod tests {
             limits: ResourceLimits::default(),
         };
         let (digest, plan) = (Digest::of(b"release"), Some(PlanId(7)));
-        let ran = |state: &SupervisorState, plan| state.launch_of(&digest, plan).cloned();
+        let launch_for = |state: &SupervisorState, plan| state.launch_of(&digest, plan).cloned();
         state.record_launch(None, launch("found"), None);
         state.record_launch(Some(digest), launch("new"), plan);
         // The database crashes, the supervisor restarts it, and the plan retries.
         state.record_launch(Some(digest), launch("new"), None);
         state.record_launch(Some(digest), launch("new"), plan);
-        assert_eq!(ran(&state, None), Some(launch("new")));
-        assert_eq!(ran(&state, plan), Some(launch("found")));
+        assert_eq!(launch_for(&state, None), Some(launch("new")));
+        assert_eq!(launch_for(&state, plan), Some(launch("found")));
         // Only the latest plan's earlier settings are kept.
         state.record_launch(Some(digest), launch("newer"), Some(PlanId(8)));
-        assert_eq!(ran(&state, Some(PlanId(8))), Some(launch("new")));
-        assert_eq!(ran(&state, plan), Some(launch("newer")));
+        assert_eq!(launch_for(&state, Some(PlanId(8))), Some(launch("new")));
+        assert_eq!(launch_for(&state, plan), Some(launch("newer")));
     }
 
     #[test]

@@ -36,9 +36,9 @@ impl StateFile {
 
     /// Writes the state. It is on disk when this returns, unless the disk is full or slow.
     pub async fn write(&mut self, state: SupervisorState) {
-        let number = self.newest.borrow().0 + 1;
-        self.newest.send_replace((number, state));
-        let attempted = self.attempted.wait_for(|attempted| *attempted >= number);
+        let sequence = self.newest.borrow().0 + 1;
+        self.newest.send_replace((sequence, state));
+        let attempted = self.attempted.wait_for(|attempted| *attempted >= sequence);
         if timeout(WRITE_TIMEOUT, attempted).await.is_err() {
             tracing::warn!(
                 "writing the supervisor state is slow; continuing without waiting for it"
@@ -56,10 +56,10 @@ async fn write_loop(
 ) {
     let mut failed = false;
     loop {
-        let (number, state) = pending.borrow_and_update().clone();
-        let to = path.clone();
-        let written = files::run_blocking(move || state.write(&to)).await;
-        attempted.send_replace(number);
+        let (sequence, state) = pending.borrow_and_update().clone();
+        let destination = path.clone();
+        let written = files::run_blocking(move || state.write(&destination)).await;
+        attempted.send_replace(sequence);
         match &written {
             Err(error) if !failed => tracing::error!(
                 %error,
@@ -72,14 +72,14 @@ async fn write_loop(
         failed = written.is_err();
         // Wait for a new state, or after a failure for the retry. An error means that the handle
         // was dropped.
-        let next = if failed {
+        let wakeup = if failed {
             timeout(RETRY_INTERVAL, pending.changed())
                 .await
                 .unwrap_or(Ok(()))
         } else {
             pending.changed().await
         };
-        if next.is_err() {
+        if wakeup.is_err() {
             return;
         }
     }

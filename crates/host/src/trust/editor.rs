@@ -31,7 +31,7 @@ use url::Url;
 use super::keys::KeyFile;
 use super::verify::format_chain;
 
-const SPECIFICATION: &str = "1.0.0";
+const TUF_SPEC_VERSION: &str = "1.0.0";
 
 /// A result whose error is a message for the user who ran the command.
 pub type CommandResult<T> = Result<T, String>;
@@ -58,13 +58,13 @@ impl LocalRepository {
         let metadata = self.metadata_dir();
         let entries = fs::read_dir(&metadata)
             .map_err(|error| format!("invalid repository {}: {error}", self.directory.display()))?;
-        let number = |path: &Path| {
+        let root_version = |path: &Path| {
             let name = path.file_name()?.to_str()?;
             name.strip_suffix(".root.json")?.parse::<u64>().ok()
         };
         let roots = entries.filter_map(|entry| {
             let path = entry.ok()?.path();
-            Some((number(&path)?, path))
+            Some((root_version(&path)?, path))
         });
         let newest = roots.max();
         let newest = newest.ok_or_else(|| format!("no root.json in {}", metadata.display()))?;
@@ -105,7 +105,7 @@ impl LocalRepository {
         }
         let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
         let mut root = Root {
-            spec_version: SPECIFICATION.to_owned(),
+            spec_version: TUF_SPEC_VERSION.to_owned(),
             consistent_snapshot: true,
             version: NonZeroU64::MIN,
             expires: expiry_after(validity)?,
@@ -114,13 +114,13 @@ impl LocalRepository {
             _extra: HashMap::new(),
         };
         // The three release roles share `keys`, and each needs one signature (`NonZeroU64::MIN`).
-        let entry = [
+        let role_keys = [
             (RoleType::Root, root_keys, threshold),
             (RoleType::Snapshot, keys, NonZeroU64::MIN),
             (RoleType::Targets, keys, NonZeroU64::MIN),
             (RoleType::Timestamp, keys, NonZeroU64::MIN),
         ];
-        for (role, files, threshold) in entry {
+        for (role, files, threshold) in role_keys {
             assign_keys(&mut root, role, files, threshold).await?;
         }
         self.write_root(root, root_keys).await?;
@@ -134,20 +134,20 @@ impl LocalRepository {
 
     /// Signs `root` and writes it. Fails unless `root_keys` meet its threshold.
     async fn write_root(&self, root: Root, root_keys: &[PathBuf]) -> CommandResult<()> {
-        let mut may_sign = BTreeSet::new();
+        let mut authorized_key_ids = BTreeSet::new();
         for file in root_keys {
             let id = load_key_id(file).await?.0;
             let role = root.roles.get(&RoleType::Root);
             if role.is_some_and(|role| role.keyids.contains(&id)) {
-                may_sign.insert(id.to_vec());
+                authorized_key_ids.insert(id.to_vec());
             }
         }
         let role = root.roles.get(&RoleType::Root);
         let needed = role.map_or(1, |role| role.threshold.get());
-        if (may_sign.len() as u64) < needed {
+        if (authorized_key_ids.len() as u64) < needed {
             return Err(format!(
                 "not enough root keys: {needed} required, {} given; pass the repository's root keys with `--root-key`",
-                may_sign.len()
+                authorized_key_ids.len()
             ));
         }
         let (holder, signers) = (KeyHolder::Root(root.clone()), key_sources(root_keys));
@@ -209,24 +209,24 @@ impl LocalRepository {
         );
         // A release name must always refer to the same binary, and a binary to the same version.
         let (repository, _) = self.load().await?;
-        let signed = ExistingRelease::all(&repository);
-        let before = signed.iter().find(|signed| signed.name == name);
-        if before.is_some_and(|before| before.program != sha256) {
+        let existing = ExistingRelease::all(&repository);
+        let previous = existing.iter().find(|existing| existing.name == name);
+        if previous.is_some_and(|previous| previous.program != sha256) {
             let version = &manifest.version;
             return Err(format!(
                 "{version} is already signed with a different binary; use a new version number"
             ));
         }
-        let other = |signed: &&ExistingRelease| {
-            signed.program == sha256 && signed.manifest.version != manifest.version
+        let conflicting = |existing: &&ExistingRelease| {
+            existing.program == sha256 && existing.manifest.version != manifest.version
         };
-        if let Some(other) = signed.iter().find(other) {
-            let version = &other.manifest.version;
+        if let Some(conflicting) = existing.iter().find(conflicting) {
+            let version = &conflicting.manifest.version;
             return Err(format!("this binary is already signed as {version}"));
         }
         // If the release is signed again, merge in its earlier manifest.
-        let manifest = &match before {
-            Some(before) => manifest.clone().merge_previous(&before.manifest),
+        let manifest = &match previous {
+            Some(previous) => manifest.clone().merge_previous(&previous.manifest),
             None => manifest.clone(),
         };
         if manifest
@@ -280,18 +280,18 @@ impl LocalRepository {
     pub async fn supersede(
         &self,
         version: &Version,
-        by: &Version,
+        replacement: &Version,
         keys: &[PathBuf],
         validity: Duration,
     ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
         // The replacement must exist.
-        self.targets_of(&repository, by)?;
-        if version == by {
+        self.targets_of(&repository, replacement)?;
+        if version == replacement {
             return Err(format!("{version} cannot supersede itself"));
         }
-        let by = by.to_string();
-        self.set_manifest_field(version, "superseded_by", &by, keys, validity)
+        let replacement = replacement.to_string();
+        self.set_manifest_field(version, "superseded_by", &replacement, keys, validity)
             .await
     }
 
@@ -305,19 +305,19 @@ impl LocalRepository {
             let custom = serde_json::to_value(&target.custom).unwrap_or_default();
             Manifest::read(custom).is_ok_and(|manifest| manifest.version == *version)
         };
-        let found = repository
+        let targets = repository
             .all_targets()
             .filter(|(_, target)| has_version(target));
-        let found: Vec<_> = found
+        let targets: Vec<_> = targets
             .map(|(name, target)| (name.clone(), target.clone()))
             .collect();
-        if found.is_empty() {
+        if targets.is_empty() {
             Err(format!(
                 "{} has no release {version}",
                 self.directory.display()
             ))
         } else {
-            Ok(found)
+            Ok(targets)
         }
     }
 
@@ -326,16 +326,16 @@ impl LocalRepository {
         &self,
         version: &Version,
         field: &str,
-        what: &str,
+        value: &str,
         keys: &[PathBuf],
         validity: Duration,
     ) -> CommandResult<()> {
         let (repository, _) = self.load().await?;
-        let found = self.targets_of(&repository, version)?;
+        let targets = self.targets_of(&repository, version)?;
         self.edit(keys, validity, |editor| {
-            for (name, mut target) in found {
-                let what = Value::String(what.to_owned());
-                target.custom.insert(field.to_owned(), what);
+            for (name, mut target) in targets {
+                let value = Value::String(value.to_owned());
+                target.custom.insert(field.to_owned(), value);
                 editor
                     .add_target(name, target)
                     .map_err(|error| format_chain(&error))?;
@@ -436,8 +436,8 @@ pub(super) fn newest(files: impl IntoIterator<Item = String>) -> Vec<String> {
         });
         match numbered {
             Some((role, number)) if role != "root.json" => {
-                let known = newest.entry(role).or_insert(number);
-                *known = number.max(*known);
+                let highest = newest.entry(role).or_insert(number);
+                *highest = number.max(*highest);
             }
             _ => names.push(name),
         }
@@ -458,17 +458,17 @@ struct ExistingRelease {
 impl ExistingRelease {
     fn all(repository: &tough::Repository) -> Vec<Self> {
         let targets = repository.targets().signed.targets.iter();
-        let signed = targets.filter_map(|(name, target)| {
+        let releases = targets.filter_map(|(name, target)| {
             let custom = serde_json::to_value(&target.custom).ok()?;
             let manifest = Manifest::read(custom).ok()?;
-            let file = hex::encode(&target.hashes.sha256).parse().ok()?;
+            let file_digest = hex::encode(&target.hashes.sha256).parse().ok()?;
             Some(Self {
                 name: name.resolved().to_owned(),
-                program: manifest.program.unwrap_or(file),
+                program: manifest.program.unwrap_or(file_digest),
                 manifest,
             })
         });
-        signed.collect()
+        releases.collect()
     }
 }
 
@@ -508,9 +508,9 @@ async fn assign_keys(
         }
     }
     if (keyids.len() as u64) < threshold.get() {
-        let found = keyids.len();
+        let key_count = keyids.len();
         return Err(format!(
-            "the {role} role needs {threshold} distinct keys, but has {found}"
+            "the {role} role needs {threshold} distinct keys, but has {key_count}"
         ));
     }
     let keys = RoleKeys {
@@ -529,9 +529,9 @@ fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
 
 /// Returns the expiry time for this validity period, in whole seconds as TUF requires.
 fn expiry_after(validity: Duration) -> CommandResult<Timestamp> {
-    let end = Timestamp::now()
+    let expiry = Timestamp::now()
         .as_second()
         .checked_add_unsigned(validity.as_secs());
-    let end = end.and_then(|end| Timestamp::from_second(end).ok());
-    end.ok_or_else(|| "the expiry time is too far in the future".to_owned())
+    let expiry = expiry.and_then(|expiry| Timestamp::from_second(expiry).ok());
+    expiry.ok_or_else(|| "the expiry time is too far in the future".to_owned())
 }

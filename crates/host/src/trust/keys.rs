@@ -101,12 +101,12 @@ pub async fn attest(
     evidence: &Path,
     key: &Path,
 ) -> CommandResult<Certificate> {
-    let verified = TeeAttestation {
+    let attestation = TeeAttestation {
         file: digest(file)?,
         verifier,
         evidence: digest(evidence)?,
     };
-    sign_statement(verified.statement(), key).await
+    sign_statement(attestation.statement(), key).await
 }
 
 /// Returns the SHA-256 digest of the file at `path`.

@@ -142,8 +142,8 @@ impl Keyring {
         let read = verify::read(&root, repository, stored, &datastore, &policy, wall_ms).await?;
         self.pin_newer_root(&root, &read).await?;
         // Find the binary among the signed releases, and check that it may be installed.
-        let is_match = |listed: &&SignedRelease| listed.sha256 == binary.digest;
-        let listed = read
+        let is_match = |release: &&SignedRelease| release.sha256 == binary.digest;
+        let release = read
             .releases
             .iter()
             .find(is_match)
@@ -151,13 +151,13 @@ impl Keyring {
                 digest: binary.digest,
                 url: repository.url.clone(),
             })?;
-        listed.check_can_run()?;
-        running.map_or(Ok(()), |running| listed.check_upgrade_from(running))?;
-        if version::is_same(&listed.manifest.version.to_string(), &binary.version) {
-            Ok(Some(listed.clone()))
+        release.check_can_run()?;
+        running.map_or(Ok(()), |running| release.check_upgrade_from(running))?;
+        if version::is_same(&release.manifest.version.to_string(), &binary.version) {
+            Ok(Some(release.clone()))
         } else {
             Err(Error::VersionMismatch {
-                signed: listed.manifest.version.clone(),
+                signed: release.manifest.version.clone(),
                 asked: binary.version.clone(),
             })
         }
@@ -224,23 +224,27 @@ impl Keyring {
     pub fn builders(&self) -> Result<Option<Builders>, Error> {
         // The keys form a set, so the same key in two files counts as one builder.
         let keys = public_keys(&self.builders).map_err(Error::Builders)?;
-        let Some(all) = NonZeroUsize::new(keys.len()) else {
+        let Some(key_count) = NonZeroUsize::new(keys.len()) else {
             return Ok(None);
         };
-        let needed = self.builders_needed.unwrap_or(all);
-        if needed <= all {
+        let needed = self.builders_needed.unwrap_or(key_count);
+        if needed <= key_count {
             Ok(Some(Builders { keys, needed }))
         } else {
             Err(Error::Builders(format!(
-                "`origins.builders_needed` is {needed}, but the number of distinct keys is {all}"
+                "`origins.builders_needed` is {needed}, but the number of distinct keys is {key_count}"
             )))
         }
     }
 
     /// Pins the newer root that verification reached, if any. Keys that it removed stay untrusted,
     /// even if the log later presents an older root.
-    async fn pin_newer_root(&self, root: &[u8], read: &VerifiedRepository) -> Result<(), Error> {
-        let Some(newer) = &read.newer_root else {
+    async fn pin_newer_root(
+        &self,
+        root: &[u8],
+        verified: &VerifiedRepository,
+    ) -> Result<(), Error> {
+        let Some(newer) = &verified.newer_root else {
             return Ok(());
         };
         if newer.as_bytes() == root {
@@ -289,10 +293,10 @@ fn rebuilt(list: &Path) -> Result<BTreeSet<Digest>, Error> {
     let text = text.map_err(|error| {
         Error::Unreadable(format!("origins.rebuilt: {}: {error}", list.display()))
     })?;
-    let first = text
+    let first_words = text
         .lines()
         .filter_map(|line| line.split_whitespace().next());
-    Ok(first.filter_map(|word| word.parse().ok()).collect())
+    Ok(first_words.filter_map(|word| word.parse().ok()).collect())
 }
 
 fn public_keys(files: &[PathBuf]) -> Result<BTreeSet<Vec<u8>>, String> {
@@ -314,8 +318,8 @@ fn first_root<'a>(offered: &'a Repository, expected: Option<&[u8]>) -> Result<&'
     let roots = files.filter(|(name, _)| name.ends_with("root.json"));
     let mut roots = roots.map(|(_, text)| text).chain([&offered.root]);
     let is_match = |root: &&String| Digest::of(root.as_bytes()).to_string().as_bytes() == expected;
-    let found = roots.find(is_match).map(String::as_str);
-    found.ok_or_else(|| Error::RootMismatch {
+    let matching_root = roots.find(is_match).map(String::as_str);
+    matching_root.ok_or_else(|| Error::RootMismatch {
         url: offered.url.clone(),
     })
 }
@@ -367,10 +371,10 @@ mod tests {
             let directory = tempfile::tempdir().unwrap();
             Keyring::set_expected_root(directory.path(), &Digest::of(expected.as_bytes())).unwrap();
             let keyring = Keyring::new(directory.path().to_owned(), &FetchConfig::default());
-            let found = keyring.root(Some(&offered(root))).await;
-            let found = found.ok().flatten();
+            let pinned = keyring.root(Some(&offered(root))).await;
+            let pinned = pinned.ok().flatten();
             assert_eq!(
-                found.as_deref(),
+                pinned.as_deref(),
                 pinned_root.map(str::as_bytes),
                 "{expected}"
             );
@@ -390,8 +394,8 @@ mod tests {
         for _ in 0..20 {
             let directory = tempfile::tempdir().unwrap();
             let keyring = Keyring::new(directory.path().to_owned(), &FetchConfig::default());
-            let all = (0..8).map(|_| keyring.root(Some(&repository)));
-            for root in futures_util::future::join_all(all).await {
+            let pins = (0..8).map(|_| keyring.root(Some(&repository)));
+            for root in futures_util::future::join_all(pins).await {
                 assert!(root.unwrap().is_some());
             }
         }

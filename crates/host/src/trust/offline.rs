@@ -44,14 +44,14 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
     }
     let file = File::open(copy).map_err(|error| format!("{copy_name}: {error}"))?;
     let mut files = BTreeMap::new();
-    let read = archive::for_each_file(&file, |name, bytes| {
+    let result = archive::for_each_file(&file, |name, bytes| {
         if let Some(name) = metadata_file_name(name) {
-            files.insert(name, text(bytes)?);
+            files.insert(name, read_metadata_text(bytes)?);
         }
         // `None` continues with the next file.
         Ok(None::<()>)
     });
-    read.map_err(|error| format!("{copy_name}: {error}"))?;
+    result.map_err(|error| format!("{copy_name}: {error}"))?;
     if files.is_empty() {
         return Err(format!(
             "{copy_name} is not a release repository; the archive must contain the `metadata` and `targets` directories"
@@ -67,10 +67,10 @@ pub fn metadata(copy: &Path) -> CommandResult<BTreeMap<String, String>> {
 /// Returns the digests of the release files in an offline copy. They are taken from the file names
 /// and are not verified.
 pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
-    let mut found = BTreeSet::new();
+    let mut digests = BTreeSet::new();
     let mut collect_digest = |path: &Path| {
         let name = path.file_name().and_then(OsStr::to_str);
-        found.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
+        digests.extend(name.and_then(|name| name.split('.').next()?.parse::<Digest>().ok()));
     };
     let read_error = |error: &dyn Display| format!("{}: {error}", copy.display());
     if copy.is_dir() {
@@ -82,13 +82,13 @@ pub fn files(copy: &Path) -> CommandResult<BTreeSet<Digest>> {
             .for_each(|entry| collect_digest(&entry.path()));
     } else {
         let file = File::open(copy).map_err(|error| read_error(&error))?;
-        let read = archive::for_each_file(&file, |name, _| {
+        let result = archive::for_each_file(&file, |name, _| {
             collect_digest(name);
             Ok(None::<()>)
         });
-        read.map_err(|error| read_error(&error))?;
+        result.map_err(|error| read_error(&error))?;
     }
-    Ok(found)
+    Ok(digests)
 }
 
 /// Writes a repository's newest metadata and the files of one version to the archive `out`,
@@ -134,16 +134,18 @@ fn metadata_file_name(path: &Path) -> Option<String> {
 }
 
 /// Reads one metadata file. Fails if it alone exceeds the cluster's limit for all metadata.
-fn text(bytes: &mut dyn Read) -> io::Result<String> {
-    let mut text = String::new();
+fn read_metadata_text(bytes: &mut dyn Read) -> io::Result<String> {
+    let mut read_metadata_text = String::new();
     let size_max = METADATA_SIZE_MAX as u64;
-    bytes.take(size_max + 1).read_to_string(&mut text)?;
-    if text.len() > METADATA_SIZE_MAX {
+    bytes
+        .take(size_max + 1)
+        .read_to_string(&mut read_metadata_text)?;
+    if read_metadata_text.len() > METADATA_SIZE_MAX {
         Err(io::Error::other(
             "the repository metadata exceeds the cluster's size limit",
         ))
     } else {
-        Ok(text)
+        Ok(read_metadata_text)
     }
 }
 

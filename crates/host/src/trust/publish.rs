@@ -40,8 +40,8 @@ pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
         immutable_files(from, "metadata")?,
         vec![TIMESTAMP.into()],
     ];
-    let new: Vec<PathBuf> = all.into_iter().flatten().filter(differs).collect();
-    for name in &new {
+    let new_files: Vec<PathBuf> = all.into_iter().flatten().filter(differs).collect();
+    for name in &new_files {
         let target = to.join(name);
         copy(&from.join(name), &target)
             .map_err(|error| format!("{}: {error}", target.display()))?;
@@ -49,26 +49,26 @@ pub fn publish(from: &Path, to: &Path) -> CommandResult<String> {
     Ok(format!(
         "published to {}; new files: {}",
         to.display(),
-        new.len()
+        new_files.len()
     ))
 }
 
 /// Lists the immutable files in a subdirectory: those whose names start with a version or a digest.
 /// This excludes a key file that was left there.
-fn immutable_files(repository: &Path, part: &str) -> CommandResult<Vec<PathBuf>> {
-    let directory = repository.join(part);
+fn immutable_files(repository: &Path, subdirectory: &str) -> CommandResult<Vec<PathBuf>> {
+    let directory = repository.join(subdirectory);
     if !directory.exists() {
         return Ok(Vec::new());
     }
-    let named = |path: &PathBuf| {
+    let relative_path_if_immutable = |path: &PathBuf| {
         let name = path.file_name()?.to_str()?;
-        let (first, _) = name.split_once('.')?;
-        let is_signed = first.parse::<u64>().is_ok() && name.ends_with(".json")
-            || first.parse::<Digest>().is_ok();
-        is_signed.then(|| Path::new(part).join(name))
+        let (prefix, _) = name.split_once('.')?;
+        let is_immutable = prefix.parse::<u64>().is_ok() && name.ends_with(".json")
+            || prefix.parse::<Digest>().is_ok();
+        is_immutable.then(|| Path::new(subdirectory).join(name))
     };
     let all = entries(&directory).map_err(|error| format_chain(&error))?;
-    Ok(all.iter().filter_map(named).collect())
+    Ok(all.iter().filter_map(relative_path_if_immutable).collect())
 }
 
 /// Copies a file atomically and durably, and makes it world-readable.
@@ -91,7 +91,8 @@ mod tests {
     #[test]
     fn publish_excludes_keys_and_stale_or_partial_updates() {
         let directory = tempfile::tempdir().unwrap();
-        let [source, old, web] = ["own", "old", "web"].map(|name| directory.path().join(name));
+        let [source, stale_copy, web] =
+            ["own", "old", "web"].map(|name| directory.path().join(name));
         let write = |path: PathBuf, text: &str| {
             fs::create_dir_all(parent(&path)).unwrap();
             fs::write(path, text).unwrap();
@@ -99,7 +100,7 @@ mod tests {
         let published_timestamp = || fs::read_to_string(web.join(TIMESTAMP)).unwrap();
         for name in [TIMESTAMP, "metadata/1.targets.json", "metadata/root.key"] {
             write(source.join(name), "1");
-            write(old.join(name), "1");
+            write(stale_copy.join(name), "1");
         }
         // The first publication skips the private key.
         publish(&source, &web).unwrap();
@@ -120,7 +121,11 @@ mod tests {
         // The retry succeeds. Publishing the outdated copy afterwards is rejected.
         fs::remove_dir(web.join(&program)).unwrap();
         assert!(publish(&source, &web).unwrap().ends_with("new files: 3"));
-        assert!(publish(&old, &web).unwrap_err().contains("newer copy"));
+        assert!(
+            publish(&stale_copy, &web)
+                .unwrap_err()
+                .contains("newer copy")
+        );
         assert_eq!(published_timestamp(), "2");
     }
 }

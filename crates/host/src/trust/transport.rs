@@ -50,10 +50,10 @@ impl MetadataSource {
         match self {
             Self::InMemory(files) => (**files).clone(),
             Self::Fetched {
-                downloaded: seen, ..
+                downloaded: cache, ..
             } => {
-                let seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-                seen.clone()
+                let cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+                cache.clone()
             }
         }
     }
@@ -61,17 +61,17 @@ impl MetadataSource {
     async fn read_file(&self, url: &Url) -> Result<String, TransportError> {
         let name = url.path().rsplit('/').next().unwrap_or_default();
         let not_found = || TransportError::new(TransportErrorKind::FileNotFound, url.as_str());
-        let failed = |cause: Box<dyn StdError + Send + Sync>| {
+        let transport_error = |cause: Box<dyn StdError + Send + Sync>| {
             TransportError::new_with_cause(TransportErrorKind::Other, url.as_str(), cause)
         };
         match self {
             Self::InMemory(files) => files.get(name).cloned().ok_or_else(not_found),
             Self::Fetched {
                 client,
-                downloaded: seen,
+                downloaded: cache,
             } => {
                 let origin = client.at(url.as_str());
-                let origin = origin.map_err(|error| failed(error.into()))?;
+                let origin = origin.map_err(|error| transport_error(error.into()))?;
                 let bytes = read_to_vec(&origin, &LIMITS)
                     .await
                     .map_err(|error| match error {
@@ -81,11 +81,12 @@ impl MetadataSource {
                             ..
                         } => not_found(),
                         Error::Staging(error) if error.is_not_found() => not_found(),
-                        error => failed(error.into()),
+                        error => transport_error(error.into()),
                     })?;
-                let text = String::from_utf8(bytes).map_err(|error| failed(error.into()))?;
-                let mut seen = seen.lock().unwrap_or_else(PoisonError::into_inner);
-                seen.insert(name.to_owned(), text.clone());
+                let text =
+                    String::from_utf8(bytes).map_err(|error| transport_error(error.into()))?;
+                let mut cache = cache.lock().unwrap_or_else(PoisonError::into_inner);
+                cache.insert(name.to_owned(), text.clone());
                 Ok(text)
             }
         }

@@ -81,12 +81,12 @@ pub async fn read(
     policy: &AttestationPolicy,
     wall_ms: u64,
 ) -> Result<VerifiedRepository, Error> {
-    let failed = |code, why: String| Error::Untrusted {
+    let verification_error = |code, why: String| Error::Untrusted {
         url: repository.url.clone(),
         why,
         code,
     };
-    let untrusted = |why| failed(UNTRUSTED, why);
+    let untrusted = |why| verification_error(UNTRUSTED, why);
     let subdirectory_url = |name: &str| {
         let base = repository.url.trim_end_matches('/');
         Url::parse(&format!("{base}/{name}/")).map_err(|error| untrusted(error.to_string()))
@@ -95,7 +95,7 @@ pub async fn read(
     let datastore = directory.to_owned();
     let prepare_datastore = disk::run_blocking(move || prepare_datastore(&datastore));
     prepare_datastore.await.map_err(Error::Io)?;
-    let first_root = root;
+    let initial_root_bytes = root;
     let initial_root: Signed<Root> =
         serde_json::from_slice(root).map_err(|error| untrusted(error.to_string()))?;
     // Verify signatures and versions. `Unsafe` turns off only the expiry check, which follows
@@ -106,11 +106,11 @@ pub async fn read(
         .expiration_enforcement(ExpirationEnforcement::Unsafe)
         .load()
         .await
-        .map_err(|error| failed(code(&error), describe_error(&error)))?;
+        .map_err(|error| verification_error(code(&error), describe_error(&error)))?;
     let (root, timestamp) = (&loaded.root().signed, &loaded.timestamp().signed);
     let (snapshot, targets) = (&loaded.snapshot().signed, &loaded.targets().signed);
-    let (first, role, at) = earliest_expiry(&loaded);
-    if first <= wall_ms {
+    let (earliest_expiry_ms, role, at) = earliest_expiry(&loaded);
+    if earliest_expiry_ms <= wall_ms {
         return Err(Error::Expired {
             url: repository.url.clone(),
             role,
@@ -124,11 +124,11 @@ pub async fn read(
         .filter_map(SignedRelease::revocation)
         .collect();
     let newer_root = newer_root(&files, &initial_root.signed, root);
-    let newest = newer_root
+    let newest_root_bytes = newer_root
         .as_ref()
-        .map_or(first_root, |root| root.as_bytes());
+        .map_or(initial_root_bytes, |root| root.as_bytes());
     Ok(VerifiedRepository {
-        root: Digest::of(newest),
+        root: Digest::of(newest_root_bytes),
         metadata: Metadata {
             versions: Versions {
                 root: root.version.get(),
@@ -143,7 +143,7 @@ pub async fn read(
             advice: releases.iter().filter_map(SignedRelease::advice).collect(),
         },
         releases,
-        expires_wall_ms: first,
+        expires_wall_ms: earliest_expiry_ms,
         newer_root,
         allows_unsigned: false,
     })
@@ -186,11 +186,11 @@ fn releases(
 /// whole source chain, because `tough` wraps the errors that occur while it reads a file.
 fn code(error: &(dyn std::error::Error + 'static)) -> &'static str {
     let mut causes = std::iter::successors(Some(error), |error| error.source());
-    let known = causes.find_map(|cause| match cause.downcast_ref() {
+    let specific_code = causes.find_map(|cause| match cause.downcast_ref() {
         Some(binary::Error::TooLarge { .. }) => Some("metadata_endless"),
         _ => cause.downcast_ref().and_then(code_for_tuf_error),
     });
-    known.unwrap_or(UNTRUSTED)
+    specific_code.unwrap_or(UNTRUSTED)
 }
 
 fn code_for_tuf_error(error: &tough::error::Error) -> Option<&'static str> {
@@ -253,12 +253,12 @@ fn earliest_expiry(loaded: &tough::Repository) -> (u64, RoleType, String) {
         (RoleType::Snapshot, loaded.snapshot().signed.expires),
         (RoleType::Targets, loaded.targets().signed.expires),
     ];
-    let first = expiries
+    let earliest = expiries
         .iter()
         .min_by_key(|(_, at)| *at)
         .unwrap_or(&expiries[0]);
-    let ms = u64::try_from(first.1.as_millisecond()).unwrap_or(0);
-    (ms, first.0, first.1.to_string())
+    let ms = u64::try_from(earliest.1.as_millisecond()).unwrap_or(0);
+    (ms, earliest.0, earliest.1.to_string())
 }
 
 /// Selects the releases that the cluster may install automatically. `releases` is sorted newest
@@ -269,17 +269,17 @@ fn earliest_expiry(loaded: &tough::Repository) -> (u64, RoleType, String) {
 /// release that is limited to a cohort (a named group of clusters) does not hide older releases.
 fn automatic_offers(releases: &[SignedRelease]) -> Vec<Release> {
     let (mut offers, mut newer): (_, Option<&Manifest>) = (Vec::new(), None);
-    for listed in releases {
-        let manifest = &listed.manifest;
+    for release in releases {
+        let manifest = &release.manifest;
         let is_prerelease = !manifest.version.pre.is_empty();
         // `newer` is the last offer that applies to every cluster. An older release is useful only
         // if it can be installed over older versions than that one.
         let is_useful = match newer {
             Some(newer) => manifest.upgrades_from < newer.upgrades_from,
-            None => listed.check_can_start().is_ok(),
+            None => release.check_can_start().is_ok(),
         };
-        if !is_prerelease && listed.check_can_run().is_ok() && is_useful {
-            offers.push(listed.to_release());
+        if !is_prerelease && release.check_can_run().is_ok() && is_useful {
+            offers.push(release.to_release());
             newer = match manifest.cohort {
                 None => Some(manifest),
                 Some(_) => newer,
@@ -329,11 +329,11 @@ impl VerifiedRepository {
     /// release is still allowed if one of them is too old to upgrade directly to its replacement.
     pub fn check_can_start<'a>(
         &self,
-        listed: &SignedRelease,
+        release: &SignedRelease,
         mut running: impl Iterator<Item = &'a str>,
     ) -> Result<(), Error> {
-        let Err(Error::Superseded { version, by }) = listed.check_can_start() else {
-            return listed.check_can_start();
+        let Err(Error::Superseded { version, by }) = release.check_can_start() else {
+            return release.check_can_start();
         };
         let newer = self.find(&by);
         let is_too_old =
@@ -347,15 +347,15 @@ impl VerifiedRepository {
 
     /// Returns the release with this version for this host's platform, if it is unambiguous.
     pub fn find(&self, version: &Version) -> Option<&SignedRelease> {
-        let mut matching = self.releases.iter().filter(|listed| {
-            let manifest = &listed.manifest;
+        let mut matching = self.releases.iter().filter(|release| {
+            let manifest = &release.manifest;
             manifest.version.cmp_precedence(version).is_eq() && manifest.platform == platform()
         });
-        let found = matching.next()?;
+        let first_match = matching.next()?;
         // Do not guess between two different binaries with the same version.
         matching
-            .all(|other| other.sha256 == found.sha256)
-            .then_some(found)
+            .all(|other| other.sha256 == first_match.sha256)
+            .then_some(first_match)
     }
 }
 
@@ -460,13 +460,13 @@ impl SignedRelease {
 /// Formats an error and its sources on one line, without repeating a message.
 pub fn format_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
-    let mut at = error.source();
-    while let Some(cause) = at {
+    let mut next_cause = error.source();
+    while let Some(cause) = next_cause {
         let cause_text = cause.to_string();
         if !text.contains(&cause_text) {
             text = format!("{text}: {cause_text}");
         }
-        at = cause.source();
+        next_cause = cause.source();
     }
     text
 }

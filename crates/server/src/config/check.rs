@@ -35,10 +35,10 @@ pub fn check(config: &Config) -> Vec<Problem> {
         let why = "must have the form http://host:port";
         problems.push(Problem::new("origins.proxy", why));
     }
-    if let Err(refused) = Origins::parse(&config.cluster.url_allow) {
+    if let Err(error) = Origins::parse(&config.cluster.url_allow) {
         problems.push(Problem::new(
             "cluster.url_allow",
-            format!("`{}` cannot be used {}", refused.url, refused.why),
+            format!("`{}` cannot be used {}", error.url, error.reason),
         ));
     }
     let invalid_checks = config.checks.iter();
@@ -57,8 +57,8 @@ pub fn check(config: &Config) -> Vec<Problem> {
 
 fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
     let listen = &config.listen;
-    let plain = config.tls.is_none() && !listen.insecure_plaintext;
-    if plain && !listen.api.ip().is_loopback() {
+    let requires_loopback = config.tls.is_none() && !listen.insecure_plaintext;
+    if requires_loopback && !listen.api.ip().is_loopback() {
         problems.push(Problem::new(
             "listen.api",
             format!(
@@ -68,7 +68,7 @@ fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
             ),
         ));
     }
-    let all: [(&'static str, SocketAddr); 4] = [
+    let listeners: [(&'static str, SocketAddr); 4] = [
         ("listen.api", listen.api),
         ("listen.members", listen.members),
         ("listen.probes", listen.probes),
@@ -76,9 +76,11 @@ fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
     ];
     // No two listeners may share an address, except with port 0, for which the kernel picks a free
     // port.
-    for (index, (key, address)) in all.iter().enumerate() {
-        let taken = all[..index].iter().find(|(_, other)| other == address);
-        if let Some((other, _)) = taken.filter(|_| address.port() != 0) {
+    for (index, (key, address)) in listeners.iter().enumerate() {
+        let duplicate = listeners[..index]
+            .iter()
+            .find(|(_, other)| other == address);
+        if let Some((other, _)) = duplicate.filter(|_| address.port() != 0) {
             problems.push(Problem::new(
                 key,
                 format!("{address} is already used by {other}"),
@@ -222,8 +224,8 @@ pub fn host_is_local(address: &str) -> bool {
     let rest = rest.split('/').next().unwrap_or(rest);
     let host = rest.rsplit_once(':').map_or(rest, |(host, _)| host);
     let host = host.trim_matches(['[', ']']);
-    let number: Option<IpAddr> = host.parse().ok();
-    host == "localhost" || number.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    let ip_address: Option<IpAddr> = host.parse().ok();
+    host == "localhost" || ip_address.is_some_and(|ip| ip.is_loopback() || ip.is_unspecified())
 }
 
 impl Problem {

@@ -73,11 +73,11 @@ struct Parser {
 impl Parser {
     /// Consumes one character and returns the next state.
     fn feed(&mut self, state: State, char: char) -> Result<State, Problem> {
-        let (is_line_end, blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
+        let (is_line_end, is_blank) = (matches!(char, '\n' | '\r'), matches!(char, ' ' | '\t'));
         Ok(match state {
             State::LineStart => match char {
                 '#' | ';' => State::Comment,
-                _ if is_line_end || blank => State::LineStart,
+                _ if is_line_end || is_blank => State::LineStart,
                 _ => {
                     self.name.push(char);
                     State::Name
@@ -95,9 +95,9 @@ impl Parser {
             State::BeforeValue | State::Value if char == '\\' => State::Escaped,
             State::BeforeValue if char == '\'' => State::SingleQuoted,
             State::BeforeValue if char == '"' => State::DoubleQuoted,
-            State::BeforeValue if blank => State::BeforeValue,
+            State::BeforeValue if is_blank => State::BeforeValue,
             State::BeforeValue | State::Value => {
-                self.push(char, !blank);
+                self.push(char, !is_blank);
                 State::Value
             }
             State::Escaped => {
@@ -179,10 +179,10 @@ mod tests {
     use super::*;
 
     fn value(text: &str) -> String {
-        let found = parse(text).unwrap();
-        assert_eq!(found.len(), 1, "{text:?}");
-        assert_eq!(found[0].0, "PASSWORD");
-        found[0].1.clone()
+        let variables = parse(text).unwrap();
+        assert_eq!(variables.len(), 1, "{text:?}");
+        assert_eq!(variables[0].0, "PASSWORD");
+        variables[0].1.clone()
     }
 
     /// The expected values are those that `systemd-run --property=EnvironmentFile=` produces.

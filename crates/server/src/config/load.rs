@@ -111,10 +111,10 @@ fn keys(path: &str) -> Vec<String> {
     let mut keys = Vec::new();
     let mut rest = path;
     while keys != CASE_SENSITIVE_TABLE
-        && let Some((key, below)) = rest.split_once(NESTING)
+        && let Some((key, remainder)) = rest.split_once(NESTING)
     {
         keys.push(key.to_ascii_lowercase());
-        rest = below;
+        rest = remainder;
     }
     let keeps_case = keys == CASE_SENSITIVE_TABLE;
     keys.push(if keeps_case {

@@ -61,7 +61,7 @@ fn variables_override_the_file() {
 
 #[test]
 fn invalid_value_names_its_key() {
-    let refused = |name, value| problem_keys(EXAMPLE, &[(name, value)]);
+    let problems_with = |name, value| problem_keys(EXAMPLE, &[(name, value)]);
     for (name, value, key) in [
         ("AEGIS_UPDATES_LISTEN__API", "0.0.0.0:7460", "listen.api"),
         (
@@ -107,13 +107,16 @@ fn invalid_value_names_its_key() {
             "origins.proxy",
         ),
     ] {
-        assert_eq!(refused(name, value), [key], "{name}={value}");
+        assert_eq!(problems_with(name, value), [key], "{name}={value}");
     }
-    let open = [
+    let plaintext_allowed = [
         ("AEGIS_UPDATES_LISTEN__API", "0.0.0.0:7460"),
         ("AEGIS_UPDATES_LISTEN__INSECURE_PLAINTEXT", "true"),
     ];
-    assert_eq!(problem_keys(EXAMPLE, &open), Vec::<&str>::new());
+    assert_eq!(
+        problem_keys(EXAMPLE, &plaintext_allowed),
+        Vec::<&str>::new()
+    );
 }
 
 #[test]

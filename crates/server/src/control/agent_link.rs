@@ -46,18 +46,18 @@ impl ClusterLink for AgentLink {
         let plan = intent.and_then(|intent| state.plans.get(&intent.plan));
         // `run_ms` is the replicated clock, which advances only while the cluster has a quorum. An
         // isolated host therefore uses its own wall clock to decide whether a drain has expired.
-        let has_expired = |until: DrainExpiry| {
+        let has_expired = |expiry: DrainExpiry| {
             if self.contact_age() < ISOLATED_AFTER.as_duration() {
-                until.run_ms <= state.run_ms()
+                expiry.run_ms <= state.run_ms()
             } else {
-                until.wall_ms <= self.member_service.wall_ms()
+                expiry.wall_ms <= self.member_service.wall_ms()
             }
         };
-        let until = plan.and_then(|plan| plan.drain_expiry);
+        let expiry = plan.and_then(|plan| plan.drain_expiry);
         Some(AppliedState::for_node(
             node,
             plan,
-            until.is_some_and(has_expired),
+            expiry.is_some_and(has_expired),
         ))
     }
 
@@ -118,11 +118,11 @@ impl ClusterLink for AgentLink {
     ) -> BoxFuture<'_, Result<Piece, String>> {
         let replica = self.member_service.replica();
         let member = replica.state().nodes.get(node_name).map(|node| node.member);
-        let absent = format!("{node_name} is no longer a member of the cluster");
+        let not_a_member = format!("{node_name} is no longer a member of the cluster");
         Box::pin(async move {
             let peers = replica.member().peer_client();
             let request = ChunkRequest { sha256, offset };
-            client::fetch_chunk(&peers, member.ok_or(absent)?, &request).await
+            client::fetch_chunk(&peers, member.ok_or(not_a_member)?, &request).await
         })
     }
 

@@ -37,18 +37,18 @@ pub type CachedValue = (Vec<u8>, u64);
 impl Cache {
     /// Returns the value for `key`. If its epoch is below `min_epoch`, evicts it and returns
     /// `None`.
-    pub fn get(&self, key: &str, floor: u64) -> Option<CachedValue> {
+    pub fn get(&self, key: &str, min_epoch: u64) -> Option<CachedValue> {
         let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         entries.access_counter += 1;
         entries.read_count += 1;
-        let now = entries.access_counter;
-        if entries.by_key.get(key)?.epoch < floor {
+        let access_number = entries.access_counter;
+        if entries.by_key.get(key)?.epoch < min_epoch {
             entries.remove(key);
             return None;
         }
         entries.hits += 1;
         let entry = entries.by_key.get_mut(key)?;
-        entry.last_used = now;
+        entry.last_used = access_number;
         Some((entry.value.clone(), entry.epoch))
     }
 
@@ -66,13 +66,13 @@ impl Cache {
         entries.remove(&key);
         entries.access_counter += 1;
         entries.bytes += key.len() + value.len();
-        let used = entries.access_counter;
+        let access_number = entries.access_counter;
         entries.by_key.insert(
             key,
             Entry {
                 value,
                 epoch,
-                last_used: used,
+                last_used: access_number,
             },
         );
         while entries.bytes > BYTES_MAX {

@@ -106,12 +106,12 @@ mod tests {
         let mut meta = ClusterMeta::default();
         meta.clock.wall_ms = 1_000_000;
         let now = clock_reading("a", 10_000, 0);
-        let stamped = |meta: &ClusterMeta, boot_id, elapsed_ms| {
+        let estimate = |meta: &ClusterMeta, boot_id, elapsed_ms| {
             estimate_wall_ms(meta, Some(&appended(boot_id, 1_000)), &now, elapsed_ms)
         };
-        assert_eq!(stamped(&meta, "a", 5), 1_009_000);
-        assert_eq!(stamped(&meta, "a", 9_500), 1_009_500);
-        assert_eq!(stamped(&meta, "b", 5), 1_000_005);
+        assert_eq!(estimate(&meta, "a", 5), 1_009_000);
+        assert_eq!(estimate(&meta, "a", 9_500), 1_009_500);
+        assert_eq!(estimate(&meta, "b", 5), 1_000_005);
         assert_eq!(estimate_wall_ms(&meta, None, &now, 5), 1_000_005);
     }
 }

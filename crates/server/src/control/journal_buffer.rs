@@ -87,23 +87,28 @@ mod tests {
 
     #[test]
     fn after_returns_records_only_within_the_buffer() {
-        let mut recent = JournalBuffer::after_entry(10);
-        recent.add(vec![record(12), record(15)]);
-        let after = |recent: &JournalBuffer, cursor, limit| {
-            let found = recent.after(cursor, limit)?;
-            Some(found.iter().map(|record| record.index).collect::<Vec<_>>())
+        let mut buffer = JournalBuffer::after_entry(10);
+        buffer.add(vec![record(12), record(15)]);
+        let after = |buffer: &JournalBuffer, cursor, limit| {
+            let records = buffer.after(cursor, limit)?;
+            Some(
+                records
+                    .iter()
+                    .map(|record| record.index)
+                    .collect::<Vec<_>>(),
+            )
         };
         assert_eq!(
-            after(&recent, (10, 0), 9),
+            after(&buffer, (10, 0), 9),
             None,
             "record (10, 1) may exist outside the buffer"
         );
-        assert_eq!(after(&recent, (10, u32::MAX), 9), Some(vec![12, 15]));
-        assert_eq!(after(&recent, (12, 0), 9), Some(vec![15]));
-        assert_eq!(after(&recent, (15, 0), 9), Some(Vec::new()));
+        assert_eq!(after(&buffer, (10, u32::MAX), 9), Some(vec![12, 15]));
+        assert_eq!(after(&buffer, (12, 0), 9), Some(vec![15]));
+        assert_eq!(after(&buffer, (15, 0), 9), Some(Vec::new()));
         let last = 100 + RECORDS_MAX as u64;
-        recent.add((100..last).map(record).collect());
-        assert_eq!(after(&recent, (12, 0), 9), None, "record 15 was evicted");
-        assert_eq!(after(&recent, (15, 0), 2), Some(vec![100, 101]));
+        buffer.add((100..last).map(record).collect());
+        assert_eq!(after(&buffer, (12, 0), 9), None, "record 15 was evicted");
+        assert_eq!(after(&buffer, (15, 0), 2), Some(vec![100, 101]));
     }
 }

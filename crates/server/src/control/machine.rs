@@ -257,8 +257,9 @@ impl Application for StateMachine {
         let rows = facts.iter().map(journal_row).collect();
         // If the entry pruned the journal, have the store delete the rows before the first retained
         // index.
-        let first = state.head.journal.pruned + 1;
-        let journal_from = (first > pruned + 1).then(|| Record::key(first, 0));
+        let first_retained = state.head.journal.pruned + 1;
+        let prune_before_key =
+            (first_retained > pruned + 1).then(|| Record::key(first_retained, 0));
         // Publish the journal records before the state. A reader that sees a finished plan expects
         // to find the records of its completion.
         self.published.buffer_records(facts);
@@ -266,7 +267,7 @@ impl Application for StateMachine {
         Applied {
             reply,
             rows,
-            journal_prune_before: journal_from,
+            journal_prune_before: prune_before_key,
             journal_truncate: None,
         }
     }
@@ -286,12 +287,12 @@ impl Application for StateMachine {
             Vec::new()
         });
         drop(published);
-        let application = |(key, value)| Row {
+        let to_row = |(key, value)| Row {
             column: Column::Application,
             key,
             value,
         };
-        changed.into_iter().map(application).collect()
+        changed.into_iter().map(to_row).collect()
     }
 
     /// Wakes the watchers once per batch. A woken reader locks the state, which would delay the
@@ -350,14 +351,14 @@ pub fn encode_submission(submission: &Submission) -> Result<Vec<u8>, rmp_serde::
 /// Decodes the payload of a log entry. A daemon can decode every entry that it proposes, so a
 /// failure means that a newer daemon wrote it.
 pub fn decode_submission(payload: &[u8]) -> Result<Submission, String> {
-    let unknown = |why: String| {
+    let unrecognized = |why: String| {
         format!("this daemon does not recognize the entry ({why}); start the newer daemon")
     };
     match payload.split_first() {
         Some((&LAYOUT, body)) => msgpack::decode(body)
             .or_else(|error| migration::parse_submission(body).ok_or(error))
-            .map_err(|error| unknown(error.to_string())),
-        layout => Err(unknown(format!(
+            .map_err(|error| unrecognized(error.to_string())),
+        layout => Err(unrecognized(format!(
             "found layout {:?}, expected {LAYOUT}",
             layout.map(|(layout, _)| layout)
         ))),
@@ -474,10 +475,10 @@ mod tests {
         }
         let held = published.state();
         machine.apply(&entry(1_001), &create_token_entry(1_001));
-        let now = published.state();
-        assert_eq!((held.tokens.len(), now.tokens.len()), (1_000, 1_001));
+        let current = published.state();
+        assert_eq!((held.tokens.len(), current.tokens.len()), (1_000, 1_001));
         assert_eq!(fatal.reason(), None);
-        let copied = |id: &&String| !std::ptr::eq(&held.tokens[*id], &now.tokens[*id]);
+        let copied = |id: &&String| !std::ptr::eq(&held.tokens[*id], &current.tokens[*id]);
         assert_eq!(held.tokens.keys().filter(copied).count(), 0, "rows copied");
     }
 
@@ -516,10 +517,10 @@ mod tests {
     fn restore_rejects_unsupported_version() {
         let mut state = formed_state();
         state.head.version = NEWER;
-        let refused = restored(&state).map(drop).unwrap_err();
+        let error = restored(&state).map(drop).unwrap_err();
         let expected = format!("the cluster is at version {NEWER}");
-        assert!(refused.0.contains(&expected), "{refused}");
-        assert!(refused.0.ends_with("start the newer daemon"), "{refused}");
+        assert!(error.0.contains(&expected), "{error}");
+        assert!(error.0.ends_with("start the newer daemon"), "{error}");
     }
 
     #[test]
@@ -528,7 +529,7 @@ mod tests {
         let mut head = serde_json::to_value(&state.head).unwrap();
         head.as_object_mut().unwrap().remove("version");
         let row = (b"head".to_vec(), rmp_serde::to_vec_named(&head).unwrap());
-        let read = persistence::restore(std::iter::once(row)).unwrap();
-        assert_eq!(read.head.version, version::Cluster::FIRST);
+        let restored_state = persistence::restore(std::iter::once(row)).unwrap();
+        assert_eq!(restored_state.head.version, version::Cluster::FIRST);
     }
 }

@@ -120,13 +120,13 @@ async fn deliver_pending(service: &MemberService, config: &NotifyConfig) {
         let cursor = (record.index, record.ordinal);
         if let Some(message) = message(&state, record) {
             let is_fresh = || service.wall_ms().saturating_sub(record.wall_ms) < STALE_MS;
-            let mut pause = POLL_INTERVAL;
+            let mut retry_delay = POLL_INTERVAL;
             while is_fresh()
                 && let Err(why) = config.deliver(&message, service.wall_ms() / 1_000).await
             {
                 tracing::warn!(%why, event = message.event, "failed to deliver a notification; retrying");
-                sleep(pause).await;
-                pause = RETRY_DELAY_MAX.min(pause * 2);
+                sleep(retry_delay).await;
+                retry_delay = RETRY_DELAY_MAX.min(retry_delay * 2);
                 if !is_leader() {
                     return;
                 }
@@ -221,13 +221,13 @@ fn describe_impact(state: &State, plan: &Plan) -> Option<String> {
         // `run_ms` is the replicated clock, which advances only while the cluster has a quorum.
         plan.finalize_cost(state.run_ms());
     }
-    let (most, longest) = (
+    let (peak_nodes, longest) = (
         plan.cost.max_out_of_rotation,
         format_duration(plan.cost.longest_out_of_rotation_ms),
     );
-    let all = state.nodes.len();
-    (most > 0).then(|| {
-        format!("out of rotation: up to {most} of {all} nodes at a time, for at most {longest}")
+    let node_count = state.nodes.len();
+    (peak_nodes > 0).then(|| {
+        format!("out of rotation: up to {peak_nodes} of {node_count} nodes at a time, for at most {longest}")
     })
 }
 

@@ -46,7 +46,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub type Probe = Arc<dyn Fn(String) -> BoxFuture<'static, bool> + Send + Sync>;
 
 /// Runs the loop until `stop` changes. Does nothing while this member is not the leader.
-pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::Receiver<bool>) {
+pub async fn run(replica: Replica, samples: Arc<SampleStore>, mut stop: watch::Receiver<bool>) {
     let mut applied = replica.published().watch();
     let mut progress = replica.member().watch();
     loop {
@@ -61,17 +61,17 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
             _ = stop.changed() => return,
             changed = applied.changed() => if changed.is_err() { return },
             changed = progress.changed() => if changed.is_err() { return },
-            () = evidence.wait_for_sample() => {}
+            () = samples.wait_for_sample() => {}
             () = sleep(poll_interval) => {}
         }
         // Keep deciding until an iteration commits nothing.
         let last_duration = loop {
             let started = Instant::now();
-            let more = tokio::select! {
+            let committed = tokio::select! {
                 _ = stop.changed() => return,
-                more = reconcile_once(&replica, &evidence) => more,
+                committed = reconcile_once(&replica, &samples) => committed,
             };
-            if !more {
+            if !committed {
                 break started.elapsed();
             }
         };
@@ -87,13 +87,13 @@ pub async fn run(replica: Replica, evidence: Arc<SampleStore>, mut stop: watch::
 
 /// Makes one decision. Returns `true` if it was committed, because the new state may need another
 /// immediately.
-async fn reconcile_once(replica: &Replica, evidence: &SampleStore) -> bool {
+async fn reconcile_once(replica: &Replica, samples: &SampleStore) -> bool {
     // A new leader must commit its `OpenTerm` entry before it makes decisions.
     if replica.member().progress().role != Role::Leader || !term::open(replica).await {
         return false;
     }
     let state = replica.state();
-    let view = evidence.view(&state, &replica.consensus());
+    let view = samples.view(&state, &replica.consensus());
     if !view.is_leader {
         return false;
     }
@@ -116,8 +116,8 @@ async fn propose(replica: &Replica, term: u64, command: Command) -> bool {
         .propose_in_term(term, replica.member_request(command), deadline)
         .await
     {
-        Ok(written) => {
-            tracing::debug!(%command_name, index = written.index, "committed a decision");
+        Ok(commit) => {
+            tracing::debug!(%command_name, index = commit.index, "committed a decision");
             return true;
         }
         Err(WriteError::Refused(refusal @ Refusal::Internal { .. })) => {
@@ -148,11 +148,11 @@ async fn transfer_leadership(replica: &Replica, term: u64, target: MemberId) {
         Ok(new_term) => tracing::info!(%target, new_term, "transferred leadership"),
         Err(error) => {
             tracing::warn!(%target, %error, "failed to transfer leadership");
-            let failed = Command::RecordHandoffFailure(RecordHandoffFailure {
+            let record_failure = Command::RecordHandoffFailure(RecordHandoffFailure {
                 target: Some(target),
                 reason: error.to_string(),
             });
-            propose(replica, term, failed).await;
+            propose(replica, term, record_failure).await;
         }
     }
 }
@@ -161,7 +161,7 @@ async fn transfer_leadership(replica: &Replica, term: u64, target: MemberId) {
 /// failed daemon.
 pub async fn probe_unreachable(
     replica: Replica,
-    evidence: Arc<SampleStore>,
+    samples: Arc<SampleStore>,
     probe: Probe,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -174,7 +174,7 @@ pub async fn probe_unreachable(
             continue;
         };
         let state = replica.state();
-        let view = evidence.view(&state, &replica.consensus());
+        let view = samples.view(&state, &replica.consensus());
         let mut probes = JoinSet::new();
         for (name, address) in unreachable_hosts(&view).filter_map(|name| {
             let node = state.nodes.get(name)?;
@@ -182,24 +182,24 @@ pub async fn probe_unreachable(
         }) {
             let probing = probe(address);
             probes.spawn(async move {
-                let served = timeout(PROBE_TIMEOUT, probing).await.unwrap_or(false);
-                (name, served)
+                let is_serving = timeout(PROBE_TIMEOUT, probing).await.unwrap_or(false);
+                (name, is_serving)
             });
         }
         drop(state);
         while let Some(result) = probes.join_next().await {
             // A probe that panicked says nothing about the database.
-            if let Ok((name, served)) = result {
-                evidence.record_probe(term, name, served);
+            if let Ok((name, is_serving)) = result {
+                samples.record_probe(term, name, is_serving);
             }
         }
     }
 }
 
 fn unreachable_hosts(view: &ClusterView) -> impl Iterator<Item = &NodeName> {
-    let unreachable_hosts = |liveness: &Liveness| !matches!(liveness, Liveness::Recent { .. });
+    let is_unreachable = |liveness: &Liveness| !matches!(liveness, Liveness::Recent { .. });
     view.hosts
         .iter()
-        .filter(move |(_, host)| unreachable_hosts(&host.liveness))
+        .filter(move |(_, host)| is_unreachable(&host.liveness))
         .map(|(name, _)| name)
 }

@@ -72,7 +72,7 @@ struct Inner {
     /// The latest applied cluster state, shared with readers.
     published: Arc<PublishedState>,
     /// The health and clock samples that hosts send while this member is the leader.
-    evidence: Arc<SampleStore>,
+    samples: Arc<SampleStore>,
     clock: Arc<dyn HostClock>,
     timeouts: Timeouts,
     /// When this member last stamped an entry. This keeps two concurrent proposals from both
@@ -81,26 +81,26 @@ struct Inner {
     /// The last time that the leader confirmed to this member that it had a quorum.
     last_quorum_contact: Mutex<Option<Instant>>,
     /// Whether the local clock disagrees with the majority. Stored so that only changes are logged.
-    clock_is_wrong: AtomicBool,
+    clock_is_skewed: AtomicBool,
 }
 
 impl Replica {
     pub fn new(
         member: Member,
         published: Arc<PublishedState>,
-        evidence: Arc<SampleStore>,
+        samples: Arc<SampleStore>,
         clock: Arc<dyn HostClock>,
         timeouts: Timeouts,
     ) -> Self {
         Self(Arc::new(Inner {
             member,
             published,
-            evidence,
+            samples,
             clock,
             timeouts,
             last_stamped_at: Mutex::new(Instant::now()),
             last_quorum_contact: Mutex::new(None),
-            clock_is_wrong: AtomicBool::new(false),
+            clock_is_skewed: AtomicBool::new(false),
         }))
     }
 
@@ -125,7 +125,7 @@ impl Replica {
     }
 
     pub fn evidence(&self) -> &SampleStore {
-        &self.0.evidence
+        &self.0.samples
     }
 
     pub fn state(&self) -> Arc<State> {
@@ -155,19 +155,19 @@ impl Replica {
 
     /// Writes through the leader, within the write timeout. Retries only while it is certain that
     /// nothing was appended.
-    pub async fn submit(&self, call: WriteRequest) -> Result<CommittedWrite, WriteError> {
+    pub async fn submit(&self, write: WriteRequest) -> Result<CommittedWrite, WriteError> {
         let deadline = Instant::now() + self.0.timeouts.write;
-        self.submit_with_deadline(call, deadline).await
+        self.submit_with_deadline(write, deadline).await
     }
 
     /// Like `submit`, with an explicit deadline.
     pub async fn submit_with_deadline(
         &self,
-        call: WriteRequest,
+        write: WriteRequest,
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
-        self.check_cluster_version(&call.command)?;
-        let mut pause = RETRY_DELAY;
+        self.check_cluster_version(&write.command)?;
+        let mut backoff = RETRY_DELAY;
         loop {
             let mut applied = self.0.published.watch();
             let view = self.0.member.progress();
@@ -176,9 +176,9 @@ impl Replica {
             }
             let attempt = match view.leader {
                 Some(leader) if leader == self.0.member.id() => {
-                    self.write_local(&call, deadline).await
+                    self.write_local(&write, deadline).await
                 }
-                Some(leader) => self.forward(MemberId(leader), &call, deadline).await,
+                Some(leader) => self.forward(MemberId(leader), &write, deadline).await,
                 None => Err(Unavailable::NoLeader.into()),
             };
             // Any other result is final, including an unknown outcome.
@@ -187,21 +187,21 @@ impl Replica {
                 // The new leader has not applied `OpenTerm` yet. Retrying is safe, because this
                 // rejection changes nothing and is not stored under the idempotency key.
                 Err(WriteError::Refused(Refusal::TermNotOpen)) => Unavailable::NoLeader,
-                known => return known,
+                final_result => return final_result,
             };
             let mut progress = self.0.member.watch();
             let (leader, term, role) = (view.leader, view.term, view.role);
             // Retry after a leadership change, an applied entry or the backoff delay, whichever
             // comes first.
             tokio::select! {
-                _ = progress.wait_for(|now| (now.leader, now.term, now.role) != (leader, term, role)) => {}
+                _ = progress.wait_for(|current| (current.leader, current.term, current.role) != (leader, term, role)) => {}
                 _ = applied.changed() => {}
-                () = sleep_until(deadline.min(Instant::now() + pause)) => {}
+                () = sleep_until(deadline.min(Instant::now() + backoff)) => {}
             }
             if Instant::now() + RETRY_DELAY >= deadline {
                 return Err(unavailable.into());
             }
-            pause = RETRY_DELAY_MAX.min(pause * 2);
+            backoff = RETRY_DELAY_MAX.min(backoff * 2);
         }
     }
 
@@ -209,14 +209,14 @@ impl Replica {
     /// open.
     pub async fn write_local(
         &self,
-        call: &WriteRequest,
+        write: &WriteRequest,
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
         let term = self.opened_term().ok_or(Unavailable::NoLeader)?;
-        self.check_cluster_version(&call.command)?;
-        let mut call = call.clone();
-        self.fill_leader_fields(term, &mut call.command);
-        self.propose_in_term(term, call, deadline).await
+        self.check_cluster_version(&write.command)?;
+        let mut write = write.clone();
+        self.fill_leader_fields(term, &mut write.command);
+        self.propose_in_term(term, write, deadline).await
     }
 
     /// Whether this member's store was restored from an older copy, which excludes it from Raft.
@@ -241,45 +241,45 @@ impl Replica {
     /// Overwrites the fields that only the leader can know: whether a host is reachable, and which
     /// cluster versions the daemons support.
     fn fill_leader_fields(&self, term: u64, command: &mut Command) {
-        let (node, heard) = match command {
+        let (node, reachable_field) = match command {
             Command::ReleaseSlot(ReleaseSlot {
                 node,
-                is_reachable: heard,
+                is_reachable: reachable_field,
                 ..
-            }) => (node, heard),
+            }) => (node, reachable_field),
             Command::OpenMembership(OpenMembership {
                 change: Change::Remove { node, reachable },
             }) => (node, reachable),
             Command::RaiseVersion(RaiseVersion { supported, .. }) => {
-                *supported = self.0.evidence.supported(term);
+                *supported = self.0.samples.supported(term);
                 return;
             }
             _ => return,
         };
         let within = RECONNECT_GRACE.as_duration();
-        *heard = self.0.evidence.seen_within(term, node, within);
+        *reachable_field = self.0.samples.seen_within(term, node, within);
     }
 
     /// Proposes `call` only if this member is the leader of `term`, and waits for the result.
     pub async fn propose_in_term(
         &self,
         term: u64,
-        call: WriteRequest,
+        write: WriteRequest,
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
-        let opening = matches!(call.command, Command::OpenTerm(_));
-        let bytes = encode_submission(&self.stamp(call)).map_err(|error| {
+        let is_open_term = matches!(write.command, Command::OpenTerm(_));
+        let bytes = encode_submission(&self.stamp(write)).map_err(|error| {
             tracing::error!(%error, "failed to encode a command");
             WriteError::NotWritten(Unavailable::NoLeader)
         })?;
-        let payload = if opening {
+        let payload = if is_open_term {
             Payload::opening(bytes)
         } else {
             Payload::new(bytes)
         };
-        let within = deadline.saturating_duration_since(Instant::now());
+        let timeout = deadline.saturating_duration_since(Instant::now());
         let proposed: Result<_, WriteError> =
-            self.0.member.propose_in_term(term, payload, within).await;
+            self.0.member.propose_in_term(term, payload, timeout).await;
         let reply = proposed?;
         let result = decode_reply(&reply.bytes).map_err(|error| {
             tracing::error!(%error, index = reply.index, "failed to decode the reply to a log entry");
@@ -293,16 +293,16 @@ impl Replica {
 
     /// Adds the leader's timestamps. Run time advances by the monotonic time since the previous
     /// entry, up to a fixed limit.
-    fn stamp(&self, call: WriteRequest) -> Submission {
+    fn stamp(&self, write: WriteRequest) -> Submission {
         let now = Instant::now();
         let applied_at = self.0.published.last_applied().applied_at;
-        let mut stamped = self
+        let mut last_stamp = self
             .0
             .last_stamped_at
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let elapsed = now.saturating_duration_since(applied_at.max(*stamped));
-        *stamped = now;
+        let elapsed = now.saturating_duration_since(applied_at.max(*last_stamp));
+        *last_stamp = now;
         let elapsed_ms = millis(elapsed);
         let since_applied = now.saturating_duration_since(applied_at);
         let WriteRequest {
@@ -310,7 +310,7 @@ impl Replica {
             reason,
             request,
             command,
-        } = call;
+        } = write;
         Submission {
             elapsed_ms,
             run_ms: run_ms(elapsed_ms, millis(since_applied)),
@@ -334,18 +334,18 @@ impl Replica {
         let voters = &state.head.membership.voters;
         let wall_ms = self
             .0
-            .evidence
+            .samples
             .majority_wall_ms(term, voters, self.me(), own_ms);
         let Some(wall_ms) = wall_ms else {
             // This is read after the state, so it cannot overestimate the state's age.
             let elapsed_ms = millis(self.0.published.last_applied().applied_at.elapsed());
-            let newest = self.member().idle_since();
+            let last_activity = self.member().idle_since();
             let now = self.0.clock.now();
-            return clock::estimate_wall_ms(&state.head, newest.as_ref(), &now, elapsed_ms);
+            return clock::estimate_wall_ms(&state.head, last_activity.as_ref(), &now, elapsed_ms);
         };
-        let wrong = wall_ms.abs_diff(own_ms) > CLOCK_SKEW_MAX.0;
-        if wrong != self.0.clock_is_wrong.swap(wrong, Ordering::Relaxed) {
-            if wrong {
+        let is_skewed = wall_ms.abs_diff(own_ms) > CLOCK_SKEW_MAX.0;
+        if is_skewed != self.0.clock_is_skewed.swap(is_skewed, Ordering::Relaxed) {
+            if is_skewed {
                 tracing::warn!(
                     own_ms,
                     wall_ms,
@@ -362,7 +362,7 @@ impl Replica {
     async fn forward(
         &self,
         leader: MemberId,
-        call: &WriteRequest,
+        write: &WriteRequest,
         deadline: Instant,
     ) -> Result<CommittedWrite, WriteError> {
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -371,7 +371,7 @@ impl Replica {
             reason,
             request,
             command,
-        } = call.clone();
+        } = write.clone();
         let forwarded = SubmitRequest {
             actor,
             reason,
@@ -397,7 +397,7 @@ impl Replica {
             .last_quorum_contact
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        *contact = Some(contact.map_or(at, |known| known.max(at)));
+        *contact = Some(contact.map_or(at, |previous| previous.max(at)));
     }
 
     /// How long ago this member last knew that the cluster could commit.
@@ -408,10 +408,11 @@ impl Replica {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         let applied_at = self.0.published.last_applied().applied_at;
-        let known = contact.map_or(applied_at, |contact| contact.max(applied_at));
-        let heard = known.elapsed();
+        let last_confirmed_at = contact.map_or(applied_at, |contact| contact.max(applied_at));
+        let contact_age = last_confirmed_at.elapsed();
         let view = self.consensus();
-        view.quorum_ack_age.map_or(heard, |age| age.min(heard))
+        view.quorum_ack_age
+            .map_or(contact_age, |age| age.min(contact_age))
     }
 
     /// Reads up to `limit` journal records that follow `after` in the given order. Blocking.
@@ -433,12 +434,12 @@ impl Replica {
         let rows = self.0.member.journal(&from, &to, limit, backwards)?;
         // A record's event (its "fact") may be in an older stored format, so fall back to the
         // migration's parser.
-        let read = rows.into_iter().map(|(_, row)| {
+        let records = rows.into_iter().map(|(_, row)| {
             let stored: Record<Value> = serde_json::from_slice(&row)?;
             stored
                 .parse_fact(|fact| Fact::deserialize(fact).or_else(|_| migration::parse_fact(fact)))
         });
-        read.collect::<Result<_, _>>().map_err(io::Error::other)
+        records.collect::<Result<_, _>>().map_err(io::Error::other)
     }
 
     /// Wraps `command` in a request whose actor is this member.

@@ -68,7 +68,7 @@ impl<T> Service for T where
 pub trait StateService {
     /// Proposes a client's command. A follower forwards it to the leader, which overwrites the
     /// fields that only it can know, such as whether the host in a `ReleaseSlot` is reachable.
-    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>>;
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>>;
 
     /// Reads the cluster state at the given consistency level.
     fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>>;

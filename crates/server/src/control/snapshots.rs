@@ -63,8 +63,9 @@ pub async fn run_backups(
     // Prevents a second backup while the first one's report is not applied on this member yet.
     let mut last_backed_up = None;
     let pending_backup = |state: &State| {
-        let mut open = state.snapshots.open();
-        open.find(|snapshot_record| snapshot_record.awaits_backup_of(&node))
+        let mut open_snapshots = state.snapshots.open();
+        open_snapshots
+            .find(|snapshot_record| snapshot_record.awaits_backup_of(&node))
             .map(|snapshot_record| snapshot_record.id)
     };
     loop {
@@ -77,14 +78,14 @@ pub async fn run_backups(
             }
             continue;
         };
-        let made = tokio::select! {
+        let backup_result = tokio::select! {
             _ = stop.changed() => return,
-            made = adapter.back_up() => made.map_err(|error| error.to_string()),
+            backup_result = adapter.back_up() => backup_result.map_err(|error| error.to_string()),
         };
         let record_backup = RecordBackup {
             snapshot,
             node: node.clone(),
-            result: made,
+            result: backup_result,
         };
         submit_with_retry(
             &service,

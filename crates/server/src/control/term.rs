@@ -54,15 +54,19 @@ pub async fn open(replica: &Replica) -> bool {
         return false;
     }
     // Report the longest that the cluster can have been without a quorum before this term.
-    let idle = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
-    let call = replica.member_request(Command::OpenTerm(OpenTerm { idle_ms: idle }));
+    let outage_ms = longest_outage_ms(&replica.member().quorum_evidence(), &replica.clock().now());
+    let request = replica.member_request(Command::OpenTerm(OpenTerm { idle_ms: outage_ms }));
     let deadline = Instant::now() + PROPOSAL_TIMEOUT;
     match replica
-        .propose_in_term(consensus.term, call, deadline)
+        .propose_in_term(consensus.term, request, deadline)
         .await
     {
         Ok(_) => {
-            tracing::info!(term = consensus.term, idle_ms = idle, "became the leader");
+            tracing::info!(
+                term = consensus.term,
+                idle_ms = outage_ms,
+                "became the leader"
+            );
             true
         }
         // A rejection means that an earlier attempt was committed after all.
@@ -102,12 +106,12 @@ pub async fn run_ticks(replica: Replica, mut stop: watch::Receiver<bool>) {
     let mut due_ms = boot_ms(&replica);
     loop {
         let next_tick = Instant::now() + TICK_INTERVAL.as_duration();
-        let next_ms = boot_ms(&replica) + TICK_INTERVAL.0;
+        let next_due_ms = boot_ms(&replica) + TICK_INTERVAL.0;
         tokio::select! {
             _ = stop.changed() => return,
-            latency = one_tick(&replica, previous, due_ms) => previous = latency,
+            latency = commit_tick(&replica, previous, due_ms) => previous = latency,
         }
-        due_ms = next_ms.max(boot_ms(&replica));
+        due_ms = next_due_ms.max(boot_ms(&replica));
         tokio::select! {
             _ = stop.changed() => return,
             () = sleep_until(next_tick) => {}
@@ -129,7 +133,7 @@ struct TickLatency {
 /// proposals while the leader has no quorum, or because all hosts were frozen and no other leader
 /// could be elected. Either way nothing was committed, so the delay is part of the same outage. The
 /// tick reports its own lateness, and the next tick reports the time until the commit.
-async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> TickLatency {
+async fn commit_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> TickLatency {
     let Some(term) = replica.opened_term() else {
         return TickLatency::default();
     };
@@ -149,11 +153,11 @@ async fn one_tick(replica: &Replica, previous: TickLatency, due_ms: u64) -> Tick
     loop {
         let late_before_ms = late_ms();
         let previous_ms = reported_ms.max(late_before_ms);
-        let call = replica.member_request(Command::Tick(Tick::after(previous_ms)));
-        let proposed = replica.propose_in_term(term, call, Instant::now() + TICK_TIMEOUT);
+        let request = replica.member_request(Command::Tick(Tick::after(previous_ms)));
+        let proposed = replica.propose_in_term(term, request, Instant::now() + TICK_TIMEOUT);
         let outcome = tokio::select! {
             outcome = proposed => outcome,
-            _ = progress.wait_for(|now| now.term != term || now.role != Role::Leader) => {
+            _ = progress.wait_for(|current| current.term != term || current.role != Role::Leader) => {
                 return TickLatency::default();
             }
         };

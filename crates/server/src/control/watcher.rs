@@ -49,13 +49,17 @@ mod tests {
         let mut watcher = Watcher::new(receiver);
         applied.send_replace(1);
         watcher.changed().await.unwrap();
-        let woken = Instant::now();
+        let first_wakeup_at = Instant::now();
         for index in 2..=1_000 {
             applied.send_replace(index);
         }
         watcher.changed().await.unwrap();
         // The interval started slightly before the test read the clock.
-        assert!(woken.elapsed() >= MIN_INTERVAL / 2, "{:?}", woken.elapsed());
+        assert!(
+            first_wakeup_at.elapsed() >= MIN_INTERVAL / 2,
+            "{:?}",
+            first_wakeup_at.elapsed()
+        );
         let next_wakeup = tokio::time::timeout(MIN_INTERVAL * 2, watcher.changed()).await;
         assert!(next_wakeup.is_err(), "no entry was applied after the burst");
     }

@@ -58,18 +58,23 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
     let name = options.name.clone().or_else(|| node_id.clone());
     let name = name.unwrap_or_else(|| host_name().unwrap_or_else(|| "node-1".to_owned()));
     let name = node_name(&name);
-    let tls = argument_value(&["--tls-cert"]).filter(|_| has_flag(&database.launch, "--tls"));
-    let scheme = if tls.is_some() { "https" } else { "http" };
+    let tls_certificate =
+        argument_value(&["--tls-cert"]).filter(|_| has_flag(&database.launch, "--tls"));
+    let scheme = if tls_certificate.is_some() {
+        "https"
+    } else {
+        "http"
+    };
     let url = |host: &str| format!("{scheme}://{host}:{}", database.port);
 
     let mut node = Table::new();
-    put(&mut node, "name", name.clone());
+    set_string(&mut node, "name", name.clone());
     // The node joins as observe-only, so updates cannot act on it until an operator runs `node
     // arm`.
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
     let (mut listen, mut database_table) = (Table::new(), Table::new());
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
-    put(&mut database_table, "address", url(host));
+    set_string(&mut database_table, "address", url(host));
     // If other hosts can reach the database, they also need a reachable address for this daemon.
     let listen_ip = database.host.as_ref().and_then(|host| host.parse().ok());
     if let Some(ip) = listen_ip
@@ -79,10 +84,10 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         // `members` is for other daemons, and the other two are for the load balancer's health
         // checks.
         for (key, port) in [("members", 7461), ("probes", 7462), ("agent_check", 7463)] {
-            put(&mut listen, key, SocketAddr::new(ip, port));
+            set_string(&mut listen, key, SocketAddr::new(ip, port));
         }
         if database.host.is_none() {
-            put(
+            set_string(
                 &mut database_table,
                 "address_advertised",
                 url(&ip.to_string()),
@@ -90,12 +95,12 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         }
     }
     if let Some(node_id) = node_id.filter(|id| *id != name) {
-        put(&mut database_table, "node_id", node_id);
+        set_string(&mut database_table, "node_id", node_id);
     }
-    if let Some(certificate) = tls {
-        put(&mut database_table, "ca_file", certificate);
+    if let Some(certificate) = tls_certificate {
+        set_string(&mut database_table, "ca_file", certificate);
     }
-    put(
+    set_string(
         &mut database_table,
         "install_path",
         database.binary.display(),
@@ -107,7 +112,7 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
     );
     if let Some(data_dir) = data_dir.filter(|_| has_external_manager) {
-        put(
+        set_string(
             &mut database_table,
             "data_dir",
             database.launch.working_dir.join(data_dir).display(),
@@ -115,19 +120,19 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
     }
     let environment = configure_manager(&mut database_table, &database, &options.config)?;
     // Assemble the file, omitting empty tables.
-    let mut all = Table::new();
+    let mut document = Table::new();
     for (key, table) in [
         ("node", node),
         ("listen", listen),
         ("database", database_table),
     ] {
         if !table.is_empty() {
-            all.insert(key.to_owned(), Value::Table(table));
+            document.insert(key.to_owned(), Value::Table(table));
         }
     }
     Ok(GeneratedConfig {
         summary: database.describe(),
-        config: toml::to_string(&all).map_err(|error| error.to_string())?,
+        config: toml::to_string(&document).map_err(|error| error.to_string())?,
         environment,
     })
 }
@@ -142,13 +147,13 @@ fn configure_manager(
 ) -> Result<Option<(PathBuf, String)>, String> {
     match &database.manager {
         DetectedManager::Systemd { unit } => {
-            put(database_table, "manager", "systemd");
-            put(database_table, "unit", unit);
+            set_string(database_table, "manager", "systemd");
+            set_string(database_table, "unit", unit);
         }
         DetectedManager::Pm2 { name, home } => {
-            put(database_table, "manager", "pm2");
-            put(database_table, "unit", name);
-            put(database_table, "pm2_home", home.display());
+            set_string(database_table, "manager", "pm2");
+            set_string(database_table, "unit", name);
+            set_string(database_table, "pm2_home", home.display());
         }
         DetectedManager::Other { program } => {
             return Err(format!(
@@ -161,13 +166,16 @@ fn configure_manager(
         DetectedManager::Builtin | DetectedManager::Unmanaged => {
             let launch = &database.launch;
             // "own" selects the daemon's built-in supervisor.
-            put(database_table, "manager", "own");
-            let words = launch.arguments.iter().cloned().map(Value::String);
-            database_table.insert("arguments".to_owned(), Value::Array(words.collect()));
-            put(database_table, "working_dir", launch.working_dir.display());
+            set_string(database_table, "manager", "own");
+            let argument_values = launch.arguments.iter().cloned().map(Value::String);
+            database_table.insert(
+                "arguments".to_owned(),
+                Value::Array(argument_values.collect()),
+            );
+            set_string(database_table, "working_dir", launch.working_dir.display());
             let owner = launch.owner.as_ref().map(|owner| owner.user);
             if let Some(user) = owner.filter(|user| *user != 0) {
-                put(
+                set_string(
                     database_table,
                     "user",
                     user_name(user).unwrap_or(user.to_string()),
@@ -182,7 +190,7 @@ fn configure_manager(
             let lines: String = lines.collect();
             if !lines.is_empty() {
                 let path = files::parent(config).join("database.env");
-                put(database_table, "environment_file", path.display());
+                set_string(database_table, "environment_file", path.display());
                 return Ok(Some((path, lines)));
             }
         }
@@ -228,22 +236,22 @@ impl RunningDatabase {
 /// Finds the database that listens on `port`. Without a port, finds it by its binary's name, and
 /// then by the default port.
 fn find_database(port: Option<u16>) -> Result<RunningDatabase, String> {
-    let failed = |error: std::io::Error| format!("failed to read /proc: {error}");
+    let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
     let pid = match port {
-        Some(port) => proc::listening(port).map_err(failed)?.pid,
+        Some(port) => proc::listening(port).map_err(proc_error)?.pid,
         None => {
-            let named = |pid: &u32| {
+            let is_database_binary = |pid: &u32| {
                 let path = proc::executable_path(*pid);
                 path.is_some_and(|path| path.file_name().is_some_and(|name| name == BINARY_NAME))
             };
             let found: Vec<u32> = proc::processes()
-                .map_err(failed)?
+                .map_err(proc_error)?
                 .into_iter()
-                .filter(named)
+                .filter(is_database_binary)
                 .collect();
             match found.as_slice() {
-                [] => proc::listening(DEFAULT_PORT).map_err(failed)?.pid,
-                [only] => Some(*only),
+                [] => proc::listening(DEFAULT_PORT).map_err(proc_error)?.pid,
+                [only_pid] => Some(*only_pid),
                 several => {
                     return Err(format!(
                         "found {} database processes (PIDs {several:?}); select one with --port",
@@ -266,8 +274,9 @@ fn find_database(port: Option<u16>) -> Result<RunningDatabase, String> {
     };
     let pid = pid.ok_or_else(not_found)?;
     let launch = Launch::from_pid(pid).ok_or_else(not_found)?;
-    let given = argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
-    let port = port.or(given).unwrap_or(DEFAULT_PORT);
+    let port_argument =
+        argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
+    let port = port.or(port_argument).unwrap_or(DEFAULT_PORT);
     let host = argument(&launch.arguments, &["--host", "-H"]);
     let is_wildcard = |host: &str| host == "0.0.0.0" || host == "::";
     let is_remote = |host: &String| !crate::config::check::host_is_local(host);
@@ -290,7 +299,7 @@ fn has_flag(launch: &Launch, flag: &str) -> bool {
 }
 
 /// Sets `key` to `value` as a TOML string.
-fn put(table: &mut Table, key: &str, value: impl std::fmt::Display) {
+fn set_string(table: &mut Table, key: &str, value: impl std::fmt::Display) {
     table.insert(key.to_owned(), Value::String(value.to_string()));
 }
 
@@ -302,11 +311,11 @@ fn host_name() -> Option<String> {
 /// Converts `text` to a valid node name: at most 63 lowercase letters, digits and hyphens.
 fn node_name(text: &str) -> String {
     let text = text.to_ascii_lowercase();
-    let plain = text.chars().map(|char| match char {
+    let sanitized = text.chars().map(|char| match char {
         'a'..='z' | '0'..='9' => char,
         _ => '-',
     });
-    plain
+    sanitized
         .collect::<String>()
         .trim_matches('-')
         .chars()
@@ -328,16 +337,16 @@ fn user_name(user: u32) -> Option<String> {
 fn outbound_address(launch: &Launch) -> Option<IpAddr> {
     let peers = argument(&launch.arguments, &["--peers"]).unwrap_or_default();
     // The fallback is in TEST-NET-1, which is reserved and never assigned to a host.
-    let mut others = peers.split(',').chain(["192.0.2.1:9"]);
-    others.find_map(|other| {
-        let other = other.trim().to_socket_addrs().ok()?.next()?;
-        let any = if other.is_ipv4() {
+    let mut destinations = peers.split(',').chain(["192.0.2.1:9"]);
+    destinations.find_map(|destination| {
+        let destination = destination.trim().to_socket_addrs().ok()?.next()?;
+        let wildcard = if destination.is_ipv4() {
             "0.0.0.0:0"
         } else {
             "[::]:0"
         };
-        let socket = UdpSocket::bind(any).ok()?;
-        socket.connect(other).ok()?;
+        let socket = UdpSocket::bind(wildcard).ok()?;
+        socket.connect(destination).ok()?;
         let ip = socket.local_addr().ok()?.ip();
         (!ip.is_loopback()).then_some(ip)
     })

@@ -78,7 +78,7 @@ pub enum Error {
 
 /// Writes the credentials and identity for a new cluster with this host as its only member.
 /// Generates a CA unless one is given.
-pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> {
+pub fn init(config: &Config, imported_ca: Option<Authority>) -> Result<Formed, Error> {
     let dirs = DataDirectory::of(config);
     Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
     dirs.create().map_err(Error::Directories)?;
@@ -92,8 +92,8 @@ pub fn init(config: &Config, given: Option<Authority>) -> Result<Formed, Error> 
     // Create or import the CA, and use it to issue this member's certificate.
     let cluster = new_cluster_id(&config.cluster.name);
     let now = wall_now();
-    let authority = match given {
-        Some(given) => given,
+    let authority = match imported_ca {
+        Some(imported_ca) => imported_ca,
         None => Authority::create(&cluster, now).map_err(Error::Credentials)?,
     };
     let request = Request::create().map_err(Error::Credentials)?;
@@ -159,7 +159,7 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     let dirs = DataDirectory::of(config);
     dirs.create().map_err(Error::Directories)?;
     // A host that was a member before keeps its old state until the cluster has admitted it again.
-    let former = FormerMember::find(config, ticket, &dirs)?;
+    let former_member = FormerMember::find(config, ticket, &dirs)?;
     let pending_join = pending_join(&dirs.data_dir)?;
     let join_request = JoinRequest {
         joiner: JoinCluster {
@@ -181,14 +181,14 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     };
     let admitted = send_join_request(config, ticket, &join_request).await;
     // If a former member's name is taken, the cluster has not removed that member yet.
-    let admitted = match (admitted, &former) {
-        (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former)) => {
-            return Err(former.already_member_error(config));
+    let admitted = match (admitted, &former_member) {
+        (Err(Error::Refused(Refusal::NameTaken { .. })), Some(former_member)) => {
+            return Err(former_member.already_member_error(config));
         }
         (admitted, _) => admitted?,
     };
-    if let Some(former) = former {
-        let cleared = former.clear_state(admitted.member, &dirs);
+    if let Some(former_member) = former_member {
+        let cleared = former_member.clear_state(admitted.member, &dirs);
         cleared.map_err(Error::Former)?;
     }
     // Save the result. The identity follows the credentials, because it marks the join as complete.

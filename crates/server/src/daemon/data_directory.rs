@@ -65,10 +65,10 @@ impl DataDirectory {
             trust,
             supervisor,
         } = self;
-        let all = [
+        let directories = [
             data_dir, raft, ledger, artifacts, backups, tls, trust, supervisor,
         ];
-        for directory in all {
+        for directory in directories {
             DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)

@@ -51,11 +51,11 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         });
     };
     // The configuration and the listen addresses.
-    let configured = check(config).iter().map(ToString::to_string).collect();
-    let configured = [configured, host::problems(config)].concat();
+    let config_problems = check(config).iter().map(ToString::to_string).collect();
+    let config_problems = [config_problems, host::problems(config)].concat();
     report(
         "configuration",
-        Some(configured.join("; ")).filter(|all| !all.is_empty()),
+        Some(config_problems.join("; ")).filter(|all| !all.is_empty()),
     );
     for (name, address) in [
         ("listen.api", config.listen.api),
@@ -102,11 +102,11 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     // The process manager must be supported, and must report the database as running.
     let port = host::port(config).unwrap_or_default();
     let pid = proc::find_database(&installed, port);
-    let manager = match pid.and_then(check_manager_supported) {
+    let manager_problem = match pid.and_then(check_manager_supported) {
         None => check_process_manager(config, path).await,
-        check_manager_supported => check_manager_supported,
+        unsupported => unsupported,
     };
-    report("process manager", manager);
+    report("process manager", manager_problem);
     findings
 }
 
@@ -114,11 +114,11 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
 /// function blocks.
 pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String> {
     move || {
-        let mut all = Vec::new();
-        run_host_checks(&config, &path, |report, problem| {
-            all.extend(problem.map(|problem| format!("{report}: {problem}")))
+        let mut problems = Vec::new();
+        run_host_checks(&config, &path, |check_name, problem| {
+            problems.extend(problem.map(|problem| format!("{check_name}: {problem}")))
         });
-        all
+        problems
     }
 }
 
@@ -129,10 +129,10 @@ fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Op
     report(&member_address_label(config), check_member_address(config));
     let dirs = DataDirectory::of(config);
     let installed = config.database.install();
-    let install = files::parent(installed.swap_path());
+    let install_dir = files::parent(installed.swap_path());
     report(
-        &format!("install directory {}", install.display()),
-        check_writable(install).or_else(|| check_release_link(&installed)),
+        &format!("install directory {}", install_dir.display()),
+        check_writable(install_dir).or_else(|| check_release_link(&installed)),
     );
     report(
         &format!("disk space in {}", dirs.data_dir.display()),
@@ -153,9 +153,9 @@ fn check_release_link(installed: &Install) -> Option<String> {
 fn check_config_permissions(path: &Path) -> Option<String> {
     let file = std::fs::metadata(path).ok()?;
     let (owner, mode) = (file.uid(), file.mode());
-    let trusted = owner == 0 || owner == rustix::process::geteuid().as_raw();
+    let is_trusted_owner = owner == 0 || owner == rustix::process::geteuid().as_raw();
     // 0o022 is write permission for the group and for others.
-    (mode & 0o022 != 0 || !trusted).then(|| {
+    (mode & 0o022 != 0 || !is_trusted_owner).then(|| {
         let path = path.display();
         format!("other users can modify {path}, which specifies commands that the daemon runs. Run `chown root {path}; chmod go-w {path}`")
     })
@@ -164,7 +164,10 @@ fn check_config_permissions(path: &Path) -> Option<String> {
 /// Queries an external process manager the same way as the daemon. The built-in supervisor is
 /// skipped, because the daemon starts it.
 async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
-    config.database.manager.filter(|it| *it != Manager::Own)?;
+    config
+        .database
+        .manager
+        .filter(|configured| *configured != Manager::Own)?;
     let manager = match host::process_manager(config, path) {
         Ok(manager) => manager,
         Err(error) => return Some(error.to_string()),
@@ -232,17 +235,19 @@ fn check_member_address(config: &Config) -> Option<String> {
 }
 
 /// Checks that `address` can be bound, or is held by this host's own daemon.
-fn check_port(address: SocketAddr, config: &Path) -> Option<String> {
+fn check_port(address: SocketAddr, config_path: &Path) -> Option<String> {
     let error = TcpListener::bind(address).err()?;
     // The bind failed, so find out which process holds the port.
     let holder = proc::listening(address.port()).ok()?.pid;
     let program = holder.and_then(proc::executable_path);
     let args = holder.and_then(proc::command_line).unwrap_or_default();
-    let is_daemon = args.get(1).is_some_and(|verb| verb == "serve");
+    let is_daemon = args.get(1).is_some_and(|subcommand| subcommand == "serve");
     let holder_config = args.iter().skip_while(|arg| *arg != "--config").nth(1);
     let holder_config = holder_config.map_or(Path::new(DEFAULT_PATH), Path::new);
     // The port is held by the daemon for this configuration.
-    if is_daemon && (holder_config == config || holder_config.file_name() == config.file_name()) {
+    if is_daemon
+        && (holder_config == config_path || holder_config.file_name() == config_path.file_name())
+    {
         return None;
     }
     let holder = program.map_or_else(String::new, |path| format!(", held by {}", path.display()));

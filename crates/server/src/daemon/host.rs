@@ -215,10 +215,10 @@ impl ManagerSelection {
                 Err(error) if error.source.kind() == ErrorKind::Other && !is_too_new(&error) => {
                     Ok(builtin)
                 }
-                known => Ok(known.map_err(Error::Io)?.unwrap_or(builtin)),
+                saved => Ok(saved.map_err(Error::Io)?.unwrap_or(builtin)),
             };
         };
-        let found = match detect_manager(pid) {
+        let detected = match detect_manager(pid) {
             DetectedManager::Builtin | DetectedManager::Unmanaged => builtin,
             DetectedManager::Systemd { unit } => Self {
                 manager: Manager::Systemd,
@@ -232,8 +232,8 @@ impl ManagerSelection {
             },
             DetectedManager::Other { program } => return Err(Error::Keeper { program }),
         };
-        if found.manager != Manager::Own {
-            let Self { manager, unit, .. } = &found;
+        if detected.manager != Manager::Own {
+            let Self { manager, unit, .. } = &detected;
             tracing::info!(
                 ?manager,
                 unit,
@@ -241,8 +241,8 @@ impl ManagerSelection {
                 "detected the database's process manager"
             );
         }
-        json_file::write(&path, &found).map_err(Error::Io)?;
-        Ok(found)
+        json_file::write(&path, &detected).map_err(Error::Io)?;
+        Ok(detected)
     }
 }
 
@@ -272,8 +272,8 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
         let text = std::fs::read_to_string(path).map_err(io_context("read", path));
-        let read = environment::parse(&text.map_err(Error::Io)?);
-        environment.extend(read.map_err(|problem| Error::Environment {
+        let variables = environment::parse(&text.map_err(Error::Io)?);
+        environment.extend(variables.map_err(|problem| Error::Environment {
             path: path.clone(),
             problem,
         })?);
@@ -302,20 +302,19 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
 /// Looks up a user's IDs with `id`, which covers every user database that the system is configured
 /// for.
 fn lookup_user(user: &str) -> Result<Owner, Error> {
-    let numbers = |flag| {
-        let command_output = command_output("id", &[flag, "--", user])?;
-        let numbers: Result<Vec<u32>, _> =
-            command_output.split_whitespace().map(str::parse).collect();
-        numbers.ok()
+    let ids = |flag| {
+        let output = command_output("id", &[flag, "--", user])?;
+        let ids: Result<Vec<u32>, _> = output.split_whitespace().map(str::parse).collect();
+        ids.ok()
     };
-    let found = || {
+    let resolve_owner = || {
         Some(Owner {
-            user: *numbers("-u")?.first()?,
-            group: *numbers("-g")?.first()?,
-            groups: numbers("-G")?,
+            user: *ids("-u")?.first()?,
+            group: *ids("-g")?.first()?,
+            groups: ids("-G")?,
         })
     };
-    found().ok_or_else(|| Error::UnknownUser {
+    resolve_owner().ok_or_else(|| Error::UnknownUser {
         user: user.to_owned(),
     })
 }
@@ -332,13 +331,13 @@ fn command_output(program: &str, arguments: &[&str]) -> Option<String> {
 pub fn problems(config: &Config) -> Vec<String> {
     let adapter = adapter(config).map(drop);
     let settings = supervisor_settings(config).map(drop);
-    let failed = [adapter, settings].into_iter().filter_map(Result::err);
+    let errors = [adapter, settings].into_iter().filter_map(Result::err);
     // The download client is built only to validate `[origins]`, so its allowlist and timeout are
     // unused.
-    let origins = Client::new(Origins::default(), &config.origins, Duration::ZERO).err();
-    let failed = failed.map(|error| error.to_string());
-    failed
-        .chain(origins.map(|error| error.to_string()))
+    let origins_error = Client::new(Origins::default(), &config.origins, Duration::ZERO).err();
+    let errors = errors.map(|error| error.to_string());
+    errors
+        .chain(origins_error.map(|error| error.to_string()))
         .chain(Keyring::config_error(&config.origins))
         .collect()
 }

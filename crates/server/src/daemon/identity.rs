@@ -88,12 +88,12 @@ impl Identity {
 
 impl PendingJoin {
     pub fn load(data_dir: &Path) -> Result<Option<Self>, Error> {
-        read(&joining_path(data_dir))
+        read(&pending_join_path(data_dir))
     }
 
     pub fn save(&self, data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.before");
-        write(&joining_path(data_dir), self)?;
+        write(&pending_join_path(data_dir), self)?;
         fail_point("joining.after");
         Ok(())
     }
@@ -102,7 +102,7 @@ impl PendingJoin {
     /// longer needed.
     pub fn remove(data_dir: &Path) -> Result<(), Error> {
         fail_point("joining.forget");
-        files::remove_durably(&joining_path(data_dir)).map_err(Error::Io)
+        files::remove_durably(&pending_join_path(data_dir)).map_err(Error::Io)
     }
 }
 
@@ -110,7 +110,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join("member.json")
 }
 
-fn joining_path(data_dir: &Path) -> PathBuf {
+fn pending_join_path(data_dir: &Path) -> PathBuf {
     data_dir.join("joining.json")
 }
 

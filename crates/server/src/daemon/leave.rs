@@ -20,8 +20,8 @@ use crate::config::Config;
 pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     let dirs = DataDirectory::of(config);
     let describe = |error: files::Error| format!("{error}: {}", error.source);
-    let known = Identity::load(&dirs.data_dir, &config.node.name);
-    let Some(identity) = known.map_err(|error| error.to_string())? else {
+    let loaded = Identity::load(&dirs.data_dir, &config.node.name);
+    let Some(identity) = loaded.map_err(|error| error.to_string())? else {
         return Err(format!(
             "this host is not a member of a cluster (no member identity in {})",
             dirs.data_dir.display()
@@ -39,8 +39,8 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     // The empty set and 0 mean that no directory is protected and no spare ones are kept.
     let pruned = binary::archive::release_dirs::prune(&install, &BTreeSet::new(), 0);
     pruned.map_err(|error| error.to_string())?;
-    let replaced = install.swap_path();
-    marker::release(replaced, &identity.cluster).map_err(|error| error.to_string())?;
+    let binary_path = install.swap_path();
+    marker::release(binary_path, &identity.cluster).map_err(|error| error.to_string())?;
     for path in [&dirs.data_dir, &config.node.control_socket] {
         let removed = if path.is_dir() {
             fs::remove_dir_all(path)
@@ -56,6 +56,6 @@ pub async fn leave(config: &Config) -> Result<Vec<String>, String> {
     }
     Ok(vec![
         dirs.data_dir.display().to_string(),
-        format!("the ownership marker next to {}", replaced.display()),
+        format!("the ownership marker next to {}", binary_path.display()),
     ])
 }

@@ -47,7 +47,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 pub struct Listeners {
     api: TcpListener,
     tls: Option<Arc<Certificate>>,
-    names: AllowedHosts,
+    host_allowlist: AllowedHosts,
     probes: TcpListener,
     agent_check: TcpListener,
     control: UnixListener,
@@ -63,7 +63,7 @@ impl Listeners {
         Ok(Self {
             api: bind(listen.api).await?,
             tls,
-            names: names(config),
+            host_allowlist: host_allowlist(config),
             probes: bind(listen.probes).await?,
             agent_check: bind(listen.agent_check).await?,
             control: bind_control(&config.node.control_socket).map_err(Error::Files)?,
@@ -72,7 +72,7 @@ impl Listeners {
 }
 
 /// Returns the host names under which the API may be addressed.
-fn names(config: &Config) -> AllowedHosts {
+fn host_allowlist(config: &Config) -> AllowedHosts {
     if config.tls.is_some() {
         return AllowedHosts::CheckedByTls;
     }
@@ -87,12 +87,12 @@ fn names(config: &Config) -> AllowedHosts {
 /// Binds `address`, retrying while it is unassigned. During boot, the daemon can start before the
 /// network is configured.
 async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
-    let end = Instant::now() + BIND_TIMEOUT;
+    let deadline = Instant::now() + BIND_TIMEOUT;
     let mut has_warned = false;
     loop {
         match TcpListener::bind(address).await {
             Err(error)
-                if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < end =>
+                if error.kind() == io::ErrorKind::AddrNotAvailable && Instant::now() < deadline =>
             {
                 if !std::mem::replace(&mut has_warned, true) {
                     tracing::warn!(%address, "the listen address is not assigned to this host yet; retrying");
@@ -126,20 +126,20 @@ pub fn serve(
     tasks: &mut JoinSet<()>,
     listeners: Listeners,
     member_service: Arc<MemberService>,
-    switch: &ReadinessSwitch,
+    readiness_switch: &ReadinessSwitch,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
     let service: Arc<dyn Service> = member_service;
     let Listeners {
         api,
         tls,
-        names,
+        host_allowlist,
         probes,
         agent_check,
         control,
     } = listeners;
-    let shared = ApiState::new(service, names);
-    let routes = router::router(&shared);
+    let api_state = ApiState::new(service, host_allowlist);
+    let routes = router::router(&api_state);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
     let acceptor = acceptor.transpose().map_err(Error::Tls)?;
     tasks.spawn(listen::serve_tcp(
@@ -152,9 +152,12 @@ pub fn serve(
     tasks.spawn(listen::serve_unix(control, routes, stop.clone()));
     let probe_ip = probes.local_addr().map(|address| address.ip());
     let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let probe_routes = probes::router(shared, tls.clone(), probe_ip);
+    let probe_routes = probes::router(api_state, tls.clone(), probe_ip);
     tasks.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
-    let (check, stop) = (serve_agent_check(agent_check, switch.clone()), stop.clone());
+    let (check, stop) = (
+        serve_agent_check(agent_check, readiness_switch.clone()),
+        stop.clone(),
+    );
     tasks.spawn(async move {
         tokio::select! {
             () = check => {}
@@ -171,7 +174,7 @@ async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: Cancell
         return stop.cancelled().await;
     };
     // An error is logged only if it differs from the previous one.
-    let mut problem = None;
+    let mut last_error = None;
     loop {
         tokio::select! {
             () = stop.cancelled() => return,
@@ -183,19 +186,19 @@ async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: Cancell
         };
         match files::run_blocking(move || certificate.refresh()).await {
             Ok(is_new) => {
-                problem = None;
+                last_error = None;
                 if is_new {
                     tracing::info!("loaded a new API certificate");
                 }
             }
             Err(why) => {
-                if problem.as_ref() != Some(&why) {
+                if last_error.as_ref() != Some(&why) {
                     tracing::error!(
                         why,
                         "failed to reload the API certificate; keeping the previous one"
                     );
                 }
-                problem = Some(why);
+                last_error = Some(why);
             }
         }
     }

@@ -16,7 +16,7 @@ use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::adapter::{Adapter, Peer};
-use aegis_updates_host::binary::fetch::peer_fetch::{OFFSET_PAST_END, Piece, piece};
+use aegis_updates_host::binary::fetch::peer_fetch::{OFFSET_PAST_END, Piece, serve_piece};
 use aegis_updates_host::binary::fetch::upload::Upload;
 use aegis_updates_host::binary::{
     Client, Error, Limits, archive, download_binary, free_space, published_digest, require_writable,
@@ -82,7 +82,7 @@ impl LocalHost for DaemonHost {
             // A host that installs release directories behind a symlink needs an archive, not a
             // single binary.
             let archive = archive_digest(&request.url).filter(|_| install.link().is_some());
-            let unfit = match require_writable(files::parent(install.swap_path())) {
+            let unfit_reason = match require_writable(files::parent(install.swap_path())) {
                 Ok(()) if install.link().is_some() && archive.is_none() => {
                     Some(SINGLE_BINARY_RELEASE.to_owned())
                 }
@@ -94,13 +94,13 @@ impl LocalHost for DaemonHost {
             };
             // A read past the end returns only the size, which shows whether this host has the
             // release.
-            let piece = self
+            let chunk = self
                 .read_chunk(archive.unwrap_or(request.sha256), OFFSET_PAST_END)
                 .await;
-            let has_bytes = piece.and_then(|piece| piece.size);
+            let stored_size = chunk.and_then(|chunk| chunk.size);
             // Ask the origin for the size only if the release is installable and has to be
             // downloaded.
-            let artifact = match (&unfit, has_bytes) {
+            let artifact = match (&unfit_reason, stored_size) {
                 (None, None) => Some(self.fetch_size(&request.url, origins).await),
                 _ => None,
             };
@@ -108,9 +108,9 @@ impl LocalHost for DaemonHost {
                 disk_free_bytes: free_space(&self.paths.artifacts)
                     .ok()
                     .map(|space| space.bytes),
-                install_error: unfit,
+                install_error: unfit_reason,
                 artifact,
-                stored_bytes: has_bytes,
+                stored_bytes: stored_size,
                 problems: problems.await.ok().and_then(Result::ok).unwrap_or_default(),
             }
         })
@@ -149,16 +149,16 @@ impl LocalHost for DaemonHost {
             let installed = self.paths.install.program().to_owned();
             // Spawned so that the download continues after the timeout, and a retry finds it
             // further along.
-            let fetching = tokio::spawn(async move {
+            let download_task = tokio::spawn(async move {
                 let _guard = ARCHIVE_LOCK.lock().await;
                 let limits = Limits::default();
                 let downloaded =
                     download_binary(&client, &url, &artifacts, &archive, &limits).await?;
-                archive::program(downloaded.path, archive, installed).await
+                archive::resolve_binary_digest(downloaded.path, archive, installed).await
             });
             // The nested results are the timeout, the task and the download. `Ok(None)` tells the
             // caller that the download is still running.
-            match timeout(ARCHIVE_WAIT, fetching).await {
+            match timeout(ARCHIVE_WAIT, download_task).await {
                 Ok(Ok(Ok(program))) => Ok(Some(program)),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
                 Ok(Ok(Err(error))) => Err(error.to_string()),
@@ -183,7 +183,7 @@ impl LocalHost for DaemonHost {
             let stored = upload.store(&self.paths.artifacts, &sha256).await;
             let stored = stored.map_err(|error| error.to_string())?;
             let installed = self.paths.install.program().to_owned();
-            let program = archive::program(stored, sha256, installed).await;
+            let program = archive::resolve_binary_digest(stored, sha256, installed).await;
             program.map_err(|error| error.to_string())
         })
     }
@@ -212,7 +212,7 @@ impl LocalHost for DaemonHost {
         let directories = [&*self.paths.artifacts, &*self.paths.backups];
         Box::pin(async move {
             if self.shares_releases() {
-                piece(directories, sha256, offset).await
+                serve_piece(directories, sha256, offset).await
             } else {
                 None
             }

@@ -45,8 +45,8 @@ impl Survivor {
     pub fn find(config: &Config) -> Result<Self, String> {
         stored_format::prepare(config).map_err(|error| error.to_string())?;
         let dirs = DataDirectory::of(config);
-        let known = Identity::load(&dirs.data_dir, &config.node.name);
-        let Some(identity) = known.map_err(|error| error.to_string())? else {
+        let loaded = Identity::load(&dirs.data_dir, &config.node.name);
+        let Some(identity) = loaded.map_err(|error| error.to_string())? else {
             let path = dirs.data_dir.display();
             return Err(format!(
                 "this host is not a member of a cluster (no member identity in {path})"
@@ -56,11 +56,11 @@ impl Survivor {
         let held_lock = lock.map_err(|error| {
             format!("stop the daemon on this host first; the database will keep running ({error})")
         })?;
-        let failed = |error: pki::Error| error.to_string();
-        let credentials = Credentials::load(&dirs.tls).map_err(failed)?;
+        let pki_error = |error: pki::Error| error.to_string();
+        let credentials = Credentials::load(&dirs.tls).map_err(pki_error)?;
         let credentials = credentials.ok_or("this member's certificate is missing")?;
         // During a CA rotation there can be two CAs, and this host may not trust the new one yet.
-        let mut authorities = Authority::load(&dirs.tls).map_err(failed)?.into_iter();
+        let mut authorities = Authority::load(&dirs.tls).map_err(pki_error)?.into_iter();
         let authority = authorities.find(|authorities| credentials.trusts(authorities)).ok_or(
             "this host was never a voter, so it does not have the CA key; recover from a host that was a voter",
         )?;
@@ -69,14 +69,14 @@ impl Survivor {
             recovered: true,
             ..identity.clone()
         };
-        let open = |identity: &Identity| {
+        let open_store = |identity: &Identity| {
             let fatal = Fatal::new(|reason| tracing::error!(reason, "the Raft store failed"));
             Store::open(&dirs.raft, identity.store(), Presence::MustExist, fatal)
         };
-        let store = match open(&identity) {
+        let store = match open_store(&identity) {
             Ok(store) => Some(store),
             // An interrupted attempt has already moved the store to the next incarnation.
-            Err(_) if open(&next).is_ok() => None,
+            Err(_) if open_store(&next).is_ok() => None,
             Err(error) => return Err(error.to_string()),
         };
         Ok(Self {
@@ -109,11 +109,13 @@ impl Survivor {
             .filter(|id| **id != self.next_identity.member.0);
         let nodes = others.filter_map(|id| membership.nodes.get(id));
         let is_listening = |address: &str| {
-            let found = address
+            let socket_address = address
                 .to_socket_addrs()
                 .ok()
-                .and_then(|mut all| all.next());
-            found.is_some_and(|found| TcpStream::connect_timeout(&found, CONNECT_TIMEOUT).is_ok())
+                .and_then(|mut resolved| resolved.next());
+            socket_address.is_some_and(|socket_address| {
+                TcpStream::connect_timeout(&socket_address, CONNECT_TIMEOUT).is_ok()
+            })
         };
         let reachable = nodes.filter(|node| is_listening(&node.peer_addr));
         let reachable: Vec<String> = reachable.map(|node| node.name.clone()).collect();
@@ -137,21 +139,27 @@ impl Survivor {
             store.recover().map_err(|error| error.to_string())?;
         }
         let tls = &self.dirs.tls;
-        let failed = |error: pki::Error| error.to_string();
-        let request = Request::for_existing_key(&self.credentials).map_err(failed)?;
-        let (group, member) = (
+        let pki_error = |error: pki::Error| error.to_string();
+        let request = Request::for_existing_key(&self.credentials).map_err(pki_error)?;
+        let (cluster_name, member) = (
             self.next_identity.store().certificate_cluster_name(),
             self.next_identity.member.0,
         );
         let certificate_pem = self
             .authority
-            .issue(&request.csr_pem, &group, member, &[self.host], wall_now())
-            .map_err(failed)?;
+            .issue(
+                &request.csr_pem,
+                &cluster_name,
+                member,
+                &[self.host],
+                wall_now(),
+            )
+            .map_err(pki_error)?;
         let credentials = Credentials {
             certificate_pem,
             ..self.credentials
         };
-        credentials.save(tls).map_err(failed)?;
+        credentials.save(tls).map_err(pki_error)?;
         let saved = self.next_identity.save(&self.dirs.data_dir);
         saved.map_err(|error| error.to_string())
     }

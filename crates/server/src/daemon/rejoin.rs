@@ -52,14 +52,14 @@ impl FormerMember {
         ticket: &JoinTicket,
         dirs: &DataDirectory,
     ) -> Result<Option<Self>, bootstrap::Error> {
-        let known = Identity::load(&dirs.data_dir, &config.node.name);
-        let Some(identity) = known.map_err(bootstrap::Error::Identity)? else {
+        let loaded = Identity::load(&dirs.data_dir, &config.node.name);
+        let Some(identity) = loaded.map_err(bootstrap::Error::Identity)? else {
             return Ok(None);
         };
         // The token is from the same cluster if it names the CA that this host already trusts.
         let credentials = Credentials::load(&dirs.tls).map_err(bootstrap::Error::Credentials)?;
-        let authority = credentials.map(|own| bootstrap::fingerprint(&own.authority_pem));
-        if authority.transpose()? != Some(ticket.ca_fingerprint) {
+        let ca_digest = credentials.map(|stored| bootstrap::fingerprint(&stored.authority_pem));
+        if ca_digest.transpose()? != Some(ticket.ca_fingerprint) {
             return Err(member_error(&identity, config));
         }
         stored_format::prepare(config)
@@ -104,8 +104,8 @@ pub async fn log_rejoin_instructions(
     mut participation: watch::Receiver<Participation>,
     node: NodeName,
 ) {
-    let outdated = |now: &Participation| *now == Participation::Outdated;
-    while participation.wait_for(outdated).await.is_ok() {
+    let is_outdated = |current: &Participation| *current == Participation::Outdated;
+    while participation.wait_for(is_outdated).await.is_ok() {
         tracing::error!(
             "this member was restored from an older copy and no longer takes part in Raft; the other \
              members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \

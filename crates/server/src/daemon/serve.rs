@@ -97,7 +97,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     let listeners = Listeners::bind(&config).await?;
     // Use the ledger's last readiness until the first probe, so that a daemon restart does not
     // affect the load balancer.
-    let switch = if initial_ledger.ready {
+    let readiness_switch = if initial_ledger.ready {
         ReadinessSwitch::new(State::Ready, "the node was ready before the daemon started")
     } else {
         ReadinessSwitch::new(
@@ -109,8 +109,9 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     // Start Raft, the background tasks and the listeners.
     let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
-    let control = start_control_plane(&config, path, &dirs, &identity, &switch, fatal).await?;
-    let (stop, stopped) = watch::channel(false);
+    let control =
+        start_control_plane(&config, path, &dirs, &identity, &readiness_switch, fatal).await?;
+    let (stop_sender, stop_receiver) = watch::channel(false);
     let (mut background_tasks, mut servers) = (JoinSet::new(), JoinSet::new());
     let shutdown = CancellationToken::new();
     spawn_background_tasks(
@@ -118,13 +119,13 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         &config,
         &control,
         adapter.clone(),
-        &stopped,
+        &stop_receiver,
     );
     listeners::serve(
         &mut servers,
         listeners,
         control.member_service.clone(),
-        &switch,
+        &readiness_switch,
         &shutdown,
     )?;
     sd_notify::ready();
@@ -140,13 +141,13 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         dirs: &dirs,
         adapter,
         link,
-        readiness: switch,
+        readiness: readiness_switch,
         ledger,
         initial_ledger,
     };
     let outcome = tokio::select! {
         reason = fatal_errors.recv() => Err(Error::Fatal(reason.unwrap_or_default())),
-        failed = agent.run(stopped.clone()) => failed,
+        agent_result = agent.run(stop_receiver.clone()) => agent_result,
         result = complete_bootstrap(&config, &control.replica, &mut identity) => result,
         () = shutdown_signal() => Ok(()),
     };
@@ -158,7 +159,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         tracing::warn!("timed out waiting for in-flight requests during shutdown");
     }
     // Sending fails only if every task has already exited.
-    let _ = stop.send(true);
+    let _ = stop_sender.send(true);
     control.replica.member().shutdown().await;
     background_tasks.shutdown().await;
     outcome
@@ -166,9 +167,9 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
 
 /// Loads this host's identity. If it has none and a join token was given, joins the cluster first.
 async fn identity(config: &Config, options: &Options) -> Result<Identity, Error> {
-    let known =
+    let loaded =
         Identity::load(&config.node.data_dir, &config.node.name).map_err(Error::Identity)?;
-    match (known, &options.join) {
+    match (loaded, &options.join) {
         (Some(identity), _) => Ok(identity),
         (None, Some(ticket)) => bootstrap::join(config, ticket).await.map_err(Error::Form),
         (None, None) => Err(Error::NoCluster),
@@ -182,7 +183,7 @@ struct ControlPlane {
     samples: Arc<SampleStore>,
     member_service: Arc<MemberService>,
     /// Keeps the Raft thread alive.
-    _consensus: RaftRuntime,
+    _raft_runtime: RaftRuntime,
 }
 
 /// Starts the Raft member and builds the services on top of it.
@@ -191,7 +192,7 @@ async fn start_control_plane(
     config_path: &std::path::Path,
     dirs: &DataDirectory,
     identity: &Identity,
-    switch: &ReadinessSwitch,
+    readiness_switch: &ReadinessSwitch,
     fatal: Fatal,
 ) -> Result<ControlPlane, Error> {
     let credentials = Credentials::load(&dirs.tls)
@@ -205,15 +206,15 @@ async fn start_control_plane(
     // The handler for peer requests needs the member service, which needs the running member. The
     // cell breaks that cycle and is filled in below.
     let service_cell: ServiceCell = Arc::new(OnceLock::new());
-    let (consensus, member, published) =
+    let (raft_runtime, member, published) =
         start_member(config, dirs, identity, credentials, fatal, &service_cell).await?;
-    let evidence = Arc::new(SampleStore::default());
+    let sample_store = Arc::new(SampleStore::default());
     let clock: Arc<dyn HostClock> = Arc::new(SystemClock::new().map_err(Error::Clock)?);
     let timeouts = Timeouts {
         write: config.timeouts.write.as_duration(),
         read: config.timeouts.read.as_duration(),
     };
-    let replica = Replica::new(member, published, evidence.clone(), clock, timeouts);
+    let replica = Replica::new(member, published, sample_store.clone(), clock, timeouts);
     let member_identity = aegis_updates_api::member::Identity {
         cluster: identity.cluster.clone(),
         node: config.node.name.clone(),
@@ -223,7 +224,7 @@ async fn start_control_plane(
         insecure_plaintext: config.tls.is_none() && !config.listen.api.ip().is_loopback(),
     };
     let host = local_host::DaemonHost {
-        readiness: switch.clone(),
+        readiness: readiness_switch.clone(),
         paths: executor_paths(config, dirs),
         addresses: UpdateAddresses {
             node: config.node.name.clone(),
@@ -248,9 +249,9 @@ async fn start_control_plane(
     let _ = service_cell.set(member_service.clone());
     Ok(ControlPlane {
         replica,
-        samples: evidence,
+        samples: sample_store,
         member_service,
-        _consensus: consensus,
+        _raft_runtime: raft_runtime,
     })
 }
 
@@ -263,17 +264,17 @@ async fn start_member(
     fatal: Fatal,
     service_cell: &ServiceCell,
 ) -> Result<(RaftRuntime, Member, Arc<PublishedState>), Error> {
-    let owner = identity.store();
+    let store_identity = identity.store();
     let presence = if identity.established {
         Presence::MustExist
     } else {
         Presence::MayBeNew
     };
     let (machine, published) = StateMachine::new(fatal.clone());
-    let known = published.clone();
+    let published_state = published.clone();
     // Tells Raft whether a member ID belongs to a node that the cluster has admitted.
-    let joining = Arc::new(move |id| {
-        let state = known.state();
+    let is_admitted = Arc::new(move |id| {
+        let state = published_state.state();
         state.nodes.values().any(|node| node.member.0 == id)
     });
     let (heartbeat, min, max) = config.raft.timing();
@@ -291,16 +292,16 @@ async fn start_member(
         handler(service_cell.clone()),
     );
     let advertised = config.listen.members_address();
-    let consensus = RaftRuntime::start().map_err(Error::Consensus)?;
+    let raft_runtime = RaftRuntime::start().map_err(Error::Consensus)?;
     // Open the store on the Raft thread too, so that the store's threads inherit its priority.
-    let started = consensus.run(async move {
-        let store = Store::open(&dir, owner, presence, fatal).map_err(Error::Store)?;
+    let started = raft_runtime.run(async move {
+        let store = Store::open(&dir, store_identity, presence, fatal).map_err(Error::Store)?;
         let listener = TcpListener::bind(address).await;
         let peers = PeerSettings {
             listener: listener.map_err(|source| Error::Listen { address, source })?,
             credentials,
             handler,
-            join_filter: joining,
+            join_filter: is_admitted,
             anonymous_join: true,
             advertised: Some(advertised),
             addresses: std::collections::BTreeMap::new(),
@@ -310,7 +311,7 @@ async fn start_member(
         started.map_err(Error::Start)
     });
     let member = started.await.map_err(Error::Consensus)??;
-    Ok((consensus, member, published))
+    Ok((raft_runtime, member, published))
 }
 
 /// Returns the default Raft snapshot policy. Test builds can request more frequent snapshots.
@@ -334,19 +335,19 @@ fn spawn_background_tasks(
     config: &Config,
     control: &ControlPlane,
     adapter: Arc<Adapter>,
-    stopped: &watch::Receiver<bool>,
+    stop_receiver: &watch::Receiver<bool>,
 ) {
-    let (replica, evidence) = (&control.replica, &control.samples);
+    let (replica, sample_store) = (&control.replica, &control.samples);
     background_tasks.spawn(reconciler::run(
         replica.clone(),
-        evidence.clone(),
-        stopped.clone(),
+        sample_store.clone(),
+        stop_receiver.clone(),
     ));
     background_tasks.spawn(reconciler::probe_unreachable(
         replica.clone(),
-        evidence.clone(),
+        sample_store.clone(),
         local_host::probe(adapter.clone()),
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
     let poll_interval = config
         .origins
@@ -355,23 +356,23 @@ fn spawn_background_tasks(
     background_tasks.spawn(releases::watch(
         control.member_service.clone(),
         poll_interval.as_duration(),
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
     background_tasks.spawn(snapshots::run_approvals(
         control.member_service.clone(),
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
     background_tasks.spawn(snapshots::run_backups(
         control.member_service.clone(),
         adapter,
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
     background_tasks.spawn(notifier::run(
         control.member_service.clone(),
         config.notify.clone(),
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
-    background_tasks.spawn(term::run_ticks(replica.clone(), stopped.clone()));
+    background_tasks.spawn(term::run_ticks(replica.clone(), stop_receiver.clone()));
     background_tasks.spawn(stored_format::record_when_finalized(
         config.clone(),
         replica.clone(),
@@ -383,7 +384,7 @@ fn spawn_background_tasks(
     ));
     background_tasks.spawn(member_service::maintain_membership(
         control.member_service.clone(),
-        stopped.clone(),
+        stop_receiver.clone(),
     ));
 }
 
@@ -395,11 +396,11 @@ async fn complete_bootstrap(
     identity: &mut Identity,
 ) -> Result<(), Error> {
     let data_dir = &config.node.data_dir;
-    if let Some(founder) = identity.founding.clone() {
+    if let Some(form_command) = identity.founding.clone() {
         let raft_node = RaftNode {
-            name: founder.node.to_string(),
-            peer_addr: founder.peer.clone(),
-            key: founder.key.map(|key| *key.as_bytes()),
+            name: form_command.node.to_string(),
+            peer_addr: form_command.peer.clone(),
+            key: form_command.key.map(|key| *key.as_bytes()),
         };
         // This fails harmlessly if Raft was initialized before a crash.
         if let Err(error) = replica.member().init(raft_node).await {
@@ -408,7 +409,10 @@ async fn complete_bootstrap(
         // Set here and not by `cluster init`: only the build that applies the entry knows which
         // versions it supports.
         let version = Some(Supported::THIS_BUILD.newest);
-        let form = Command::FormCluster(FormCluster { version, ..founder });
+        let form = Command::FormCluster(FormCluster {
+            version,
+            ..form_command
+        });
         propose_until(replica, form, |state| state.head.cluster.is_some()).await;
         tracing::info!(cluster = identity.cluster, "created the cluster");
     }
@@ -418,8 +422,13 @@ async fn complete_bootstrap(
             node: identity.node.clone(),
             incarnation,
         });
-        let cluster =
-            |state: &state::State| state.head.cluster.as_ref().map(|known| known.incarnation);
+        let cluster = |state: &state::State| {
+            state
+                .head
+                .cluster
+                .as_ref()
+                .map(|cluster_meta| cluster_meta.incarnation)
+        };
         propose_until(replica, recover, |state| {
             cluster(state) == Some(incarnation)
         })

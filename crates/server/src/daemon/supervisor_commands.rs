@@ -18,27 +18,27 @@ pub fn candidates(config_path: &Path) -> Result<Vec<Vec<OsString>>, files::Error
         "find this program in",
         Path::new("/proc/self/exe"),
     ))?;
-    let run: [OsString; 4] = [
+    let supervisor_command: [OsString; 4] = [
         program.into(),
         "run-database".into(),
         "--config".into(),
         config_path.into(),
     ];
-    let mut detached = run.to_vec();
+    let mut detached = supervisor_command.to_vec();
     detached.push("--detach".into());
-    let unit = transient_unit().map(|args| unit_command(args, &run));
+    let unit = transient_unit().map(|args| unit_command(args, &supervisor_command));
     Ok(unit.into_iter().chain([detached]).collect())
 }
 
 /// Whether the daemon runs as a systemd service and is root, so that it can create another unit.
 fn can_create_unit() -> bool {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
-    let service = group
+    let is_service = group
         .rsplit('/')
         .next()
         .is_some_and(|unit| unit.ends_with(".service"));
-    let booted = Path::new("/run/systemd/system").is_dir();
-    service && booted && rustix::process::geteuid().is_root()
+    let has_systemd = Path::new("/run/systemd/system").is_dir();
+    is_service && has_systemd && rustix::process::geteuid().is_root()
 }
 
 /// Returns the `systemd-run` prefix that runs a command outside the daemon's sandbox, or `None`
@@ -53,8 +53,9 @@ pub fn transient_unit() -> Option<Vec<OsString>> {
         .to_vec();
     // Only names are passed, so that no value appears in the process list.
     let variables = std::env::vars_os().map(|(name, _)| name);
-    let ours = variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
-    args.extend(ours.map(|name| {
+    let daemon_variables =
+        variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
+    args.extend(daemon_variables.map(|name| {
         let mut arg = OsString::from("--setenv=");
         arg.push(name);
         arg
@@ -64,17 +65,17 @@ pub fn transient_unit() -> Option<Vec<OsString>> {
 
 /// Completes the `systemd-run` command for the supervisor. With `KillMode=process`, stopping the
 /// unit stops only the supervisor and leaves the database running.
-fn unit_command(mut args: Vec<OsString>, run: &[OsString]) -> Vec<OsString> {
+fn unit_command(mut args: Vec<OsString>, supervisor_command: &[OsString]) -> Vec<OsString> {
     // The daemon's PID and start time make the unit's name unique.
     let pid = std::process::id();
-    let started = proc::start_ticks(pid).unwrap_or_default();
-    args.push(format!("--unit=aegis-updates-database-{pid}-{started}").into());
+    let start_time = proc::start_ticks(pid).unwrap_or_default();
+    args.push(format!("--unit=aegis-updates-database-{pid}-{start_time}").into());
     let properties = [
         "KillMode=process",
         "TasksMax=infinity",
         "LimitNOFILE=infinity",
     ];
     args.extend(properties.map(|property| format!("--property={property}").into()));
-    args.extend_from_slice(run);
+    args.extend_from_slice(supervisor_command);
     args
 }

@@ -86,19 +86,19 @@ impl Worker<'_> {
         let load_hooks = move || {
             let config = load(&path, std::env::vars()).map_err(|error| {
                 // Report only the first line. The others quote the file, which can contain secrets.
-                let first = error.to_string().lines().next().map(str::to_owned);
-                first.unwrap_or_default()
+                let first_line = error.to_string().lines().next().map(str::to_owned);
+                first_line.unwrap_or_default()
             })?;
             Ok((config.checks, config.hooks))
         };
-        let local = HookRunner::new(self.config.node.name.to_string(), Arc::new(load_hooks));
-        let effects = effects.with_hooks(local).with_protector(protector);
+        let hook_runner = HookRunner::new(self.config.node.name.to_string(), Arc::new(load_hooks));
+        let effects = effects.with_hooks(hook_runner).with_protector(protector);
         let driver = Driver {
             host: Host::new(self.initial_ledger),
             effects: Arc::new(effects),
             link: self.link,
-            switch: self.readiness,
-            boot: BootClock::read().map_err(Error::Clock)?,
+            readiness: self.readiness,
+            clock: BootClock::read().map_err(Error::Clock)?,
         };
         driver.run(stop).await.map_err(Error::Files)
     }

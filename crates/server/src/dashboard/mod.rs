@@ -32,11 +32,14 @@ pub fn router() -> Router {
     FILES
         .into_iter()
         .fold(Router::new(), |router, (path, content_type, text)| {
-            router.route(path, get(move || async move { file(content_type, text) }))
+            router.route(
+                path,
+                get(move || async move { file_response(content_type, text) }),
+            )
         })
 }
 
-fn file(content_type: &'static str, text: &'static str) -> Response<Body> {
+fn file_response(content_type: &'static str, text: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::from(text));
     let headers = [
         (header::CONTENT_TYPE, content_type),

@@ -60,8 +60,10 @@ pub fn json(status: StatusCode, body: &impl Serialize) -> Response<Body> {
     let body = serde_json::to_vec(body).unwrap_or_default();
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = status;
-    let kind = HeaderValue::from_static(JSON);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static(JSON);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 
@@ -91,8 +93,8 @@ impl Call {
     /// arrival. Use this for work after the first read or write, which may already have used all of
     /// that time.
     pub async fn before_deadline<T>(&self, future: impl Future<Output = T>) -> Option<T> {
-        let end = self.arrived + self.api.core.response_timeout();
-        timeout_at(end, future).await.ok()
+        let deadline = self.arrived + self.api.core.response_timeout();
+        timeout_at(deadline, future).await.ok()
     }
 
     /// Reads a state that includes this request's writes, and returns it with `true`. If no quorum
@@ -104,7 +106,7 @@ impl Call {
             .before_deadline(core.read(Consistency::Linearizable))
             .await
         {
-            Some(Ok(reading)) => Ok((reading, true)),
+            Some(Ok(state_read)) => Ok((state_read, true)),
             Some(Err(_)) | None => Ok((core.read(Consistency::Local).await?, false)),
         }
     }
@@ -133,29 +135,33 @@ impl Call {
         command: Command,
         request: Option<RequestKey>,
     ) -> Result<Reply, Problem> {
-        let call = service::WriteRequest {
+        let write = service::WriteRequest {
             actor: self.principal.clone(),
             reason: self.reason.clone(),
             request,
             command,
         };
-        Ok(self.api.core.submit(call).await?)
+        Ok(self.api.core.submit(write).await?)
     }
 
     /// Stores the `Idempotency-Key` of a write, with a digest of the method, URI and body. The
     /// digest detects a key that is reused for a different request.
     pub fn set_idempotency_key(&mut self, body: &[u8]) -> Result<(), Problem> {
-        let given = self.headers.get("idempotency-key");
-        let Some(given) = given.filter(|_| self.method != Method::GET) else {
+        let header_value = self.headers.get("idempotency-key");
+        let Some(header_value) = header_value.filter(|_| self.method != Method::GET) else {
             return Ok(());
         };
-        let usable = |key: &&str| {
+        let is_valid_key = |key: &&str| {
             (1..=REQUEST_KEY_LENGTH_MAX).contains(&key.len())
                 && key.bytes().all(|byte| byte.is_ascii_graphic())
         };
-        let key = given.to_str().ok().filter(usable).ok_or_else(|| {
-            Kind::MalformedIdempotencyKey.problem("invalid Idempotency-Key header")
-        })?;
+        let key = header_value
+            .to_str()
+            .ok()
+            .filter(is_valid_key)
+            .ok_or_else(|| {
+                Kind::MalformedIdempotencyKey.problem("invalid Idempotency-Key header")
+            })?;
         let query = self.uri.query().unwrap_or_default();
         let mut request = format!("{} {}?{query}\n", self.method, self.uri.path()).into_bytes();
         request.extend_from_slice(body);
@@ -168,23 +174,23 @@ impl Call {
 
     /// Returns the plan revision in the `If-Match` header, if there is one.
     pub fn if_match(&self) -> Result<Option<u64>, Problem> {
-        let Some(given) = self.headers.get(header::IF_MATCH) else {
+        let Some(header_value) = self.headers.get(header::IF_MATCH) else {
             return Ok(None);
         };
-        let text = given.to_str().unwrap_or_default().trim_matches('"');
-        let refused =
+        let text = header_value.to_str().unwrap_or_default().trim_matches('"');
+        let to_problem =
             |_| Kind::MalformedRevision.problem("the If-Match header is not a valid plan revision");
-        text.parse().map(Some).map_err(refused)
+        text.parse().map(Some).map_err(to_problem)
     }
 }
 
 /// Parses the `X-Reason` header as UTF-8.
 pub fn reason(headers: &HeaderMap) -> Result<Option<String>, Problem> {
-    let Some(given) = headers.get("x-reason") else {
+    let Some(header_value) = headers.get("x-reason") else {
         return Ok(None);
     };
-    let refused = |_| Kind::MalformedReason.problem("the X-Reason header is not valid UTF-8");
-    let text = std::str::from_utf8(given.as_bytes()).map_err(refused)?;
+    let to_problem = |_| Kind::MalformedReason.problem("the X-Reason header is not valid UTF-8");
+    let text = std::str::from_utf8(header_value.as_bytes()).map_err(to_problem)?;
     // The state machine also checks the length, but it returns the stored result of a repeated
     // request without checking the reason again.
     if text.chars().count() > REASON_LENGTH_MAX {
@@ -199,22 +205,22 @@ impl Query {
     pub fn parse(text: &str, route: &Route) -> Result<Self, Problem> {
         let mut parameters = BTreeMap::new();
         for (name, value) in url::form_urlencoded::parse(text.as_bytes()) {
-            if !route.query.iter().any(|(known, _)| *known == name) {
-                let known: Vec<_> = route.query.iter().map(|(known, _)| *known).collect();
-                let help = if known.is_empty() {
+            if !route.query.iter().any(|(accepted, _)| *accepted == name) {
+                let accepted: Vec<_> = route.query.iter().map(|(accepted, _)| *accepted).collect();
+                let help = if accepted.is_empty() {
                     "remove it; this route accepts no query parameters".to_owned()
                 } else {
-                    format!("this route accepts: {}", known.join(", "))
+                    format!("this route accepts: {}", accepted.join(", "))
                 };
-                let what = format!("unknown query parameter `{name}`");
-                return Err(Kind::UnknownParameter.problem(what).help(help));
+                let message = format!("unknown query parameter `{name}`");
+                return Err(Kind::UnknownParameter.problem(message).help(help));
             }
             if parameters
                 .insert(name.to_string(), value.into_owned())
                 .is_some()
             {
-                let what = format!("duplicate query parameter `{name}`");
-                return Err(Kind::DuplicateParameter.problem(what));
+                let message = format!("duplicate query parameter `{name}`");
+                return Err(Kind::DuplicateParameter.problem(message));
             }
         }
         Ok(Self(parameters))
@@ -292,11 +298,11 @@ pub fn node_name(text: &str) -> Result<NodeName, Problem> {
 /// machine rejects it.
 pub fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem> {
     if names.len() > NODES_MAX {
-        let what = format!(
+        let message = format!(
             "the request lists {} nodes, more than a cluster can have",
             names.len()
         );
-        return Err(Kind::TooManyNames.problem(what));
+        return Err(Kind::TooManyNames.problem(message));
     }
     let mut set = BTreeSet::new();
     for text in names {
@@ -311,8 +317,8 @@ pub fn parse_node_names(names: &[String]) -> Result<BTreeSet<NodeName>, Problem>
 }
 
 pub fn duration(text: &str) -> Result<Millis, Problem> {
-    let refused = |error: MalformedDuration| Kind::MalformedDuration.problem(error.to_string());
-    text.parse().map_err(refused)
+    let to_problem = |error: MalformedDuration| Kind::MalformedDuration.problem(error.to_string());
+    text.parse().map_err(to_problem)
 }
 
 /// Checks that a duration is greater than zero and at most `longest`.

@@ -123,8 +123,8 @@ impl From<Unavailable> for Problem {
             }
             Unavailable::ShuttingDown => "send the request to another member",
         };
-        let (code, what) = (unavailable_code(unavailable), unavailable.to_string());
-        Self::new(StatusCode::SERVICE_UNAVAILABLE, code, what, remedy).retry_after(1)
+        let (code, message) = (unavailable_code(unavailable), unavailable.to_string());
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, code, message, remedy).retry_after(1)
     }
 }
 

@@ -57,8 +57,10 @@ pub async fn serve() -> Response<Body> {
     // The document is plain data with string keys, so serialization cannot fail.
     let document = DOCUMENT.get_or_init(|| document().to_json().unwrap_or_default());
     let mut response = Response::new(Body::from(document.as_str()));
-    let kind = HeaderValue::from_static(JSON);
-    response.headers_mut().insert(header::CONTENT_TYPE, kind);
+    let content_type = HeaderValue::from_static(JSON);
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, content_type);
     response
 }
 
@@ -67,8 +69,8 @@ pub fn document() -> OpenApi {
     let mut paths = Paths::new();
     for route in ROUTES.iter() {
         let item = PathItem::new(method_of(route), describe_operation(route, &schemas));
-        let known = paths.paths.entry(format!("{PREFIX}{}", route.path));
-        known.or_default().merge_operations(item);
+        let path_entry = paths.paths.entry(format!("{PREFIX}{}", route.path));
+        path_entry.or_default().merge_operations(item);
     }
     let scheme = HttpBuilder::new()
         .scheme(HttpAuthScheme::Bearer)
@@ -97,22 +99,22 @@ pub fn document() -> OpenApi {
 /// Collects every schema that the routes use, directly or indirectly. Names must be unique, or one
 /// schema would overwrite another.
 fn schemas() -> Schemas {
-    let mut found = Vec::new();
-    (PROBLEM.collect)(&mut found);
-    for (_, named) in PATH_PARAMETERS {
-        (named.collect)(&mut found);
+    let mut collected = Vec::new();
+    (PROBLEM.collect)(&mut collected);
+    for (_, schema_ref) in PATH_PARAMETERS {
+        (schema_ref.collect)(&mut collected);
     }
     for route in ROUTES.iter() {
-        let query = route.query.iter().map(|(_, named)| named);
-        for named in query.chain([&route.body, &route.response.body]) {
-            (named.collect)(&mut found);
+        let query = route.query.iter().map(|(_, schema_ref)| schema_ref);
+        for schema_ref in query.chain([&route.body, &route.response.body]) {
+            (schema_ref.collect)(&mut collected);
         }
     }
     let mut schemas = Schemas::new();
-    for (name, schema) in found {
-        let other = schemas.insert(name.clone(), schema.clone());
+    for (name, schema) in collected {
+        let previous = schemas.insert(name.clone(), schema.clone());
         debug_assert!(
-            other.is_none_or(|other| other == schema),
+            previous.is_none_or(|previous| previous == schema),
             "two schemas are named {name}"
         );
     }
@@ -131,10 +133,10 @@ fn schemas() -> Schemas {
 /// Adds the `success` field, which `api::Success` puts in every JSON response.
 fn add_success_field(body_schema: &mut Object) {
     let boolean = ObjectBuilder::new().schema_type(Type::Boolean);
-    let before = body_schema
+    let previous = body_schema
         .properties
         .insert("success".to_owned(), boolean.into());
-    if before.is_none() {
+    if previous.is_none() {
         body_schema.required.push("success".to_owned());
     }
 }
@@ -194,11 +196,13 @@ fn describe_operation(route: &Route, schemas: &Schemas) -> Operation {
 /// progress (423).
 fn error_statuses(route: &Route) -> &'static [u16] {
     // Whether `other` is the POST route on the same path as `route`.
-    let is_its_action = |other: &Route| other.method == "POST" && other.path == route.path;
+    let is_post_on_same_path = |other: &Route| other.method == "POST" && other.path == route.path;
     match route.is_write() {
         true => &[404, 409, 412, 422, 423],
         // This GET previews the POST on the same path, and is rejected in the same cases.
-        false if route.path.contains('{') && ROUTES.iter().any(is_its_action) => &[404, 409, 422],
+        false if route.path.contains('{') && ROUTES.iter().any(is_post_on_same_path) => {
+            &[404, 409, 422]
+        }
         // A download can request a byte range that is outside the file (416).
         false if route.response.media_type == BYTES => &[404, 416],
         // The repository's metadata may fail verification.
@@ -227,12 +231,12 @@ fn body(route: &Route, schemas: &Schemas) -> Option<RequestBody> {
     Some(body.build())
 }
 
-fn response(status: u16, body_schema: SchemaRef, kind: &str) -> ResponseBuilder {
+fn response(status: u16, body_schema: SchemaRef, content_type: &str) -> ResponseBuilder {
     let content = ContentBuilder::new().schema(Some(body_schema.reference()));
     let status = StatusCode::from_u16(status).unwrap_or_default();
     ResponseBuilder::new()
         .description(status.canonical_reason().unwrap_or_default())
-        .content(kind, content.build())
+        .content(content_type, content.build())
         .header(
             "X-Request-Id",
             text_header("The request's ID, which also appears in the daemon's debug log."),
@@ -256,13 +260,17 @@ fn operation_id(route: &Route) -> String {
 
 fn parameters(route: &Route) -> Vec<Parameter> {
     let mut parameters = Vec::new();
-    for (part, named) in PATH_PARAMETERS {
-        if route.path.contains(&format!("{{{part}}}")) {
-            parameters.push(parameter(part, ParameterIn::Path, named.reference()));
+    for (placeholder, schema_ref) in PATH_PARAMETERS {
+        if route.path.contains(&format!("{{{placeholder}}}")) {
+            parameters.push(parameter(
+                placeholder,
+                ParameterIn::Path,
+                schema_ref.reference(),
+            ));
         }
     }
-    for (name, named) in route.query {
-        parameters.push(parameter(name, ParameterIn::Query, named.reference()));
+    for (name, schema_ref) in route.query {
+        parameters.push(parameter(name, ParameterIn::Query, schema_ref.reference()));
     }
     let text = || ObjectBuilder::new().schema_type(Type::String);
     let mut header = |name, schema: ObjectBuilder| {
@@ -271,8 +279,8 @@ fn parameters(route: &Route) -> Vec<Parameter> {
     header("X-Request-Id", text());
     if route.response.media_type == EVENTS {
         // An event ID is a position in the journal: `LOG_INDEX.ORDINAL`.
-        let place = "^[0-9]{1,15}\\.[0-9]{1,5}$";
-        header("Last-Event-ID", text().pattern(Some(place)));
+        let event_id_pattern = "^[0-9]{1,15}\\.[0-9]{1,5}$";
+        header("Last-Event-ID", text().pattern(Some(event_id_pattern)));
     }
     if route.response.media_type == BYTES {
         header("Range", text());
@@ -288,14 +296,14 @@ fn parameters(route: &Route) -> Vec<Parameter> {
 }
 
 /// Describes a path, query or header parameter. Only path parameters are required.
-fn parameter(name: &str, place: ParameterIn, schema: RefOr<Schema>) -> Parameter {
-    let required = match place {
+fn parameter(name: &str, location: ParameterIn, schema: RefOr<Schema>) -> Parameter {
+    let required = match location {
         ParameterIn::Path => Required::True,
         _ => Required::False,
     };
     ParameterBuilder::new()
         .name(name)
-        .parameter_in(place)
+        .parameter_in(location)
         .required(required)
         .schema(Some(schema))
         .build()

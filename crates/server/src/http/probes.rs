@@ -114,8 +114,10 @@ impl Probes {
         // Writing to a string cannot fail.
         let text = metrics::text(&state, &scrape_input).unwrap_or_default();
         let mut response = Response::new(Body::from(text));
-        let kind = HeaderValue::from_static(metrics::CONTENT_TYPE);
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, content_type);
         Ok(response)
     }
 }

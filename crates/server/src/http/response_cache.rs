@@ -31,32 +31,32 @@ pub struct ResponseCache(Mutex<BTreeMap<String, CacheEntry>>);
 impl ResponseCache {
     /// Evicts expired entries and returns the entry for `uri`.
     fn entry(&self, uri: String) -> CacheEntry {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, entry| match entry.get() {
-            Some((at, _)) => at.elapsed() < CACHE_TTL,
+        let mut entries = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        entries.retain(|_, entry| match entry.get() {
+            Some((computed_at, _)) => computed_at.elapsed() < CACHE_TTL,
             // Keep an unfinished entry while a request is waiting for it.
             None => Arc::strong_count(entry) > 1,
         });
-        Arc::clone(all.entry(uri).or_default())
+        Arc::clone(entries.entry(uri).or_default())
     }
 }
 
 /// Runs the route's handler, or reuses a cached response if the request allows it. The request must
 /// already be authorized.
 pub async fn handle(route: &Route, call: Call, body: Body) -> HandlerResult {
-    let age = call.headers.get(header::CACHE_CONTROL);
-    let allows_cached = age.is_some_and(|age| age == "max-age=1");
+    let cache_control = call.headers.get(header::CACHE_CONTROL);
+    let allows_cached = cache_control.is_some_and(|cache_control| cache_control == "max-age=1");
     if !(allows_cached && route.method == Method::GET && PATHS.contains(&route.path)) {
         return (route.handle)(call, body).await;
     }
     let entry = call.api.response_cache.entry(call.uri.to_string());
-    let make = || async move {
+    let compute_response = || async move {
         let handle = (route.handle)(call, body).await;
         let (head, body) = handle.unwrap_or_else(Problem::into_response).into_parts();
         // The body is already in memory, so it needs no size limit.
         let bytes = to_bytes(body, usize::MAX).await.unwrap_or_default();
         (Instant::now(), Response::from_parts(head, bytes))
     };
-    let (_, response) = entry.get_or_init(make).await;
+    let (_, response) = entry.get_or_init(compute_response).await;
     Ok(response.clone().map(Body::from))
 }

@@ -38,11 +38,11 @@ pub struct Route {
     /// The media type of the request body.
     pub body_media_type: &'static str,
     pub response: ResponseSpec,
-    pub handle: Handle,
+    pub handle: BoxedHandler,
 }
 
 /// A type-erased handler that parses the body, runs the typed handler and serializes its result.
-type Handle = Box<dyn Fn(Call, Body) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
+type BoxedHandler = Box<dyn Fn(Call, Body) -> BoxFuture<'static, HandlerResult> + Send + Sync>;
 
 /// A type-erased OpenAPI schema. `collect` appends the schema and every schema that it refers to.
 #[derive(Clone, Copy)]

@@ -111,18 +111,18 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     let (mut parts, body) = request.into_parts();
     let listener_kind = parts.extensions.remove().unwrap_or(ListenerKind::Network);
     // A cookie means a browser, so guard against DNS rebinding here and against CSRF below.
-    let by_cookie = session::authenticating_cookie(&parts.headers).is_some();
-    if by_cookie {
+    let uses_cookie = session::authenticating_cookie(&parts.headers).is_some();
+    if uses_cookie {
         api.allowed_hosts.check(&parts.headers)?;
     }
-    let reading = api.core.read(Consistency::Local).await?;
-    let principal = auth::principal(&api, listener_kind, &parts.headers, &reading.state);
-    drop(reading);
+    let state_read = api.core.read(Consistency::Local).await?;
+    let principal = auth::principal(&api, listener_kind, &parts.headers, &state_read.state);
+    drop(state_read);
     // Apply the rate limit before returning an authentication error, so that failures count too.
     api.check_rate_limit(principal.as_ref().ok())?;
     let principal = principal?;
     authorize(&principal, route.role)?;
-    if route.is_write() && by_cookie {
+    if route.is_write() && uses_cookie {
         session::check_same_origin(&parts.headers)?;
     }
     // The caller is authorized, so parse the rest of the request.
@@ -152,29 +152,30 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     response_cache::handle(route, call, body).await
 }
 
-fn authorize(principal: &Principal, needed: Role) -> Result<(), Problem> {
+fn authorize(principal: &Principal, required_role: Role) -> Result<(), Problem> {
     let role = principal.role();
-    if role.includes(needed) {
+    if role.includes(required_role) {
         return Ok(());
     }
-    let what =
-        format!("{principal} has the {role} role, but this request requires the {needed} role");
-    Err(Kind::Forbidden.problem(what))
+    let message = format!(
+        "{principal} has the {role} role, but this request requires the {required_role} role"
+    );
+    Err(Kind::Forbidden.problem(message))
 }
 
 /// Returns the client's `X-Request-Id` if it is safe to log, and otherwise a random ID.
 fn request_id(headers: &HeaderMap) -> String {
-    let usable = |id: &&str| {
+    let is_safe = |id: &&str| {
         (1..=64).contains(&id.len())
             && id
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    let given = headers
+    let client_id = headers
         .get("x-request-id")
         .and_then(|id| id.to_str().ok())
-        .filter(usable);
-    given.map_or_else(random::hexadecimal::<8>, str::to_owned)
+        .filter(is_safe);
+    client_id.map_or_else(random::hexadecimal::<8>, str::to_owned)
 }
 
 async fn not_found() -> Response<Body> {

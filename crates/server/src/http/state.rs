@@ -73,10 +73,10 @@ impl ApiState {
     /// Counts one request against the caller's rate limit. Unauthenticated callers (`None`) share
     /// one bucket.
     pub fn check_rate_limit(&self, caller: Option<&Principal>) -> Result<(), Problem> {
-        let name = caller.map_or_else(|| "nobody".to_owned(), Principal::to_string);
+        let bucket = caller.map_or_else(|| "nobody".to_owned(), Principal::to_string);
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
         let mut limiter = self.limiter.lock().unwrap_or_else(PoisonError::into_inner);
-        limiter.take(&name, now_ms).map_err(|wait_ms| {
+        limiter.take(&bucket, now_ms).map_err(|wait_ms| {
             Kind::RateLimited
                 .problem("rate limit exceeded for this caller")
                 .retry_after(wait_ms.div_ceil(1_000).max(1))

@@ -108,8 +108,11 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
     let consensus = &input.consensus;
     let version = env!("CARGO_PKG_VERSION").to_owned();
     scrape.gauges(&catalog::BUILD_INFO, [([version], 1.0)]);
-    scrape.gauge(&catalog::IS_LEADER, Some(flag(input.is_leader)));
-    scrape.gauge(&catalog::HAS_LEADER, Some(flag(consensus.leader.is_some())));
+    scrape.gauge(&catalog::IS_LEADER, Some(bool_to_f64(input.is_leader)));
+    scrape.gauge(
+        &catalog::HAS_LEADER,
+        Some(bool_to_f64(consensus.leader.is_some())),
+    );
     scrape.gauge(
         &catalog::QUORUM_ACK_AGE,
         consensus.quorum_ack_age_ms.map(seconds),
@@ -139,13 +142,13 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
         .get(node)
         .is_some_and(|node| node.drift.is_some());
     for (metric, value) in [
-        (&catalog::NODE_HEALTHY, flag(sample.healthy)),
+        (&catalog::NODE_HEALTHY, bool_to_f64(sample.healthy)),
         (
             &catalog::NODE_IN_BALANCER,
-            flag(sample.ready && !sample.drained),
+            bool_to_f64(sample.ready && !sample.drained),
         ),
-        (&catalog::NODE_DRAINED, flag(sample.drained)),
-        (&catalog::NODE_DRIFTED, flag(drifted)),
+        (&catalog::NODE_DRAINED, bool_to_f64(sample.drained)),
+        (&catalog::NODE_DRIFTED, bool_to_f64(drifted)),
         (&catalog::DISK_FREE, sample.disk_free_bytes as f64),
     ] {
         scrape.gauges(metric, [([node.to_string()], value)]);
@@ -226,7 +229,7 @@ fn wait_seconds(state: &State, wait: &Wait) -> f64 {
     seconds(wait.for_ms.or_else(since_last_progress).unwrap_or_default())
 }
 
-fn flag(value: bool) -> f64 {
+fn bool_to_f64(value: bool) -> f64 {
     f64::from(u8::from(value))
 }
 

@@ -76,8 +76,8 @@ pub async fn propose(
     let journal = member.journal(&from, &to, usize::MAX, false)?;
     // The in-memory state is updated before its journal rows reach the store. Fail if the newest
     // rows are still missing.
-    let last = Record::key(state.head.journal.last_index, 0);
-    let is_written = journal.last().is_some_and(|(key, _)| *key >= last);
+    let last_key = Record::key(state.head.journal.last_index, 0);
+    let is_written = journal.last().is_some_and(|(key, _)| *key >= last_key);
     if state.head.journal.last_index > migrated_at && !is_written {
         return Err(ProposeError::JournalNotWritten);
     }
@@ -112,14 +112,14 @@ pub fn apply(state: &mut State, position: Position, payload: &[u8]) -> Result<Ap
         |(key, value): &(Base64, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
     let row = |column, key, value| Row { column, key, value };
     // Delete every existing row. A row whose value is `None` is a deletion.
-    let unwritten = persistence::take_changed_rows(state)?
+    let unwritten_keys = persistence::take_changed_rows(state)?
         .into_iter()
         .map(|(key, _)| key);
-    let stored = persistence::all_rows(state)?
+    let stored_keys = persistence::all_rows(state)?
         .into_iter()
         .map(|(key, _)| key);
-    let mut rows: Vec<Row> = unwritten
-        .chain(stored)
+    let mut rows: Vec<Row> = unwritten_keys
+        .chain(stored_keys)
         .map(|key| row(Column::Application, key, None))
         .collect();
 

@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 /// Old and new names of enum variants.
 type Renames = [(&'static str, &'static str)];
 
-const COMMANDS: &Renames = &[
+const COMMAND_RENAMES: &Renames = &[
     ("Execute", "ExecutePlan"),
     ("Pause", "PausePlan"),
     ("Resume", "ResumePlan"),
@@ -33,13 +33,13 @@ const COMMANDS: &Renames = &[
     ("StandDown", "RevertNode"),
     ("HandoffFailed", "FailHandoff"),
 ];
-const FACTS: &Renames = &[
+const FACT_RENAMES: &Renames = &[
     ("taken", "granted"),
     ("stood_down", "reverted"),
     ("begun", "permitted"),
     ("unknown_hands", "external_change"),
 ];
-const ANSWERS: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Reverted")];
+const RESULT_RENAMES: &Renames = &[("GivenBack", "Returned"), ("StoodDown", "Reverted")];
 
 /// Converts the state rows, or returns `None` if they are already converted.
 ///
@@ -107,7 +107,7 @@ fn add_row(state: &mut State, key: &str, mut row: Value) -> Result<(), String> {
 pub fn parse_submission(body: &[u8]) -> Option<Submission> {
     let mut entry: Value = msgpack::decode(body).ok()?;
     edit(&mut entry, "/command", |command| {
-        rename_variant(command, COMMANDS);
+        rename_variant(command, COMMAND_RENAMES);
         edit(command, "/CreatePlan/strategy/deadlines", deadlines);
         edit(command, "/Observe", observation);
         edit(command, "/AcceptPermit", |request| {
@@ -121,7 +121,9 @@ pub fn parse_submission(body: &[u8]) -> Option<Submission> {
 /// Parses the fact of a format 1 journal record.
 pub fn parse_fact(stored: &Value) -> Result<Fact, serde_json::Error> {
     let mut fact = stored.clone();
-    edit(&mut fact, "/fact", |name| rename_variant(name, FACTS));
+    edit(&mut fact, "/fact", |name| {
+        rename_variant(name, FACT_RENAMES)
+    });
     // A fact that records a permit has the permit's fields at its top level.
     permit(&mut fact);
     serde_json::from_value(fact)
@@ -191,7 +193,7 @@ fn observation(observation: &mut Value) {
 
 /// Converts the final result that a host reports for an intent.
 fn answer(answer: &mut Value) {
-    rename_variant(answer, ANSWERS);
+    rename_variant(answer, RESULT_RENAMES);
 }
 
 fn parse<T: DeserializeOwned>(value: Value) -> Result<T, String> {
@@ -200,8 +202,8 @@ fn parse<T: DeserializeOwned>(value: Value) -> Result<T, String> {
 
 /// Calls `change` on the value at a JSON pointer, if there is one.
 fn edit(value: &mut Value, pointer: &str, change: impl FnOnce(&mut Value)) {
-    if let Some(found) = value.pointer_mut(pointer) {
-        change(found);
+    if let Some(target) = value.pointer_mut(pointer) {
+        change(target);
     }
 }
 

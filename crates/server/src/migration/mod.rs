@@ -81,10 +81,10 @@ pub fn run(paths: &HostPaths<'_>, member: Option<Identity>) -> Result<(), Error>
         LedgerFile::new(paths.ledger, paths.supervisor).save(&ledger)?;
     }
     add_certificate_to_ca_key(paths.tls)?;
-    let resident = paths.data_dir.join(OLD_SUPERVISOR_DIR);
-    supervisor::take_over(&resident, paths.supervisor)?;
-    fs::remove_dir_all(&resident).map_err(io_context("remove", &resident))?;
-    files::sync_parent(&resident)?;
+    let old_supervisor_dir = paths.data_dir.join(OLD_SUPERVISOR_DIR);
+    supervisor::take_over(&old_supervisor_dir, paths.supervisor)?;
+    fs::remove_dir_all(&old_supervisor_dir).map_err(io_context("remove", &old_supervisor_dir))?;
+    files::sync_parent(&old_supervisor_dir)?;
     tracing::info!("the data directory is migrated");
     Ok(())
 }

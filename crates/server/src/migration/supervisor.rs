@@ -47,21 +47,21 @@ struct ProcessRecord {
 }
 
 /// Stops the old supervisor and converts its state. The daemon starts a new supervisor later.
-pub fn take_over(old: &Path, new: &Path) -> Result<(), Error> {
-    kill_old_supervisor(old).map_err(io_context("end the old supervisor in", old))?;
-    let log = old.join("resident.log");
+pub fn take_over(old_dir: &Path, new_dir: &Path) -> Result<(), Error> {
+    kill_old_supervisor(old_dir).map_err(io_context("end the old supervisor in", old_dir))?;
+    let log = old_dir.join("resident.log");
     if log.exists() {
-        fs::rename(&log, new.join("resident.log")).map_err(io_context("move", &log))?;
+        fs::rename(&log, new_dir.join("resident.log")).map_err(io_context("move", &log))?;
     }
-    let path = new.join("database.json");
+    let path = new_dir.join("database.json");
     // An earlier, interrupted migration has already converted the state.
     if path.exists() {
         return Ok(());
     }
-    let Some(record) = json_file::read::<ProcessRecord>(&old.join("database.json"))? else {
+    let Some(record) = json_file::read::<ProcessRecord>(&old_dir.join("database.json"))? else {
         return Ok(());
     };
-    let desired = json_file::read::<Value>(&old.join("desired.json"))?;
+    let desired = json_file::read::<Value>(&old_dir.join("desired.json"))?;
     // A request to keep the database stopped counts only if it is from the same boot as the record.
     let is_stopped =
         desired.is_some_and(|file| file["boot"] == record.boot && file["desired"] == "down");

@@ -37,11 +37,11 @@ impl Builder {
     pub(crate) async fn start(disk: Arc<Disk>) -> Self {
         let (view_taken_sender, view_taken) = oneshot::channel();
         let (sender, result) = oneshot::channel();
-        let worker = disk.clone();
+        let thread_disk = disk.clone();
         let spawned = spawn_background("raft-image", move || {
-            let built = build(&worker, view_taken_sender);
+            let built = build(&thread_disk, view_taken_sender);
             // Release the database before sending the result, so that the receiver can close it.
-            drop(worker);
+            drop(thread_disk);
             // If openraft dropped the builder, the file is removed when the store is next opened.
             let _ = sender.send(built);
         });
@@ -69,13 +69,14 @@ impl RaftSnapshotBuilder<Types> for Builder {
     type SnapshotData = SnapshotFile;
 
     async fn build_snapshot(&mut self) -> io::Result<BuiltSnapshot> {
-        let stopped = || io::Error::other("the Raft snapshot builder stopped before it finished");
+        let stopped_error =
+            || io::Error::other("the Raft snapshot builder stopped before it finished");
         let pointer = self
             .result
             .take()
-            .ok_or_else(stopped)?
+            .ok_or_else(stopped_error)?
             .await
-            .map_err(|_| stopped())??;
+            .map_err(|_| stopped_error())??;
         let disk = self.disk.clone();
         let pointer = run_blocking(move || make_current(&disk, pointer))
             .await
@@ -92,8 +93,8 @@ impl RaftSnapshotBuilder<Types> for Builder {
 fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPointer> {
     let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(newer) = current.as_ref()
-        && newer.snapshot_meta.last_log_id.map(|at| at.index)
-            > pointer.snapshot_meta.last_log_id.map(|at| at.index)
+        && newer.snapshot_meta.last_log_id.map(|log_id| log_id.index)
+            > pointer.snapshot_meta.last_log_id.map(|log_id| log_id.index)
     {
         return Ok(newer.clone());
     }
@@ -112,7 +113,7 @@ fn make_current(disk: &Disk, pointer: SnapshotPointer) -> io::Result<SnapshotPoi
 
 /// Writes the snapshot file, and treats any failure as fatal.
 fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
-    let result = write(disk, view_taken);
+    let result = write_snapshot_file(disk, view_taken);
     result.inspect_err(|error| {
         disk.database
             .fatal()
@@ -122,7 +123,10 @@ fn build(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPoi
 
 /// Writes the state and the journal (the audit log) to a temporary file, then syncs and renames it.
 /// Signals `view_taken` as soon as later writes can no longer affect the contents.
-fn write(disk: &Disk, view_taken: oneshot::Sender<()>) -> io::Result<SnapshotPointer> {
+fn write_snapshot_file(
+    disk: &Disk,
+    view_taken: oneshot::Sender<()>,
+) -> io::Result<SnapshotPointer> {
     let database = disk.database.raw();
     let view = database.snapshot();
     disk.log_bytes.store(0, Ordering::Relaxed);

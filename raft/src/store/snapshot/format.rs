@@ -23,9 +23,9 @@ use crate::encoding::{decode, encode};
 
 const MAGIC: &[u8; 8] = b"AEGISIMG";
 const FORMAT: u32 = 1;
-const END: u8 = 0;
+const END_TAG: u8 = 0;
 const COLUMNS: [(u8, &str); 2] = [(1, STATE), (2, JOURNAL)];
-const BUFFER: usize = 64 << 10;
+const BUFFER_BYTES: usize = 64 << 10;
 /// The maximum length of a key, value or header. Real ones are far smaller, so a greater length
 /// indicates corruption and must not be allocated.
 const LENGTH_MAX: u32 = 64 << 20;
@@ -41,7 +41,7 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(file: File, applied: &AppliedRow) -> io::Result<Self> {
         let mut writer = Self {
-            file: BufWriter::with_capacity(BUFFER, file),
+            file: BufWriter::with_capacity(BUFFER_BYTES, file),
             digest: Sha256::new(),
             bytes: 0,
             rows: 0,
@@ -75,7 +75,7 @@ impl Writer {
 
     /// Writes the trailer and syncs the file. Returns the file's length and checksum.
     pub(super) fn finish(mut self) -> io::Result<(u64, [u8; 32])> {
-        self.put(&[END])?;
+        self.put(&[END_TAG])?;
         self.put(&self.rows.to_le_bytes())?;
         self.file.flush()?;
         sync_file(self.file.get_ref())?;
@@ -104,7 +104,7 @@ pub(super) struct Row {
 
 impl Reader {
     pub(super) fn open(path: &Path) -> io::Result<Self> {
-        let mut file = BufReader::with_capacity(BUFFER, File::open(path)?);
+        let mut file = BufReader::with_capacity(BUFFER_BYTES, File::open(path)?);
         let magic: [u8; 8] = read_array(&mut file)?;
         if &magic != MAGIC {
             return Err(corruption_error("invalid magic number"));
@@ -130,7 +130,7 @@ impl Reader {
     /// Returns the next row, or `None` at the trailer. Fails if the trailer's row count is wrong.
     pub(super) fn next_row(&mut self) -> io::Result<Option<Row>> {
         let [tag] = read_array(&mut self.file)?;
-        if tag == END {
+        if tag == END_TAG {
             let rows = u64::from_le_bytes(read_array(&mut self.file)?);
             return if rows == self.rows {
                 Ok(None)
@@ -143,7 +143,7 @@ impl Reader {
         }
         let column = COLUMNS
             .iter()
-            .find(|(known, _)| *known == tag)
+            .find(|(column_tag, _)| *column_tag == tag)
             .map(|(_, name)| *name);
         let column =
             column.ok_or_else(|| corruption_error(&format!("unknown column tag {tag}")))?;
@@ -223,9 +223,9 @@ fn length(bytes: &[u8]) -> io::Result<u32> {
         .ok_or_else(|| io::Error::other("a row is too large for a Raft snapshot"))
 }
 
-fn corruption_error(what: &str) -> io::Error {
+fn corruption_error(reason: &str) -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        format!("failed to read the Raft snapshot: {what}"),
+        format!("failed to read the Raft snapshot: {reason}"),
     )
 }

@@ -48,12 +48,12 @@ pub(in crate::store) fn install(disk: &Disk, snapshot: &SnapshotFile) -> io::Res
     // finishes.
     let mut current = disk.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
     // Move the received file to its final name.
-    let covered = Reader::open(&snapshot.path)?.applied.meta;
+    let meta = Reader::open(&snapshot.path)?.applied.meta;
     let pointer = SnapshotPointer {
-        file: file_name(&covered),
+        file: file_name(&meta),
         bytes: snapshot.bytes,
         sha256: snapshot.sha256,
-        snapshot_meta: covered,
+        snapshot_meta: meta,
     };
     fail_point("image.install.before");
     fs::rename(&snapshot.path, disk.snapshot_dir.join(&pointer.file))?;
@@ -111,10 +111,10 @@ fn replace(disk: &Disk, pointer: &SnapshotPointer) -> io::Result<AppliedRow> {
         }
     }
     // The last batch also updates the metadata and clears the marker.
-    let before = database
+    let previous = database
         .meta::<AppliedRow>(key::APPLIED)?
         .unwrap_or_default();
-    let applied = reader.applied.installed_over(&before);
+    let applied = reader.applied.installed_over(&previous);
     database.put_meta(&mut batch, key::APPLIED, &applied)?;
     database.put_meta(&mut batch, key::SNAPSHOT, pointer)?;
     database.delete_meta(&mut batch, key::INSTALLING)?;

@@ -26,21 +26,31 @@ fn malformed_snapshot_is_rejected_before_installation() {
         super::rows::write(&path, &[]).unwrap();
         std::fs::read(path).unwrap()
     };
-    let mut newer = valid.clone();
+    let mut newer_format = valid.clone();
     // The format number follows the eight bytes of magic.
-    newer[8] = 2;
-    let mut longer = valid.clone();
-    longer.push(0);
-    let mut unknown = valid.clone();
+    newer_format[8] = 2;
+    let mut trailing_byte = valid.clone();
+    trailing_byte.push(0);
+    let mut unknown_tag = valid.clone();
     // The trailer is an end tag and an eight-byte row count. Replace the tag with an unknown one.
-    let end = unknown.len() - 9;
-    unknown[end] = 9;
-    let shorter = valid[..valid.len() - 1].to_vec();
-    for bytes in [Vec::new(), newer, longer, unknown, shorter] {
-        let refused = send(&receiver, &bytes);
-        assert!(matches!(refused, Err(ReceiveError::Damaged)), "{bytes:?}");
-        let left = std::fs::read_dir(dir.path().join("images")).unwrap();
-        assert_eq!(left.count(), 0, "a file was left behind for {bytes:?}");
+    let end = unknown_tag.len() - 9;
+    unknown_tag[end] = 9;
+    let truncated = valid[..valid.len() - 1].to_vec();
+    for bytes in [
+        Vec::new(),
+        newer_format,
+        trailing_byte,
+        unknown_tag,
+        truncated,
+    ] {
+        let result = send(&receiver, &bytes);
+        assert!(matches!(result, Err(ReceiveError::Damaged)), "{bytes:?}");
+        let leftover_files = std::fs::read_dir(dir.path().join("images")).unwrap();
+        assert_eq!(
+            leftover_files.count(),
+            0,
+            "a file was left behind for {bytes:?}"
+        );
     }
     assert!(send(&receiver, &valid).is_ok());
 }

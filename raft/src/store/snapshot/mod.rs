@@ -123,9 +123,9 @@ fn remove_older(disk: &Disk, current: &SnapshotPointer) -> io::Result<()> {
 
 /// Returns the file name for a snapshot. Snapshots with the same last log ID have the same
 /// contents.
-fn file_name(covered: &SnapshotMetaRecord) -> String {
-    match covered.last_log_id {
-        Some(at) => format!("{:020}-{}.image", at.index, at.term),
+fn file_name(meta: &SnapshotMetaRecord) -> String {
+    match meta.last_log_id {
+        Some(log_id) => format!("{:020}-{}.image", log_id.index, log_id.term),
         None => "empty.image".to_owned(),
     }
 }

@@ -137,7 +137,7 @@ fn copy_to_receiver(snapshot: &SnapshotFile, receiver: &Fixture) -> SnapshotFile
 }
 
 /// Returns the rows of the state column, followed by those of the journal column.
-pub(super) fn columns(fixture: &Fixture) -> Vec<Rows> {
+pub(super) fn read_columns(fixture: &Fixture) -> Vec<Rows> {
     let rows = |column| {
         let rows = fixture.store.disk.database.all_rows(column).unwrap();
         rows.map(|row| {
@@ -167,16 +167,16 @@ async fn install_replaces_state_and_journal() {
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
-    assert_eq!(columns(&receiver), columns(&sender));
+    assert_eq!(read_columns(&receiver), read_columns(&sender));
     assert_eq!(applied(&receiver).meta, applied(&sender).meta);
-    assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
+    assert_eq!(*receiver.mirror.0.lock().unwrap(), read_columns(&sender)[0]);
 
     let receiver = reopen(receiver);
-    assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
+    assert_eq!(*receiver.mirror.0.lock().unwrap(), read_columns(&sender)[0]);
     assert_eq!(receiver.store.disk.snapshot().unwrap().sha256, sent.sha256);
-    let newest = receiver.store.disk.idle_since();
+    let last_append = receiver.store.disk.idle_since();
     assert_eq!(
-        newest.unwrap().index,
+        last_append.unwrap().index,
         499,
         "the snapshot counts as the last append"
     );
@@ -187,12 +187,12 @@ async fn interrupted_install_resumes_on_open() {
     let mut sender = store_with_entries(0..500).await;
     let receiver = store_with_entries(1_000..1_010).await;
     let sent = snapshot(&mut sender).await;
-    let covered = sender.store.disk.snapshot().unwrap().snapshot_meta;
+    let snapshot_meta = sender.store.disk.snapshot().unwrap().snapshot_meta;
     let pointer = SnapshotPointer {
-        file: file_name(&covered),
+        file: file_name(&snapshot_meta),
         bytes: sent.bytes,
         sha256: sent.sha256,
-        snapshot_meta: covered,
+        snapshot_meta,
     };
     fs::copy(
         &sent.path,
@@ -211,10 +211,10 @@ async fn interrupted_install_resumes_on_open() {
         database.write(batch).unwrap();
     }
     let receiver = reopen(receiver);
-    assert_eq!(columns(&receiver), columns(&sender));
+    assert_eq!(read_columns(&receiver), read_columns(&sender));
     assert_eq!(applied(&receiver).meta, applied(&sender).meta);
     assert_eq!(*receiver.store.disk.applied().borrow(), Some(499));
-    assert_eq!(*receiver.mirror.0.lock().unwrap(), columns(&sender)[0]);
+    assert_eq!(*receiver.mirror.0.lock().unwrap(), read_columns(&sender)[0]);
     assert_eq!(
         receiver
             .store
@@ -230,7 +230,7 @@ async fn interrupted_install_resumes_on_open() {
 async fn corrupt_snapshot_is_fatal_and_not_installed() {
     let mut sender = store_with_entries(0..50).await;
     let mut receiver = store_with_entries(1_000..1_010).await;
-    let before = columns(&receiver);
+    let before = read_columns(&receiver);
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let file = copy_to_receiver(&sent, &receiver);
@@ -240,7 +240,7 @@ async fn corrupt_snapshot_is_fatal_and_not_installed() {
     fs::write(&file.path, bytes).unwrap();
     assert!(receiver.state.install_snapshot(&meta, file).await.is_err());
     assert_eq!(receiver.fatal_reasons.lock().unwrap().len(), 1);
-    assert_eq!(columns(&reopen(receiver)), before);
+    assert_eq!(read_columns(&reopen(receiver)), before);
 }
 
 #[tokio::test]
@@ -248,7 +248,7 @@ async fn corrupt_snapshot_is_fatal_and_not_installed() {
 async fn snapshot_rejected_by_the_application_changes_nothing() {
     let mut sender = store_with_entries(600..700).await;
     let mut receiver = reopen(store_with_entries(1_000..1_010).await);
-    let (before, was_applied) = (columns(&receiver), applied(&receiver));
+    let (before, applied_before) = (read_columns(&receiver), applied(&receiver));
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
     let file = copy_to_receiver(&sent, &receiver);
@@ -256,8 +256,8 @@ async fn snapshot_rejected_by_the_application_changes_nothing() {
     assert_eq!(receiver.fatal_reasons.lock().unwrap().len(), 1);
     assert_eq!(*receiver.mirror.0.lock().unwrap(), before[0]);
     let receiver = reopen(receiver);
-    assert_eq!(columns(&receiver), before);
-    assert_eq!(applied(&receiver), was_applied);
+    assert_eq!(read_columns(&receiver), before);
+    assert_eq!(applied(&receiver), applied_before);
     assert_eq!(*receiver.mirror.0.lock().unwrap(), before[0]);
 }
 
@@ -266,12 +266,12 @@ async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
     let mut sender = store_with_entries(0..300).await;
     let receiver = open(TempDir::new().unwrap());
     let sent = snapshot(&mut sender).await;
-    let whole = fs::read(&sent.path).unwrap();
-    let inbox = receiver.store.snapshot_receiver();
+    let contents = fs::read(&sent.path).unwrap();
+    let snapshot_receiver = receiver.store.snapshot_receiver();
     // `send` returns the number of bytes that the receiver has accepted so far.
     let send = |offset: usize, length: usize| {
-        let bytes = whole[offset..offset + length].to_vec();
-        inbox
+        let bytes = contents[offset..offset + length].to_vec();
+        snapshot_receiver
             .write_chunk(&Chunk {
                 sha256: sent.sha256,
                 offset: offset as u64,
@@ -288,37 +288,37 @@ async fn transfer_tolerates_repeated_and_out_of_order_chunks() {
         "an out-of-order chunk is ignored"
     );
     assert!(matches!(
-        inbox.finish(sent.sha256, sent.bytes),
+        snapshot_receiver.finish(sent.sha256, sent.bytes),
         Err(ReceiveError::Incomplete)
     ));
-    assert_eq!(send(1_000, whole.len() - 1_000), sent.bytes);
-    let file = inbox.finish(sent.sha256, sent.bytes).unwrap();
+    assert_eq!(send(1_000, contents.len() - 1_000), sent.bytes);
+    let file = snapshot_receiver.finish(sent.sha256, sent.bytes).unwrap();
     assert_eq!(
         format::digest(&file.path).unwrap(),
         (sent.bytes, sent.sha256)
     );
 
     // A different checksum starts a new transfer, and data that does not match it is rejected.
-    let mut damaged = whole.clone();
+    let mut damaged = contents.clone();
     damaged[40] ^= 1;
-    let other = [7; 32];
+    let wrong_sha256 = [7; 32];
     let bytes = damaged.len() as u64;
-    inbox
+    snapshot_receiver
         .write_chunk(&Chunk {
-            sha256: other,
+            sha256: wrong_sha256,
             offset: 0,
             bytes: damaged,
         })
         .unwrap();
     assert!(matches!(
-        inbox.finish(other, bytes),
+        snapshot_receiver.finish(wrong_sha256, bytes),
         Err(ReceiveError::Damaged)
     ));
-    let arriving = fs::read_dir(receiver.dir.path().join("images"))
+    let file_count = fs::read_dir(receiver.dir.path().join("images"))
         .unwrap()
         .count();
     assert_eq!(
-        arriving, 1,
+        file_count, 1,
         "only the first, complete snapshot should remain"
     );
 }
@@ -329,10 +329,10 @@ async fn older_build_does_not_replace_an_installed_snapshot() {
     let mut receiver = store_with_entries(0..10).await;
     let sent = snapshot(&mut sender).await;
     let meta = sender.store.disk.snapshot().unwrap().meta().unwrap();
-    let mut building = receiver.state.get_snapshot_builder().await;
+    let mut builder = receiver.state.get_snapshot_builder().await;
     let file = copy_to_receiver(&sent, &receiver);
     receiver.state.install_snapshot(&meta, file).await.unwrap();
-    assert_eq!(building.build_snapshot().await.unwrap().meta, meta);
+    assert_eq!(builder.build_snapshot().await.unwrap().meta, meta);
     let current = receiver
         .store
         .disk
@@ -350,12 +350,12 @@ async fn pruning_deletes_only_older_journal_rows() {
     let payload = EntryPayload::Normal(Payload::new(PRUNE_PAYLOAD.to_vec()));
     let entries = stream::iter([Ok((Entry { log_id, payload }, None))]);
     fixture.state.apply(entries).await.unwrap();
-    let [state, journal] = &columns(&reopen(fixture))[..] else {
+    let [state, journal] = &read_columns(&reopen(fixture))[..] else {
         panic!("expected the state and journal columns");
     };
-    let kept: Vec<u64> = journal
+    let remaining_indexes: Vec<u64> = journal
         .iter()
         .map(|(key, _)| u64::from_be_bytes(key[..].try_into().unwrap()))
         .collect();
-    assert_eq!((state.len(), kept), (10, vec![8, 9, 10]));
+    assert_eq!((state.len(), remaining_indexes), (10, vec![8, 9, 10]));
 }

@@ -74,23 +74,23 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
     let mut ops = ops.to_vec();
     // The search tries the operation that ended first, and writes with unknown outcomes last.
     ops.sort_by_key(|op| std::cmp::Reverse(op.ended_ns));
-    let mut seen = BTreeSet::new();
+    let mut visited = BTreeSet::new();
     // A configuration is the set of operations ordered so far, and the plan's state after them.
     let mut stack: Vec<(BTreeSet<usize>, ModelState)> = vec![(BTreeSet::new(), None)];
-    let mut furthest = 0;
-    while let Some((done, state)) = stack.pop() {
+    let mut longest_order = 0;
+    while let Some((ordered, state)) = stack.pop() {
         // Find the earliest end among the remaining required operations. If none remains, the order
         // is complete.
-        let required = |index: &usize| !done.contains(index) && !ops[*index].is_optional();
-        let Some(end) = (0..ops.len())
-            .filter(required)
+        let is_required = |index: &usize| !ordered.contains(index) && !ops[*index].is_optional();
+        let Some(earliest_end_ns) = (0..ops.len())
+            .filter(is_required)
             .map(|index| ops[index].ended_ns)
             .min()
         else {
             return Ok(());
         };
-        furthest = furthest.max(done.len());
-        if seen.len() > VISITED_MAX {
+        longest_order = longest_order.max(ordered.len());
+        if visited.len() > VISITED_MAX {
             eprintln!(
                 "gave up the search for a linearization of {} requests",
                 ops.len()
@@ -98,14 +98,14 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
             return Ok(());
         }
         // Any operation that started by then may come next.
-        let next =
-            (0..ops.len()).filter(|index| !done.contains(index) && ops[*index].began_ns <= end);
-        for index in next {
+        let candidates = (0..ops.len())
+            .filter(|index| !ordered.contains(index) && ops[*index].began_ns <= earliest_end_ns);
+        for index in candidates {
             for state in next_states(&state, &ops[index].kind) {
-                let mut done = done.clone();
-                done.insert(index);
-                if seen.insert((done.clone(), state.clone())) {
-                    stack.push((done, state));
+                let mut ordered = ordered.clone();
+                ordered.insert(index);
+                if visited.insert((ordered.clone(), state.clone())) {
+                    stack.push((ordered, state));
                 }
             }
         }
@@ -114,11 +114,11 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
     let reported = ops
         .iter()
         .rev()
-        .skip(furthest.saturating_sub(10))
+        .skip(longest_order.saturating_sub(10))
         .take(REPORTED_OPS_MAX);
     let reported: Vec<String> = reported.map(|op| format!("{op:?}")).collect();
     Err(format!(
-        "no sequential order explains the history; ordered {furthest} of {} operations:\n{}",
+        "no sequential order explains the history; ordered {longest_order} of {} operations:\n{}",
         ops.len(),
         reported.join("\n")
     ))
@@ -128,13 +128,13 @@ pub fn check(ops: &[Op]) -> Result<(), String> {
 /// impossible here.
 fn next_states(state: &ModelState, kind: &OpKind) -> Vec<ModelState> {
     match kind {
-        OpKind::Read(seen) => match (state, seen) {
+        OpKind::Read(observed_plan) => match (state, observed_plan) {
             (None, None) => vec![None],
             // The plan was created by a write whose response was lost, or by the rollback of
             // another plan.
             (None, Some((1, status))) => vec![model(1, [*status])],
-            (Some(known), Some((revision, status)))
-                if known.revision == *revision && known.statuses.contains(status) =>
+            (Some(current), Some((revision, status)))
+                if current.revision == *revision && current.statuses.contains(status) =>
             {
                 vec![model(*revision, [*status])]
             }
@@ -145,10 +145,10 @@ fn next_states(state: &ModelState, kind: &OpKind) -> Vec<ModelState> {
             Some(_) => Vec::new(),
         },
         OpKind::Executed { .. } => match state {
-            Some(known) if known.statuses.contains("Pending") => {
-                vec![model(known.revision, ["InProgress"])]
+            Some(current) if current.statuses.contains("Pending") => {
+                vec![model(current.revision, ["InProgress"])]
             }
-            Some(known) => vec![Some(known.clone())],
+            Some(current) => vec![Some(current.clone())],
             None => Vec::new(),
         },
         OpKind::Controlled { event, revision } => controlled(state, event, *revision),
@@ -158,22 +158,22 @@ fn next_states(state: &ModelState, kind: &OpKind) -> Vec<ModelState> {
 /// Returns the states that can follow an operator's command, which either changed nothing or raised
 /// the revision by one.
 fn controlled(state: &ModelState, event: &str, revision: Option<u64>) -> Vec<ModelState> {
-    let Some(known) = state else {
+    let Some(current) = state else {
         return Vec::new();
     };
     let mut states = Vec::new();
-    let unchanged = revision.is_none_or(|revision| revision == known.revision);
+    let unchanged = revision.is_none_or(|revision| revision == current.revision);
     if unchanged && revision.is_some() {
         states.push(state.clone());
     }
-    if revision.is_none_or(|revision| revision == known.revision + 1) {
-        let to: BTreeSet<&'static str> = known
+    if revision.is_none_or(|revision| revision == current.revision + 1) {
+        let new_statuses: BTreeSet<&'static str> = current
             .statuses
             .iter()
             .flat_map(|status| next_statuses(status, event))
             .collect();
-        if !to.is_empty() {
-            states.push(model(known.revision + 1, to));
+        if !new_statuses.is_empty() {
+            states.push(model(current.revision + 1, new_statuses));
         }
     }
     states
@@ -198,16 +198,16 @@ fn model(revision: u64, from: impl IntoIterator<Item = &'static str>) -> ModelSt
     let mut statuses: BTreeSet<&'static str> = from.into_iter().collect();
     loop {
         // `EDGES` lists the plan's status transitions as `(from, event, to)`.
-        let more: Vec<&'static str> = EDGES
+        let newly_reachable: Vec<&'static str> = EDGES
             .iter()
             .filter(|(from, event, _)| statuses.contains(from) && !OPERATOR_EVENTS.contains(event))
             .map(|(_, _, to)| *to)
             .filter(|to| !statuses.contains(to))
             .collect();
-        if more.is_empty() {
+        if newly_reachable.is_empty() {
             return Some(Model { revision, statuses });
         }
-        statuses.extend(more);
+        statuses.extend(newly_reachable);
     }
 }
 

@@ -18,14 +18,14 @@ pub const RETENTION_MS: u64 = 30_000;
 /// Recent gaps between commits, each with its length and end time.
 #[derive(Debug, Default)]
 pub struct CommitGaps {
-    newest_ms: Option<u64>,
+    last_commit_ms: Option<u64>,
     recent: Vec<(u64, u64)>,
 }
 
 impl CommitGaps {
     pub fn record_commit(&mut self, now_ms: u64) {
-        if let Some(newest_ms) = self.newest_ms.replace(now_ms) {
-            self.recent.push((now_ms - newest_ms, now_ms));
+        if let Some(previous_ms) = self.last_commit_ms.replace(now_ms) {
+            self.recent.push((now_ms - previous_ms, now_ms));
         }
         self.recent
             .retain(|(_, end_ms)| now_ms - end_ms <= RETENTION_MS);

@@ -6,7 +6,7 @@
 #[derive(Debug, Clone)]
 pub struct IndexedRequest {
     /// Names the request in error messages.
-    pub what: String,
+    pub description: String,
     pub began_ns: u64,
     pub ended_ns: u64,
     pub index: u64,
@@ -21,18 +21,22 @@ pub fn check(requests: &[IndexedRequest]) -> Result<(), String> {
     by_end.sort_by_key(|request| request.ended_ns);
     let mut ended = by_end.into_iter().peekable();
     // Of the requests that ended before the current one started, the one with the highest index.
-    let mut newest: Option<&IndexedRequest> = None;
+    let mut highest_finished: Option<&IndexedRequest> = None;
     for request in by_begin {
-        while let Some(before) = ended.next_if(|before| before.ended_ns < request.began_ns) {
-            if newest.is_none_or(|newest| newest.index < before.index) {
-                newest = Some(before);
+        while let Some(earlier) = ended.next_if(|earlier| earlier.ended_ns < request.began_ns) {
+            if highest_finished
+                .is_none_or(|highest_finished| highest_finished.index < earlier.index)
+            {
+                highest_finished = Some(earlier);
             }
         }
-        let Some(before) = newest else { continue };
-        if request.index < before.index || (request.is_write && request.index == before.index) {
+        let Some(earlier) = highest_finished else {
+            continue;
+        };
+        if request.index < earlier.index || (request.is_write && request.index == earlier.index) {
             return Err(format!(
                 "{} has index {}, but {} finished before it started, with index {}",
-                request.what, request.index, before.what, before.index
+                request.description, request.index, earlier.description, earlier.index
             ));
         }
     }
@@ -42,7 +46,7 @@ pub fn check(requests: &[IndexedRequest]) -> Result<(), String> {
 #[test]
 fn detects_stale_read() {
     let request = |what: &str, began_ns, ended_ns, index, is_write| IndexedRequest {
-        what: what.to_owned(),
+        description: what.to_owned(),
         began_ns,
         ended_ns,
         index,

@@ -154,8 +154,8 @@ impl Cluster {
             .post(path, &json!({}), &key, STARTUP_TIMEOUT)
             .await?;
         let created: TokenMade = api::parse(response)?;
-        let why = || Error(format!("POST {path} returned no secret"));
-        created.secret.ok_or_else(why)
+        let missing_secret = || Error(format!("POST {path} returned no secret"));
+        created.secret.ok_or_else(missing_secret)
     }
 
     /// Runs `cluster join` on a host. The token is passed in a file, because secrets never go on a
@@ -198,8 +198,8 @@ impl Cluster {
         let member = self.host(name)?.ports.api.address();
         let api = self.api.clone();
         let mut exit_message = None;
-        let what = format!("the daemon on {name} responds");
-        let wait = wait_until(STARTUP_TIMEOUT, &what, async || {
+        let description = format!("the daemon on {name} responds");
+        let wait = wait_until(STARTUP_TIMEOUT, &description, async || {
             exit_message = self.unexpected_daemon_exit();
             let path = "/cluster?consistency=local";
             let response = api.request(&member, "GET", path, None, None).await;

@@ -17,11 +17,11 @@ const ROUNDS_MAX: u32 = 100;
 /// `ROUNDS_MAX` is reached.
 pub fn kill_processes_under(root: &Path) {
     for _ in 0..ROUNDS_MAX {
-        let found = processes_under(root);
-        if found.is_empty() {
+        let pids = processes_under(root);
+        if pids.is_empty() {
             return;
         }
-        for pid in found {
+        for pid in pids {
             if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
                 // The process may have exited already.
                 let _ = kill_process(pid, Signal::KILL);

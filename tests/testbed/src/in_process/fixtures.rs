@@ -180,8 +180,8 @@ impl Rig {
 
     /// Appends the submissions concurrently and asserts that none is rejected.
     pub async fn must_apply_all(&self, submissions: impl Iterator<Item = Submission>) {
-        let put = |submission: Submission| async move { self.append(&submission).await };
-        let outcomes = stream::iter(submissions).map(put);
+        let append_one = |submission: Submission| async move { self.append(&submission).await };
+        let outcomes = stream::iter(submissions).map(append_one);
         let refused = outcomes
             .buffer_unordered(CONCURRENT_PROPOSALS)
             .filter(|outcome| std::future::ready(outcome.is_err()));
@@ -207,8 +207,9 @@ impl Rig {
 
     pub async fn commit_report(&self, number: u64, database: Database, report: Report) {
         let member = self.node(number).member;
-        let seen = self.observation(number, database, report);
-        self.must_apply(member, Command::Observe(seen)).await;
+        let next_observation = self.observation(number, database, report);
+        self.must_apply(member, Command::Observe(next_observation))
+            .await;
     }
 
     pub async fn create_plan(&self, spec: Spec) {
@@ -277,8 +278,8 @@ impl Rig {
     }
 
     /// Builds a grant to update a node, with evidence that the listed nodes are healthy.
-    pub fn grant(&self, number: u64, seen: &[u64]) -> Grant {
-        let evidence = seen.iter().map(|number| Evidence {
+    pub fn grant(&self, number: u64, healthy_nodes: &[u64]) -> Grant {
+        let evidence = healthy_nodes.iter().map(|number| Evidence {
             node: node_name(*number),
             healthy: true,
             age_ms: 10,

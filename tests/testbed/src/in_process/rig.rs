@@ -91,12 +91,12 @@ impl Rig {
         let credentials = issue_credentials(&authority, ME.0, CLUSTER);
         let dir = TempDir::new().unwrap();
         let rig = Self::start(dir, authority, credentials).await;
-        let seat = RaftNode {
+        let raft_node = RaftNode {
             name: "node-1".to_owned(),
             peer_addr: rig.peer.clone(),
             key: None,
         };
-        rig.member().init(seat).await.unwrap();
+        rig.member().init(raft_node).await.unwrap();
         rig.wait_for_leadership().await;
         // The member becomes leader before its membership entry is applied. That entry writes to
         // the journal, so wait for it.
@@ -123,7 +123,7 @@ impl Rig {
     /// Restarts the member from the same data directory. It leads a new term, which is not open
     /// yet.
     pub async fn restart(self) -> Self {
-        let before = self.member_service.consensus().term;
+        let previous_term = self.member_service.consensus().term;
         let Self {
             member_service,
             authority,
@@ -137,7 +137,7 @@ impl Rig {
         drop(member_service);
         let rig = Self::start(dir, authority, credentials).await;
         rig.wait_for_leadership().await;
-        assert!(rig.member_service.consensus().term > before);
+        assert!(rig.member_service.consensus().term > previous_term);
         rig
     }
 
@@ -153,13 +153,13 @@ impl Rig {
         let (machine, published) = StateMachine::new(fatal);
         // The member listener needs the service, which needs the member, so this is filled in
         // later.
-        let slot: ServiceCell = Arc::new(OnceLock::new());
+        let service_cell: ServiceCell = Arc::new(OnceLock::new());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let peer = listener.local_addr().unwrap().to_string();
         let peers = PeerSettings {
             listener,
             credentials: credentials.clone(),
-            handler: handler(slot.clone()),
+            handler: handler(service_cell.clone()),
             join_filter: Arc::new(|_| true),
             anonymous_join: true,
             advertised: None,
@@ -191,7 +191,7 @@ impl Rig {
         };
         let member_service = MemberService::new(replica, identity, keys, Arc::new(StubHost));
         let member_service = Arc::new(member_service);
-        assert!(slot.set(member_service.clone()).is_ok());
+        assert!(service_cell.set(member_service.clone()).is_ok());
         let mut rig = Self {
             member_service,
             api: String::new(),

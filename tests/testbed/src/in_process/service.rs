@@ -55,7 +55,7 @@ struct Inner {
     /// The value that `unavailable` takes after the next write.
     unavailable_after_write: Option<Unavailable>,
     /// The host's wall clock, which only `advance_clock` moves.
-    own_wall_ms: u64,
+    local_wall_ms: u64,
 }
 
 const ME: MemberId = MemberId(1);
@@ -73,7 +73,7 @@ impl InMemoryService {
                 journal: Vec::new(),
                 unavailable: None,
                 unavailable_after_write: None,
-                own_wall_ms: FORMED_WALL_MS,
+                local_wall_ms: FORMED_WALL_MS,
             }),
             applied: watch::Sender::new(0),
         });
@@ -100,7 +100,7 @@ impl InMemoryService {
 
     /// Advances the host's wall clock without appending an entry.
     pub fn advance_clock(&self, ms: u64) {
-        self.locked().own_wall_ms += ms;
+        self.locked().local_wall_ms += ms;
     }
 
     /// Like `set_unavailable`, but takes effect after the next write.
@@ -191,8 +191,8 @@ fn founder() -> FormCluster {
 }
 
 impl StateService for InMemoryService {
-    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
-        ready(self.commit(call.actor, call.reason, call.request, call.command)).boxed()
+    fn submit(&self, write: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
+        ready(self.commit(write.actor, write.reason, write.request, write.command)).boxed()
     }
 
     fn read(&self, consistency: Consistency) -> BoxFuture<'_, Result<StateRead, Unavailable>> {
@@ -225,10 +225,10 @@ impl StateService for InMemoryService {
             .map(Arc::new)
             .collect();
         records.retain(|record| {
-            let place = (record.index, record.ordinal);
+            let position = (record.index, record.ordinal);
             after.is_none_or(|after| match order {
-                Order::Oldest => place > after,
-                Order::Newest => place < after,
+                Order::Oldest => position > after,
+                Order::Newest => position < after,
             })
         });
         if order == Order::Newest {
@@ -279,7 +279,7 @@ impl StatusService for InMemoryService {
     }
 
     fn wall_ms(&self) -> u64 {
-        self.locked().own_wall_ms
+        self.locked().local_wall_ms
     }
 }
 
@@ -394,7 +394,7 @@ impl RepositoryService for InMemoryService {
         repository: Repository,
         _: MetadataSource,
     ) -> BoxFuture<'_, Result<VerifiedRepository, trust::Error>> {
-        let listed = |version: &str, revoked: Option<&str>| SignedRelease {
+        let signed_release = |version: &str, revoked: Option<&str>| SignedRelease {
             manifest: Manifest {
                 product: repository.product.clone(),
                 version: version.parse().expect("a version"),
@@ -418,10 +418,10 @@ impl RepositoryService for InMemoryService {
             size: 7,
             builders: Ok(Default::default()),
         };
-        let read = VerifiedRepository {
+        let verified = VerifiedRepository {
             releases: vec![
-                listed("1.3.0", Some("it loses writes")),
-                listed("1.2.0", None),
+                signed_release("1.3.0", Some("it loses writes")),
+                signed_release("1.2.0", None),
             ],
             metadata: repository.metadata.clone(),
             expires_wall_ms: FORMED_WALL_MS,
@@ -429,6 +429,6 @@ impl RepositoryService for InMemoryService {
             root: Digest::of(b"root"),
             allows_unsigned: repository.url.ends_with("lax"),
         };
-        ready(Ok(read)).boxed()
+        ready(Ok(verified)).boxed()
     }
 }

@@ -50,23 +50,29 @@ mod tests {
 
     #[test]
     fn detects_leaked_secret_and_unauthorized_write() {
-        let searched = |bytes, found: &[&str]| TraceEvent::SecretSearch {
+        let search_event = |bytes, found: &[&str]| TraceEvent::SecretSearch {
             place: "a log".to_owned(),
             bytes,
             found: found.iter().map(ToString::to_string).collect(),
         };
-        let write = |token: &str, status| TraceEvent::TokenRequested {
+        let token_request = |token: &str, status| TraceEvent::TokenRequested {
             token: token.to_owned(),
             status,
         };
-        for (extra_events, violations) in [
-            (vec![searched(10, &[]), write(UNAUTHORIZED_PREFIX, 403)], 0),
-            (vec![searched(10, &["a token"])], 1),
-            (vec![searched(0, &[])], 1),
-            (vec![write("t", 403), token_created(50, "t")], 1),
+        for (extra_events, expected_count) in [
             (
                 vec![
-                    write(UNAUTHORIZED_PREFIX, 201),
+                    search_event(10, &[]),
+                    token_request(UNAUTHORIZED_PREFIX, 403),
+                ],
+                0,
+            ),
+            (vec![search_event(10, &["a token"])], 1),
+            (vec![search_event(0, &[])], 1),
+            (vec![token_request("t", 403), token_created(50, "t")], 1),
+            (
+                vec![
+                    token_request(UNAUTHORIZED_PREFIX, 201),
                     token_created(50, UNAUTHORIZED_PREFIX),
                 ],
                 1,
@@ -74,7 +80,7 @@ mod tests {
         ] {
             let mut trace = valid_trace();
             trace.events.extend(extra_events.clone());
-            assert_eq!(check(&trace).len(), violations, "{extra_events:?}");
+            assert_eq!(check(&trace).len(), expected_count, "{extra_events:?}");
         }
     }
 }

@@ -140,12 +140,12 @@ mod tests {
 
     const PLAN: PlanId = PlanId(1);
     /// The statement that an approver signs for the plan in `valid_trace`.
-    const SIGNED: &str = "plan p-1\nrevision 1\nsha256 new\n";
+    const STATEMENT: &str = "plan p-1\nrevision 1\nsha256 new\n";
 
     /// Returns the facts that create the token `by`, with a key derived from `key_seed`, and record
     /// its approval.
-    fn approval_facts(by: &str, number: u8, statement: &str) -> Vec<Fact> {
-        let pair = Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap();
+    fn approval_facts(by: &str, key_seed: u8, statement: &str) -> Vec<Fact> {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[key_seed; 32]).unwrap();
         let key = Base64::from(pair.public_key().as_ref().to_vec());
         let token_created = Fact::TokenCreated {
             id: by.to_owned(),
@@ -163,8 +163,8 @@ mod tests {
     }
 
     /// Checks a plan that needs two approvals and starts after Anna's approval and `extra_facts`.
-    fn check_start_after(more: Vec<Fact>) -> Vec<String> {
-        let needed = Fact::SettingsChanged {
+    fn check_start_after(extra_facts: Vec<Fact>) -> Vec<String> {
+        let settings = Fact::SettingsChanged {
             url_allow: Vec::new(),
             release_source: None,
             voters_max: 3,
@@ -183,58 +183,64 @@ mod tests {
             detail: None,
         };
         let facts = [
-            vec![needed, created],
-            approval_facts("anna", 1, SIGNED),
-            more,
+            vec![settings, created],
+            approval_facts("anna", 1, STATEMENT),
+            extra_facts,
             vec![started],
         ];
         let mut trace = valid_trace();
-        trace
-            .events
-            .extend(facts.concat().into_iter().map(|each| fact(50, 2, each)));
+        trace.events.extend(
+            facts
+                .concat()
+                .into_iter()
+                .map(|journal_fact| fact(50, 2, journal_fact)),
+        );
         check(&trace)
     }
 
     #[test]
     fn detects_missing_or_invalid_approval() {
-        let ben = || approval_facts("ben", 2, SIGNED);
-        let then = |fact| [ben(), vec![fact]].concat();
-        assert_eq!(check_start_after(ben()), Vec::<String>::new());
+        let ben_approval = || approval_facts("ben", 2, STATEMENT);
+        let approval_then = |fact| [ben_approval(), vec![fact]].concat();
+        assert_eq!(check_start_after(ben_approval()), Vec::<String>::new());
         let scope = Fact::ScopeKept {
             scope: node("shop"),
             nodes: [node("n2")].into(),
             approvers: ["carl".to_owned()].into(),
             rollback: None,
         };
-        for (what, facts) in [
+        for (case, facts) in [
             ("too few approvals", Vec::new()),
-            ("one key twice", approval_facts("ben", 1, SIGNED)),
-            ("approved by the author", approval_facts("admin", 2, SIGNED)),
+            ("one key twice", approval_facts("ben", 1, STATEMENT)),
+            (
+                "approved by the author",
+                approval_facts("admin", 2, STATEMENT),
+            ),
             (
                 "wrong digest",
-                approval_facts("ben", 2, &SIGNED.replace("new", "old")),
+                approval_facts("ben", 2, &STATEMENT.replace("new", "old")),
             ),
             (
                 "wrong signing key",
-                then(approval_facts("ben", 3, SIGNED).remove(0)),
+                approval_then(approval_facts("ben", 3, STATEMENT).remove(0)),
             ),
             (
                 "revoked",
-                then(Fact::TokenRevoked {
+                approval_then(Fact::TokenRevoked {
                     id: "ben".to_owned(),
                 }),
             ),
             (
                 "edited",
-                then(Fact::PlanEdited {
+                approval_then(Fact::PlanEdited {
                     other_file: false,
                     plan: PLAN,
                     changes: Vec::new(),
                 }),
             ),
-            ("missing scope approver", then(scope)),
+            ("missing scope approver", approval_then(scope)),
         ] {
-            assert_eq!(check_start_after(facts).len(), 1, "{what}");
+            assert_eq!(check_start_after(facts).len(), 1, "{case}");
         }
     }
 }

@@ -46,9 +46,9 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
             kind,
             attempt,
         } => {
-            let known = before.nodes.get(node);
-            let known = known.filter(|node| node.newest_generation == *generation);
-            match known.and_then(|node| node.attempts.get(kind)) {
+            let node_state = before.nodes.get(node);
+            let node_state = node_state.filter(|node| node.newest_generation == *generation);
+            match node_state.and_then(|node| node.attempts.get(kind)) {
                 Some(newest) if newest >= attempt => Err(format!(
                     "{node} got the {kind:?} permit of {generation} as attempt {attempt} after attempt {newest}"
                 )),
@@ -58,8 +58,10 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
         Fact::Answered {
             node, generation, ..
         } => {
-            let known = before.nodes.get(node);
-            if known.is_some_and(|node| node.newest_generation == *generation && node.has_result) {
+            let node_state = before.nodes.get(node);
+            if node_state
+                .is_some_and(|node| node.newest_generation == *generation && node.has_result)
+            {
                 return Err(format!("{node} reported a result for {generation} twice"));
             }
             Ok(())
@@ -75,13 +77,13 @@ pub fn check_generations_increase<'a>(
 ) -> Result<(), String> {
     let mut result = Ok(());
     for (name, generation) in nodes {
-        let known = seen.entry(name.clone()).or_default();
-        if generation < *known {
+        let previous = seen.entry(name.clone()).or_default();
+        if generation < *previous {
             result = Err(format!(
-                "the generation of {name} decreased from {known} to {generation}"
+                "the generation of {name} decreased from {previous} to {generation}"
             ));
         }
-        *known = generation;
+        *previous = generation;
     }
     result
 }
@@ -89,7 +91,7 @@ pub fn check_generations_increase<'a>(
 /// Checks that an action took effect at most `allowed` times in one generation. A host that is
 /// isolated from the cluster is allowed one more, because it may restore its database on its own.
 pub fn check_effect_count(
-    what: &str,
+    action: &str,
     times: u32,
     allowed: u32,
     isolated: bool,
@@ -98,20 +100,20 @@ pub fn check_effect_count(
         return Ok(());
     }
     Err(format!(
-        "{what} took effect {times} times in one generation"
+        "{action} took effect {times} times in one generation"
     ))
 }
 
 /// Checks that at most one process started between the grant of an update and the host's `updated`
 /// result.
-fn check_start_count(trace: &Trace, answered: &FactEntry) -> Option<String> {
+fn check_start_count(trace: &Trace, result_entry: &FactEntry) -> Option<String> {
     let Fact::Answered {
         plan,
         node,
         generation,
         answer,
         ..
-    } = &answered.fact
+    } = &result_entry.fact
     else {
         return None;
     };
@@ -127,11 +129,11 @@ fn check_start_count(trace: &Trace, answered: &FactEntry) -> Option<String> {
         matches!(&entry.fact, Fact::Granted { node: of, generation: number, .. } if (of, number) == (node, generation))
     });
     let from_ms = granted?.at_ms + SLACK_MS;
-    let within = trace.processes().filter(|process| {
+    let started_processes = trace.processes().filter(|process| {
         process.database == node.as_str()
-            && (from_ms..=answered.at_ms).contains(&process.started_ms)
+            && (from_ms..=result_entry.at_ms).contains(&process.started_ms)
     });
-    let count = u32::try_from(within.count()).unwrap_or(u32::MAX);
+    let count = u32::try_from(started_processes.count()).unwrap_or(u32::MAX);
     // One start is allowed, and `false` grants no extra start for isolation.
     check_effect_count(&format!("a start of {node} by {plan}"), count, 1, false).err()
 }
@@ -190,15 +192,15 @@ mod tests {
     fn detects_decreasing_generation() {
         let name: NodeName = "n1".parse().unwrap();
         let mut seen = BTreeMap::new();
-        let mut now = |number| {
+        let mut observe = |number| {
             let generation = Generation {
                 incarnation: 1,
                 number,
             };
             check_generations_increase(&mut seen, [(&name, generation)].into_iter())
         };
-        assert_eq!(now(2), Ok(()));
-        assert_eq!(now(2), Ok(()));
-        assert!(now(1).is_err());
+        assert_eq!(observe(2), Ok(()));
+        assert_eq!(observe(2), Ok(()));
+        assert!(observe(1).is_err());
     }
 }

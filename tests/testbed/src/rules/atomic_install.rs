@@ -7,25 +7,25 @@ use std::collections::BTreeMap;
 use crate::trace::{InstallPath, Trace, TraceEvent};
 
 pub fn check(trace: &Trace) -> Vec<String> {
-    let mut first: BTreeMap<&str, &InstallPath> = BTreeMap::new();
+    let mut first_observations: BTreeMap<&str, &InstallPath> = BTreeMap::new();
     let mut violations = Vec::new();
     for event in &trace.events {
         let TraceEvent::Path(path) = event else {
             continue;
         };
         let name = path.database.as_str();
-        let known = path.sha256.as_ref().is_some_and(|sha256| {
+        let is_known_binary = path.sha256.as_ref().is_some_and(|sha256| {
             *sha256 == trace.header.initial_sha256
                 || trace.plans().any(|plan| plan.sha256 == *sha256)
         });
-        if !known {
+        if !is_known_binary {
             violations.push(format!(
                 "the install path of {name} held {:?} at {}",
                 path.sha256, path.at_ms
             ));
             continue;
         }
-        let initial = first.entry(name).or_insert(path);
+        let initial = first_observations.entry(name).or_insert(path);
         let unchanged =
             (path.mode, path.owner, path.group) == (initial.mode, initial.owner, initial.group);
         if !unchanged {
@@ -41,9 +41,9 @@ pub fn check(trace: &Trace) -> Vec<String> {
             ));
         }
     }
-    let missing = trace.header.nodes.iter();
-    let missing = missing.filter(|name| !first.contains_key(name.as_str()));
-    violations.extend(missing.map(|name| format!("{name}'s install path was never observed")));
+    let unobserved = trace.header.nodes.iter();
+    let unobserved = unobserved.filter(|name| !first_observations.contains_key(name.as_str()));
+    violations.extend(unobserved.map(|name| format!("{name}'s install path was never observed")));
     violations
 }
 

@@ -45,7 +45,7 @@ mod tests {
 
     #[test]
     fn detects_stale_value_only_after_invalidation() {
-        let served = |requested_us, key: &str, epoch| {
+        let count_violations = |requested_us, key: &str, epoch| {
             let mut trace = valid_trace();
             trace.events.push(TraceEvent::CacheInvalidated {
                 at_us: 100,
@@ -61,9 +61,9 @@ mod tests {
             });
             check(&trace).len()
         };
-        assert_eq!(served(101, "row", 4), 1);
-        assert_eq!(served(99, "row", 4), 0);
-        assert_eq!(served(101, "row", 5), 0);
-        assert_eq!(served(101, "other", 4), 0);
+        assert_eq!(count_violations(101, "row", 4), 1);
+        assert_eq!(count_violations(99, "row", 4), 0);
+        assert_eq!(count_violations(101, "row", 5), 0);
+        assert_eq!(count_violations(101, "other", 4), 0);
     }
 }

@@ -13,7 +13,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
     let mut violations = Vec::new();
     for state in trace.final_states() {
         match trace.plans().find(|plan| plan.id == state.plan) {
-            Some(plan) => violations.extend(ended(trace, state, plan)),
+            Some(plan) => violations.extend(check_final_state(trace, state, plan)),
             None => violations.push(format!("{} is not described in the trace", state.plan)),
         }
     }
@@ -22,7 +22,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
 
 /// Checks one plan's final status against the binaries and versions that its nodes ran at that
 /// time.
-fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
+fn check_final_state(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
     let nodes = trace.nodes_of(&state.plan);
     let mut running = running_at(trace, state.at_ms);
     // Ignore nodes that are not part of the plan.
@@ -32,12 +32,12 @@ fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
         let sha256 = running.get(name).copied();
         let version = trace.version_at(name, state.at_ms);
         let runs_release = sha256 == Some(plan.sha256.as_str());
-        let wrong = match state.status.as_str() {
+        let contradicts_status = match state.status.as_str() {
             "Completed" => !runs_release || version != Some(plan.version.as_str()),
             "RolledBack" => runs_release,
             _ => false,
         };
-        if wrong {
+        if contradicts_status {
             violations.push(format!(
                 "{} is {} and {name} runs {sha256:?} as {version:?}",
                 plan.id, state.status
@@ -46,9 +46,9 @@ fn ended(trace: &Trace, state: &FinalState, plan: &Plan) -> Vec<String> {
     }
     // Nodes may end on different binaries only if the plan failed or was cancelled, and reports it.
     let digests: BTreeSet<&str> = running.values().copied().collect();
-    let ended_mixed = ["Failed", "Cancelled"].contains(&state.status.as_str());
-    let is_final = ended_mixed || ["Completed", "RolledBack"].contains(&state.status.as_str());
-    if is_final && digests.len() > 1 && !(ended_mixed && state.mixed && state.next_steps > 0) {
+    let may_be_mixed = ["Failed", "Cancelled"].contains(&state.status.as_str());
+    let is_final = may_be_mixed || ["Completed", "RolledBack"].contains(&state.status.as_str());
+    if is_final && digests.len() > 1 && !(may_be_mixed && state.mixed && state.next_steps > 0) {
         violations.push(format!(
             "{} is {} on a mixed cluster, but reported mixed={} and {} next steps",
             plan.id, state.status, state.mixed, state.next_steps
@@ -115,7 +115,7 @@ mod tests {
     fn ignores_only_nodes_removed_before_plan_ends() {
         // Checks a trace in which n3 stays on the old binary. The arguments are the log indexes at
         // which n3 is removed and the plan completes.
-        let on_old = |removed: u64, ended: u64| {
+        let check_with_old_n3 = |removed_index: u64, completed_index: u64| {
             let mut trace = valid_trace();
             for event in &mut trace.events {
                 if let TraceEvent::Process(process) = event
@@ -131,13 +131,18 @@ mod tests {
                 to: "Completed".to_owned(),
                 detail: None,
             };
-            let mut facts = vec![(removed, Fact::NodeRemoved { node }), (ended, end)];
+            let mut facts = vec![
+                (removed_index, Fact::NodeRemoved { node }),
+                (completed_index, end),
+            ];
             facts.sort_by_key(|(index, _)| *index);
-            let lines = facts.into_iter().map(|(index, of)| fact(index, 2, of));
-            trace.events.extend(lines);
+            let fact_events = facts
+                .into_iter()
+                .map(|(index, journal_fact)| fact(index, 2, journal_fact));
+            trace.events.extend(fact_events);
             check(&trace)
         };
-        assert_eq!(on_old(60, 61), Vec::<String>::new());
-        assert_eq!(on_old(62, 61).len(), 2);
+        assert_eq!(check_with_old_n3(60, 61), Vec::<String>::new());
+        assert_eq!(check_with_old_n3(62, 61).len(), 2);
     }
 }

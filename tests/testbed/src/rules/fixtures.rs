@@ -26,7 +26,7 @@ const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// Returns a trace in which three nodes are updated from `old` to `new`: n2 and n3 while n1 is the
 /// leader, then n1 while n2 is.
 pub fn valid_trace() -> Trace {
-    let mut events = members();
+    let mut events = join_events();
     for name in NAMES {
         events.push(health(200, name, Some("1.0.0")));
         events.push(path(1_000, name, Some("old"), 0o755));
@@ -66,7 +66,7 @@ pub fn valid_trace() -> Trace {
 }
 
 /// Returns the facts with which the three nodes join the cluster.
-fn members() -> Vec<TraceEvent> {
+fn join_events() -> Vec<TraceEvent> {
     let member = |index: u64, name: &str| Fact::NodeJoined {
         node: node(name),
         member: MemberId(index),
@@ -120,7 +120,7 @@ fn node_update(plan: PlanId, position: u64, name: &str, term: u64, leader: u64) 
         path(ms + 150, name, Some("new"), 0o755),
         process(name, ms + 300, None, "new"),
         health(ms + 500, name, Some("1.1.0")),
-        fact_at(index + 4, ms + 600, term, answer(name, 1, "updated")),
+        fact_at(index + 4, ms + 600, term, result_fact(name, 1, "updated")),
         fact_at(index + 5, ms + 600, term, freed),
     ]
 }
@@ -199,10 +199,10 @@ pub fn token_created(index: u64, id: &str) -> TraceEvent {
 
 /// Returns the event in which a host reports `result` for a generation.
 pub fn answered(index: u64, name: &str, number: u64, result: &str) -> TraceEvent {
-    fact(index, 2, answer(name, number, result))
+    fact(index, 2, result_fact(name, number, result))
 }
 
-fn answer(name: &str, number: u64, result: &str) -> Fact {
+fn result_fact(name: &str, number: u64, result: &str) -> Fact {
     Fact::Answered {
         plan: PlanId(1),
         node: node(name),

@@ -110,7 +110,7 @@ impl JournalState {
             } => {
                 let was_healthy = evidence
                     .iter()
-                    .any(|sampled_health| sampled_health.node == *node && sampled_health.healthy);
+                    .any(|sample| sample.node == *node && sample.healthy);
                 let node = self.advance_generation(node, *generation);
                 node.granted = Some((*generation, term));
                 // `first` is set if this grant gave the node its slot.
@@ -182,10 +182,8 @@ impl JournalState {
 /// Returns a node's health according to a grant's samples, or `None` if its sample is missing or
 /// too old.
 pub fn sampled_health(evidence: &[Evidence], name: &NodeName) -> Option<bool> {
-    let sample = evidence
-        .iter()
-        .find(|sampled_health| sampled_health.node == *name);
+    let sample = evidence.iter().find(|candidate| candidate.node == *name);
     sample
-        .filter(|sampled_health| sampled_health.age_ms <= HEALTH_AGE_MAX.0)
-        .map(|sampled_health| sampled_health.healthy)
+        .filter(|candidate| candidate.age_ms <= HEALTH_AGE_MAX.0)
+        .map(|candidate| candidate.healthy)
 }

@@ -18,10 +18,12 @@ pub fn check(trace: &Trace) -> Vec<String> {
             violations.push(format!("{} is still {}", state.plan, state.status));
         }
         // The deadline counts from the end of the last fault, or from the start of the run.
-        let before = trace.faults().filter(|fault| fault.from_ms <= state.at_ms);
-        let last = before.map(|fault| fault.until_ms).max();
-        let since = last.unwrap_or_default().max(trace.header.from_ms);
-        let elapsed_ms = state.at_ms.saturating_sub(since);
+        let earlier_faults = trace.faults().filter(|fault| fault.from_ms <= state.at_ms);
+        let last_fault_end_ms = earlier_faults.map(|fault| fault.until_ms).max();
+        let since_ms = last_fault_end_ms
+            .unwrap_or_default()
+            .max(trace.header.from_ms);
+        let elapsed_ms = state.at_ms.saturating_sub(since_ms);
         if elapsed_ms > trace.header.settle_within_ms {
             violations.push(format!("{} settled only after {elapsed_ms} ms", state.plan));
         }

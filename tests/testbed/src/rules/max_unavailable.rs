@@ -18,7 +18,7 @@ const EXIT_LAG_MS: u64 = 1_000;
 
 pub fn check(trace: &Trace) -> Vec<String> {
     // The start, end and node name of each downtime that a plan caused.
-    let mut down: Vec<(u64, u64, &str)> = trace
+    let mut downtimes: Vec<(u64, u64, &str)> = trace
         .processes()
         .filter(|process| stopped_by_plan(trace, process))
         .filter_map(|process| {
@@ -29,11 +29,11 @@ pub fn check(trace: &Trace) -> Vec<String> {
             Some((end, recovered_ms, name))
         })
         .collect();
-    down.sort_unstable();
+    downtimes.sort_unstable();
     let mut violations = Vec::new();
     // The number of nodes that are down rises only when a downtime starts, so check those instants.
-    for (from, _, _) in &down {
-        let names: std::collections::BTreeSet<&str> = down
+    for (from, _, _) in &downtimes {
+        let names: std::collections::BTreeSet<&str> = downtimes
             .iter()
             .filter(|(down_from, end, _)| down_from <= from && from < end)
             .map(|(.., name)| *name)
@@ -76,7 +76,7 @@ fn stopped_by_plan(trace: &Trace, process: &Process) -> bool {
         return false;
     };
     let name = process.database.as_str();
-    let served = trace
+    let was_serving = trace
         .version_at(name, end.saturating_sub(SERVING_MARGIN_MS))
         .is_some();
     let faulted = trace.faults().any(|fault| {
@@ -88,7 +88,7 @@ fn stopped_by_plan(trace: &Trace, process: &Process) -> bool {
         let is_restart_permit = matches!(&entry.fact, Fact::Permitted { node, kind: PermitKind::Restart, .. } if node.as_str() == name);
         is_restart_permit && entry.at_ms <= end && entry.at_ms >= process.started_ms
     });
-    served && !faulted && permitted
+    was_serving && !faulted && permitted
 }
 
 #[cfg(test)]

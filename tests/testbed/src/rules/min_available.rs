@@ -94,17 +94,25 @@ mod tests {
     #[test]
     fn detects_too_many_slots() {
         let mut trace = valid_trace();
-        let all = || {
+        let healthy_samples = || {
             vec![
                 health_sample("n1", true),
                 health_sample("n2", true),
                 health_sample("n3", true),
             ]
         };
-        trace.events.push(granted(50, "n1", 9, "update", all()));
+        trace
+            .events
+            .push(granted(50, "n1", 9, "update", healthy_samples()));
         assert_eq!(check(&trace), Vec::<String>::new());
-        trace.events.push(granted(51, "n2", 9, "update", all()));
-        assert!(check(&trace).iter().any(|found| found.contains("slots")));
+        trace
+            .events
+            .push(granted(51, "n2", 9, "update", healthy_samples()));
+        assert!(
+            check(&trace)
+                .iter()
+                .any(|violation| violation.contains("slots"))
+        );
     }
 
     #[test]

@@ -59,8 +59,8 @@ pub fn first_violation(
     term: u64,
     fact: &Fact,
 ) -> Option<(&'static str, String)> {
-    let checked = FACT_RULES.into_iter();
-    checked
+    let rules = FACT_RULES.into_iter();
+    rules
         .filter_map(|(name, rule)| Some((name, rule(before, term, fact).err()?)))
         .next()
 }
@@ -70,9 +70,9 @@ fn check_facts(trace: &Trace, rule: FactRule) -> Vec<String> {
     let mut state = JournalState::new(trace.strategy());
     let mut messages = Vec::new();
     for entry in trace.all_facts() {
-        let checked = rule(&state, entry.term, &entry.fact);
+        let result = rule(&state, entry.term, &entry.fact);
         messages.extend(
-            checked
+            result
                 .err()
                 .map(|why| format!("{why} (entry {})", entry.index)),
         );

@@ -19,11 +19,14 @@ pub fn check_plan_outcome(state: &State, plan: &Plan) -> Result<(), String> {
         };
         match plan.status {
             Status::Completed => {
-                let version = node.database.version.as_deref() == Some(target.version.as_str());
+                let reports_target_version =
+                    node.database.version.as_deref() == Some(target.version.as_str());
                 // The latest report may show that the database has since become unhealthy, but not
                 // that it runs another version.
                 let became_unhealthy = !node.database.healthy && node.database.version.is_none();
-                if progress.status != progress::Status::Updated || (!version && !became_unhealthy) {
+                if progress.status != progress::Status::Updated
+                    || (!reports_target_version && !became_unhealthy)
+                {
                     return Err(format!(
                         "{} is Completed, but {name} is {} and reported version {:?}",
                         plan.id,

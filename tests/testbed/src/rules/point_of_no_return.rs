@@ -82,7 +82,7 @@ mod tests {
             detail: None,
         };
         let rollback_grant = || granted(51, "n2", 2, "rollback", all_healthy());
-        for (extra_events, violations) in [
+        for (extra_events, expected_count) in [
             (vec![rollback_grant(), rollback_request(None)], 0),
             (
                 vec![past_no_return(), rollback_request(Some("past_no_return"))],
@@ -95,7 +95,7 @@ mod tests {
         ] {
             let mut trace = valid_trace();
             trace.events.extend(extra_events.clone());
-            assert_eq!(check(&trace).len(), violations, "{extra_events:?}");
+            assert_eq!(check(&trace).len(), expected_count, "{extra_events:?}");
         }
     }
 }

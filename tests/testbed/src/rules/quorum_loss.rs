@@ -34,11 +34,11 @@ pub fn check(trace: &Trace) -> Vec<String> {
         match &entry.fact {
             // A permit needs a majority of the daemons to be available.
             Fact::Permitted { node, .. } => {
-                let unavailable = unavailable(trace, entry.at_ms);
-                let available_count = trace.header.nodes.len().saturating_sub(unavailable.len());
+                let down_daemons = unavailable_daemons(trace, entry.at_ms);
+                let available_count = trace.header.nodes.len().saturating_sub(down_daemons.len());
                 if available_count < majority(trace.header.nodes.len()) {
                     violations.push(format!(
-                        "{node} got a permit at entry {} while {unavailable:?} were down",
+                        "{node} got a permit at entry {} while {down_daemons:?} were down",
                         entry.index
                     ));
                 }
@@ -89,7 +89,7 @@ pub fn check(trace: &Trace) -> Vec<String> {
 }
 
 /// Returns the daemons that a fault made unavailable at `at_ms`.
-fn unavailable(trace: &Trace, at_ms: u64) -> BTreeSet<&str> {
+fn unavailable_daemons(trace: &Trace, at_ms: u64) -> BTreeSet<&str> {
     let active_faults = trace.faults().filter(|fault| {
         fault.from_ms + FAULT_START_MARGIN_MS <= at_ms
             && at_ms + FAULT_END_MARGIN_MS <= fault.until_ms

@@ -44,9 +44,9 @@ pub fn check_fact(before: &JournalState, _term: u64, fact: &Fact) -> Result<(), 
         } => (node, *generation),
         _ => return Ok(()),
     };
-    let known = before.nodes.get(node).map(|node| node.newest_generation);
+    let newest = before.nodes.get(node).map(|node| node.newest_generation);
     // `None`, because the journal does not show which action is in progress.
-    check_action_start(generation, known.unwrap_or_default(), None)
+    check_action_start(generation, newest.unwrap_or_default(), None)
         .map_err(|why| format!("{node}: {why}"))
 }
 
@@ -57,9 +57,9 @@ pub fn check_action_start(
     newest: Generation,
     running: Option<u64>,
 ) -> Result<(), String> {
-    if let Some(older) = running {
+    if let Some(running_id) = running {
         return Err(format!(
-            "an action for {generation} started while action {older} was running"
+            "an action for {generation} started while action {running_id} was running"
         ));
     }
     if generation < newest {

@@ -165,7 +165,7 @@ mod tests {
             check_with_fence(50, Some(55), "other", 423),
             Vec::<String>::new()
         );
-        for (violations, wanted) in [
+        for (violations, expected) in [
             (
                 check_with_fence(50, Some(65), "created", 201),
                 "during the fence",
@@ -192,8 +192,8 @@ mod tests {
             ),
         ] {
             assert!(
-                violations.concat().contains(wanted),
-                "{wanted}: {violations:?}"
+                violations.concat().contains(expected),
+                "{expected}: {violations:?}"
             );
         }
     }

@@ -82,7 +82,7 @@ impl WorldConfig {
             hosts
         };
         let mut catalog = Catalog::new();
-        let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
+        let initial_digest = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
         let mut planned = vec![
             release(random, &mut catalog, "1.1.0", hosts),
             release(random, &mut catalog, "1.2.0", hosts),
@@ -95,7 +95,7 @@ impl WorldConfig {
             planned.back_up_data = data_format > 0;
             catalog
                 .entry(planned.sha256)
-                .and_modify(|new| new.data_format = data_format);
+                .and_modify(|catalog_entry| catalog_entry.data_format = data_format);
         }
         // In a hard fork, the old and the new release must never serve at the same time.
         let hard_fork = random.percent(8);
@@ -108,7 +108,7 @@ impl WorldConfig {
             },
             grace_ms: random.between(6, 10) * 1000,
             election_ms: random.between(300, 1000),
-            initial_binary: old,
+            initial_binary: initial_digest,
             releases: planned,
             catalog,
             zones: random.percent(20),
@@ -145,7 +145,7 @@ impl WorldConfig {
         ];
         let enabled = colleagues
             .into_iter()
-            .filter(|(_, share)| random.percent(*share));
+            .filter(|(_, chance)| random.percent(*chance));
         self.colleagues = enabled.map(|(colleague, _)| colleague).collect();
         let strategy = &mut self.strategy;
         if random.percent(8) {
@@ -174,7 +174,7 @@ impl WorldConfig {
 /// Returns a fixed configuration for scenarios, with two good releases and no random faults.
 pub fn fixed_config(hosts: usize) -> WorldConfig {
     let mut catalog = Catalog::new();
-    let old = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
+    let initial_digest = add_release(&mut catalog, "1.0.0", Behaviour::Good, BTreeMap::new());
     let mut planned = Vec::new();
     for version in ["1.1.0", "1.2.0"] {
         let digest = add_release(&mut catalog, version, Behaviour::Good, BTreeMap::new());
@@ -197,7 +197,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         },
         grace_ms: 6_000,
         election_ms: 500,
-        initial_binary: old,
+        initial_binary: initial_digest,
         releases: planned,
         catalog,
         zones: false,
@@ -248,7 +248,7 @@ fn release_spec(version: &str, sha256: Digest) -> Option<Asked> {
 
 /// Adds a release that is good (70%), bad on every host (10%) or bad on one host (20%).
 fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usize) -> Asked {
-    let bad = *random
+    let bad_behaviour = *random
         .pick(&[
             Behaviour::NeverHealthy,
             Behaviour::CrashesAtStart,
@@ -263,10 +263,10 @@ fn release(random: &mut Random, catalog: &mut Catalog, version: &str, hosts: usi
         .unwrap_or(&Behaviour::NeverHealthy);
     let (default_behaviour, overrides) = match random.between(0, 9) {
         0..=6 => (Behaviour::Good, BTreeMap::new()),
-        7 => (bad, BTreeMap::new()),
+        7 => (bad_behaviour, BTreeMap::new()),
         _ => {
             let host = random.between(0, hosts as u64 - 1) as usize;
-            (Behaviour::Good, BTreeMap::from([(host, bad)]))
+            (Behaviour::Good, BTreeMap::from([(host, bad_behaviour)]))
         }
     };
     let sha256 = add_release(catalog, version, default_behaviour, overrides);

@@ -123,7 +123,7 @@ impl Coverage {
 
     /// Formats the summary line for the results table of `cargo xtask suites`.
     pub fn summary_line(&self, violations: usize, seconds: u64) -> String {
-        let joined = |counts: Vec<(String, u64)>| {
+        let format_counts = |counts: Vec<(String, u64)>| {
             let format_count =
                 |(name, count): (String, u64)| format!("{}={count}", name.replace(' ', "-"));
             counts
@@ -135,29 +135,29 @@ impl Coverage {
         let faults = self.fault_counts().into_iter();
         let faults = faults.map(|(name, count)| (name.to_owned(), count));
         // Formats covered edges over all edges. Exempt edges count only in the total.
-        let covered = |edges: &[(&str, &str, &str)],
-                       counts_by_edge: &BTreeMap<(String, String), u64>| {
-            let all = edges
-                .iter()
-                .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)));
-            format!(
-                "{}/{}",
-                all.count() - uncovered_edges("", edges, counts_by_edge).len(),
-                edges.len()
-            )
-        };
+        let format_edge_coverage =
+            |edges: &[(&str, &str, &str)], counts_by_edge: &BTreeMap<(String, String), u64>| {
+                let required_edges = edges
+                    .iter()
+                    .filter(|(from, _, to)| !EXEMPT_EDGES.contains(&(*from, *to)));
+                format!(
+                    "{}/{}",
+                    required_edges.count() - uncovered_edges("", edges, counts_by_edge).len(),
+                    edges.len()
+                )
+            };
         format!(
             "net simulation: runs={} violations={violations} seconds={seconds} faults: {} covered: plan-edges={} node-edges={} scope-edges={} standing-edges={} situations={}/{} entries={} {}",
             self.seeds,
-            joined(faults.collect()),
-            covered(plan::EDGES, &self.plan_edges),
-            covered(progress::EDGES, &self.node_edges),
-            covered(scope_status::EDGES, &self.scope_edges),
-            covered(scope_status::PRODUCT, &self.scope_edges),
+            format_counts(faults.collect()),
+            format_edge_coverage(plan::EDGES, &self.plan_edges),
+            format_edge_coverage(progress::EDGES, &self.node_edges),
+            format_edge_coverage(scope_status::EDGES, &self.scope_edges),
+            format_edge_coverage(scope_status::PRODUCT, &self.scope_edges),
             self.situations().filter(|(_, seeds)| *seeds > 0).count(),
             REQUIRED_SITUATIONS.len(),
             self.entries,
-            joined(self.final_statuses.clone().into_iter().collect()),
+            format_counts(self.final_statuses.clone().into_iter().collect()),
         )
     }
 
@@ -165,7 +165,7 @@ impl Coverage {
     fn situations(&self) -> impl Iterator<Item = (&'static str, u64)> {
         REQUIRED_SITUATIONS
             .iter()
-            .map(|what| (*what, self.situation_seeds.get(what).copied().unwrap_or(0)))
+            .map(|name| (*name, self.situation_seeds.get(name).copied().unwrap_or(0)))
     }
 
     fn faults_min(&self) -> u64 {
@@ -207,15 +207,15 @@ impl Coverage {
         let rare = self
             .situations()
             .filter(|(_, seeds)| *seeds < SITUATION_SEEDS_MIN);
-        missed.extend(rare.map(|(what, seeds)| format!("{what}: in {seeds} seeds")));
-        for (names, wanted) in [
+        missed.extend(rare.map(|(situation, seeds)| format!("{situation}: in {seeds} seeds")));
+        for (names, minimum_percent) in [
             (["Completed"], COMPLETED_PERCENT_MIN),
             (["RolledBack"], ROLLED_BACK_PERCENT_MIN),
         ] {
             let share = self.share(&names);
-            if share < wanted {
+            if share < minimum_percent {
                 missed.push(format!(
-                    "{names:?}: {share} % of executed plans, minimum {wanted} %"
+                    "{names:?}: {share} % of executed plans, minimum {minimum_percent} %"
                 ));
             }
         }
@@ -225,12 +225,12 @@ impl Coverage {
     /// Returns the percentage of executed plans whose last status is one of `names`.
     pub fn share(&self, names: &[&str]) -> u64 {
         let never_ran = self.final_statuses.get("Pending").copied().unwrap_or(0);
-        let all: u64 = self.final_statuses.values().sum::<u64>() - never_ran;
+        let executed: u64 = self.final_statuses.values().sum::<u64>() - never_ran;
         let matching: u64 = names
             .iter()
             .filter_map(|name| self.final_statuses.get(*name))
             .sum();
-        (matching * 100).checked_div(all).unwrap_or(0)
+        (matching * 100).checked_div(executed).unwrap_or(0)
     }
 }
 
@@ -289,8 +289,8 @@ impl fmt::Display for Coverage {
             writeln!(f, "  {count:>8}  {from} -> {to}")?;
         }
         writeln!(f, "seeds per situation")?;
-        for (what, seeds) in self.situations() {
-            writeln!(f, "  {seeds:>8}  {what}")?;
+        for (situation, seeds) in self.situations() {
+            writeln!(f, "  {seeds:>8}  {situation}")?;
         }
         for (title, counts) in [
             ("commands", &self.commands),

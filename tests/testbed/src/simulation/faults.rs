@@ -111,8 +111,8 @@ impl World {
             return;
         }
         // Draw a fault with a probability proportional to its weight.
-        let all: u64 = Fault::ALL.iter().map(|fault| fault.weight()).sum();
-        let mut drawn = self.random.between(0, all - 1);
+        let total_weight: u64 = Fault::ALL.iter().map(|fault| fault.weight()).sum();
+        let mut drawn = self.random.between(0, total_weight - 1);
         let fault = Fault::ALL.into_iter().find(|fault| {
             let hit = drawn < fault.weight();
             drawn = drawn.saturating_sub(fault.weight());
@@ -126,8 +126,8 @@ impl World {
 
     pub fn schedule_next_fault(&mut self) {
         // The gap is 0.5 to 14 s at the normal rate of 100. A rate of 0 schedules no fault.
-        let spread = self.random.between(500, 14_000) * 100;
-        if let Some(gap) = spread.checked_div(self.config.fault_rate) {
+        let scaled_gap = self.random.between(500, 14_000) * 100;
+        if let Some(gap) = scaled_gap.checked_div(self.config.fault_rate) {
             self.schedule(self.now + gap, Event::Fault);
         }
     }
@@ -142,9 +142,13 @@ impl World {
         self.trace
             .record(now, format_args!("FAULT {} ({name})", fault.name()));
         *self.coverage.faults.entry(fault.name()).or_default() += 1;
-        let short = self.random.between(300, 4_000);
-        let long = self.random.between(1_000, 20_000);
-        let duration_ms = if self.random.percent(50) { short } else { long };
+        let short_ms = self.random.between(300, 4_000);
+        let long_ms = self.random.between(1_000, 20_000);
+        let duration_ms = if self.random.percent(50) {
+            short_ms
+        } else {
+            long_ms
+        };
         match fault {
             Fault::DaemonCrash => self.crash_daemon(victim, now + duration_ms),
             Fault::DaemonFreeze => self.freeze_daemon(victim, now + duration_ms),
@@ -163,31 +167,31 @@ impl World {
                     self.handle_database_exit(victim, run);
                 }
             }
-            Fault::DatabaseUnhealthy => self.make_unhealthy(victim, now + short * 2),
-            Fault::HostReboot => self.power_off(victim, now + long),
+            Fault::DatabaseUnhealthy => self.make_unhealthy(victim, now + short_ms * 2),
+            Fault::HostReboot => self.power_off(victim, now + long_ms),
             Fault::HostGone => self.lose_host(victim),
-            Fault::Partition => self.partition(now + long),
-            Fault::OneWayCut => self.cut_one_way(victim, now + long),
+            Fault::Partition => self.partition(now + long_ms),
+            Fault::OneWayCut => self.cut_one_way(victim, now + long_ms),
             Fault::MemberLags => {
                 // Some lags are long enough for the node to miss a deadline for work it never saw.
                 let lag = if self.random.percent(40) {
-                    short * 25
+                    short_ms * 25
                 } else {
-                    short
+                    short_ms
                 };
                 self.member_mut(victim).lags_until_ms = now + lag;
             }
-            Fault::SlowCommits => self.slow_commits_until_ms = now + short,
-            Fault::SlowDisk => self.slow_disk_until_ms = now + long,
-            Fault::OriginDown => self.origin_down_until_ms = now + long,
+            Fault::SlowCommits => self.slow_commits_until_ms = now + short_ms,
+            Fault::SlowDisk => self.slow_disk_until_ms = now + long_ms,
+            Fault::OriginDown => self.origin_down_until_ms = now + long_ms,
             Fault::LeaderReplaced => {
                 self.elect(victim);
             }
             // `true` freezes the daemons and `false` kills them.
-            Fault::QuorumFrozen => self.lose_majority(now + long + short, true),
-            Fault::QuorumKilled => self.lose_majority(now + long + short, false),
+            Fault::QuorumFrozen => self.lose_majority(now + long_ms + short_ms, true),
+            Fault::QuorumKilled => self.lose_majority(now + long_ms + short_ms, false),
             Fault::DatabasesDown => {
-                let until = now + long + short;
+                let until = now + long_ms + short_ms;
                 for member in self.random_majority() {
                     self.make_unhealthy(member, until);
                 }
@@ -200,14 +204,14 @@ impl World {
     /// Moves a member's wall clock by an hour or by ten years, forward if `sign` is 1 and backward
     /// if it is -1. The total offset stays within 20 years.
     fn jump_clock(&mut self, victim: MemberId, sign: i64) {
-        let by = if self.random.percent(50) {
+        let jump_ms = if self.random.percent(50) {
             HOUR_MS
         } else {
             10 * 365 * 24 * HOUR_MS
         };
         let now = self.now;
         let member = self.member_mut(victim);
-        let offset_ms = (member.wall_offset_ms + sign * by)
+        let offset_ms = (member.wall_offset_ms + sign * jump_ms)
             .clamp(-20 * 365 * 24 * HOUR_MS, 20 * 365 * 24 * HOUR_MS);
         member.set_clock(now, offset_ms);
     }
@@ -254,8 +258,8 @@ impl World {
         if needs_data_copy && self.in_fault_phase() && self.actor_random.percent(10) {
             self.coverage
                 .record_situation("reboot before the data copy");
-            let gap = self.actor_random.between(1, 150);
-            self.schedule(self.now + gap, Event::PowerCut(id));
+            let delay_ms = self.actor_random.between(1, 150);
+            self.schedule(self.now + delay_ms, Event::PowerCut(id));
         }
     }
 
@@ -336,8 +340,8 @@ impl World {
         let mut voters: Vec<MemberId> = self.log.voters.iter().copied().collect();
         let spared = (voters.len() - 1) / 2;
         for _ in 0..spared {
-            let at = self.random.between(0, voters.len() as u64 - 1) as usize;
-            voters.swap_remove(at);
+            let index = self.random.between(0, voters.len() as u64 - 1) as usize;
+            voters.swap_remove(index);
         }
         voters
     }
@@ -399,7 +403,7 @@ impl World {
             return;
         }
         member.off_until_ms = None;
-        member.boot += 1;
+        member.boot_count += 1;
         member.booted_ms = now;
         member.crash_restarts = 0;
         // At boot the supervisor needs no permission from the leader. It starts the installed

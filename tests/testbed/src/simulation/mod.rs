@@ -20,7 +20,7 @@ pub mod trace;
 pub mod world;
 
 /// Reads a number from an environment variable. Returns `default` if it is unset or not a number.
-pub fn number(variable: &str, default: u64) -> u64 {
+pub fn env_number(variable: &str, default: u64) -> u64 {
     std::env::var(variable)
         .ok()
         .and_then(|text| text.parse().ok())

@@ -115,18 +115,18 @@ impl Times {
         self.tick.0
     }
 
-    pub fn record_tick(&mut self, took_ms: u64, now_ms: u64) {
+    pub fn record_tick(&mut self, duration_ms: u64, now_ms: u64) {
         let (longest_ms, end_ms) = self.tick;
-        if now_ms - end_ms > RECENT_MS || took_ms > longest_ms {
-            self.tick = (took_ms, now_ms);
+        if now_ms - end_ms > RECENT_MS || duration_ms > longest_ms {
+            self.tick = (duration_ms, now_ms);
         }
     }
 
-    fn record_commit(&mut self, now_ms: u64, plan_was_live: bool) {
+    fn record_commit(&mut self, now_ms: u64, plan_was_active: bool) {
         let gap_ms = now_ms - self.committed_ms;
         let (longest_ms, end_ms) = self.commit_gap;
-        let over = now_ms - end_ms > RECENT_MS;
-        if plan_was_live && (over || gap_ms > longest_ms) {
+        let is_stale = now_ms - end_ms > RECENT_MS;
+        if plan_was_active && (is_stale || gap_ms > longest_ms) {
             self.commit_gap = (gap_ms, now_ms);
         }
         self.committed_ms = now_ms;
@@ -218,7 +218,7 @@ impl Oracle {
         // Apply the command, and record it for timing, coverage and the trace.
         let command = &submission.command;
         let needs_before =
-            needs_previous_state(command) || submission_actor(&submission.actor).is_none();
+            needs_previous_state(command) || member_id_of(&submission.actor).is_none();
         let before = needs_before.then(|| self.state.clone());
         self.times
             .record_commit(now_ms, self.state.active_plan().is_some());
@@ -239,13 +239,13 @@ impl Oracle {
             facts: &facts,
             times: &self.times,
         };
-        let broken = invariants::check(&step, &mut self.history)
+        let first_failure = invariants::check(&step, &mut self.history)
             .or_else(|| check_state_machine(&self.state, &result, self.left_out.len()));
         self.times.appended_ms = entry.appended_ms;
         if matches!(command, Command::Tick(_)) {
             self.times.record_tick(now_ms - entry.appended_ms, now_ms);
         }
-        if let Some((invariant, detail)) = broken {
+        if let Some((invariant, detail)) = first_failure {
             let message = format!("entry {} {}: {detail}", position.index, command.name());
             self.record_violation(invariant, message);
         }
@@ -261,7 +261,7 @@ impl Oracle {
         }
         self.record_endings(&facts, before.as_ref());
         self.journal.extend(facts);
-        rejection_input(submission_actor(&submission.actor), command, &result)
+        rejection_input(member_id_of(&submission.actor), command, &result)
     }
 
     /// Checks and counts the status transitions of two scopes: the whole cluster and its first
@@ -270,18 +270,18 @@ impl Oracle {
         let names = self.state.nodes.keys();
         let (all, half) = (names.clone(), names.take(self.state.nodes.len() / 2));
         let scopes: [BTreeSet<NodeName>; 2] = [all.cloned().collect(), half.cloned().collect()];
-        for (at, nodes) in scopes.into_iter().enumerate() {
-            let now = ScopeSample::capture(&self.state, &nodes);
-            let before = self.scope_statuses[at].replace((nodes.clone(), now));
+        for (index, nodes) in scopes.into_iter().enumerate() {
+            let current = ScopeSample::capture(&self.state, &nodes);
+            let before = self.scope_statuses[index].replace((nodes.clone(), current));
             // If the set of nodes changed, this is a different scope and not a transition.
-            let Some((_, before)) =
-                before.filter(|(previous_nodes, was)| *previous_nodes == nodes && *was != now)
-            else {
+            let Some((_, before)) = before.filter(|(previous_nodes, previous_sample)| {
+                *previous_nodes == nodes && *previous_sample != current
+            }) else {
                 continue;
             };
             match (
-                scopes::transition(&before, &now),
-                scopes::check_product(&before, &now),
+                scopes::transition(&before, &current),
+                scopes::check_product(&before, &current),
             ) {
                 (Ok(edge), Ok(edges)) => {
                     for edge in edge.into_iter().chain(edges) {
@@ -297,8 +297,8 @@ impl Oracle {
     fn record_plan_start(&mut self, facts: &[Record]) {
         let is_plan_start = |record: &Record| matches!(&record.fact, Fact::PlanStatus { from, .. } if from == "Pending");
         if facts.iter().any(is_plan_start) {
-            let out = self.state.nodes.values().filter(|node| node.slot.is_some());
-            self.left_out = out.map(|node| node.name.clone()).collect();
+            let slot_holders = self.state.nodes.values().filter(|node| node.slot.is_some());
+            self.left_out = slot_holders.map(|node| node.name.clone()).collect();
         }
     }
 
@@ -392,11 +392,10 @@ fn check_state_machine(
     if let Err(Refusal::Internal { detail }) = result {
         return Some(("internal", detail.clone()));
     }
-    let is_inherited =
-        |found: &Found| matches!(found, Found::OverBudget { held, .. } if *held <= left_out);
+    let is_inherited = |violation: &Found| matches!(violation, Found::OverBudget { held, .. } if *held <= left_out);
     let first = check(state)
         .into_iter()
-        .find(|found| !is_inherited(found))?;
+        .find(|violation| !is_inherited(violation))?;
     Some(("check", first.to_string()))
 }
 
@@ -428,7 +427,7 @@ fn update_times(times: &mut Times, state: &State, now_ms: u64) {
 }
 
 /// Returns the actor's member ID, or `None` if the actor is not a cluster member.
-fn submission_actor(actor: &Principal) -> Option<MemberId> {
+fn member_id_of(actor: &Principal) -> Option<MemberId> {
     match actor {
         Principal::Member { member } => Some(*member),
         _ => None,

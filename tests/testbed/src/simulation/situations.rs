@@ -55,8 +55,8 @@ pub const REQUIRED_SITUATIONS: &[&str] = &[
 
 impl Coverage {
     /// Records that this seed reached a situation. Each situation counts once per seed.
-    pub fn record_situation(&mut self, what: &'static str) {
-        self.situation_seeds.insert(what, 1);
+    pub fn record_situation(&mut self, name: &'static str) {
+        self.situation_seeds.insert(name, 1);
     }
 
     /// Records the safety checks that block a plan. The check for a free slot (a node's right to be

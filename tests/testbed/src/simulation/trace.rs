@@ -19,19 +19,19 @@ pub struct Trace {
 }
 
 impl Trace {
-    pub fn new(keep: bool) -> Self {
+    pub fn new(store_lines: bool) -> Self {
         Self {
             hash: Sha256::new(),
             lines: Vec::new(),
-            stores_lines: keep,
+            stores_lines: store_lines,
             line: String::new(),
         }
     }
 
-    pub fn record(&mut self, now_ms: u64, what: std::fmt::Arguments<'_>) {
+    pub fn record(&mut self, now_ms: u64, message: std::fmt::Arguments<'_>) {
         self.line.clear();
         // Writing to a string does not fail.
-        let _ = write!(self.line, "{now_ms:>8} {what}");
+        let _ = write!(self.line, "{now_ms:>8} {message}");
         self.hash.update(self.line.as_bytes());
         self.hash.update(b"\n");
         if self.stores_lines {
@@ -44,7 +44,7 @@ impl Trace {
     }
 
     pub fn tail(&self) -> &[String] {
-        let wanted = super::number("TRACE", TAIL) as usize;
-        &self.lines[self.lines.len().saturating_sub(wanted)..]
+        let count = super::env_number("TRACE", TAIL) as usize;
+        &self.lines[self.lines.len().saturating_sub(count)..]
     }
 }

@@ -53,13 +53,13 @@ impl Browser {
         if rustix::process::geteuid().is_root() {
             flags.push("--no-sandbox");
         }
-        let wanted = json!({ "capabilities": { "alwaysMatch": {
+        let capabilities = json!({ "capabilities": { "alwaysMatch": {
             "goog:chromeOptions": { "args": flags },
         } } });
-        let open_session = async || browser.post("/session", &wanted).await.ok();
-        let opened = wait_for(BROWSER_TIMEOUT, "a browser opens", open_session).await;
-        let session = opened["sessionId"].as_str();
-        browser.session = session.unwrap_or_else(|| panic!("{opened}")).to_owned();
+        let open_session = async || browser.post("/session", &capabilities).await.ok();
+        let response = wait_for(BROWSER_TIMEOUT, "a browser opens", open_session).await;
+        let session = response["sessionId"].as_str();
+        browser.session = session.unwrap_or_else(|| panic!("{response}")).to_owned();
         Some(browser)
     }
 
@@ -76,8 +76,8 @@ impl Browser {
     }
 
     /// Sends a WebDriver command to the session and returns its value.
-    async fn command(&self, what: &str, body: Value) -> Value {
-        let path = format!("/session/{}{what}", self.session);
+    async fn command(&self, endpoint: &str, body: Value) -> Value {
+        let path = format!("/session/{}{endpoint}", self.session);
         self.post(&path, &body).await.unwrap()
     }
 
@@ -86,13 +86,13 @@ impl Browser {
     async fn with_element(&self, xpath: &str, action: &str, body: Value) {
         let locator = json!({ "using": "xpath", "value": xpath });
         wait_for(BROWSER_TIMEOUT, xpath, async || {
-            let found = self.command("/element", locator.clone()).await;
-            let id = found.as_object()?.values().next()?.as_str()?.to_owned();
-            let done = self
+            let element = self.command("/element", locator.clone()).await;
+            let id = element.as_object()?.values().next()?.as_str()?.to_owned();
+            let response = self
                 .command(&format!("/element/{id}/{action}"), body.clone())
                 .await;
             // WebDriver returns `null` on success.
-            done.is_null().then_some(())
+            response.is_null().then_some(())
         })
         .await;
     }
@@ -154,16 +154,16 @@ impl Browser {
         for (screen, width, height, scale) in SCREENS {
             let size = json!({ "width": width, "height": height, "deviceScaleFactor": scale, "mobile": scale > 1 });
             devtools("Emulation.setDeviceMetricsOverride", size).await;
-            let whole = json!({ "captureBeyondViewport": true });
-            let image = devtools("Page.captureScreenshot", whole).await;
+            let capture_options = json!({ "captureBeyondViewport": true });
+            let image = devtools("Page.captureScreenshot", capture_options).await;
             let image = BASE64_STANDARD.decode(image["data"].as_str().unwrap());
             let path = directory.join(format!("{state}-{screen}.png"));
             std::fs::write(&path, image.unwrap()).unwrap();
             println!("measure page: {}", path.display());
-            let needed = self.evaluate("document.documentElement.scrollWidth").await;
+            let page_width = self.evaluate("document.documentElement.scrollWidth").await;
             assert!(
-                needed.as_u64().unwrap() <= width.into(),
-                "the page for {state} overflows the screen: it is {needed} px wide"
+                page_width.as_u64().unwrap() <= width.into(),
+                "the page for {state} overflows the screen: it is {page_width} px wide"
             );
         }
     }

@@ -55,10 +55,10 @@ impl NodeSetup {
             .collect();
         let addresses: Vec<String> = setups.iter().map(|setup| setup.port.address()).collect();
         for setup in &mut setups {
-            let own = setup.port.address();
+            let own_address = setup.port.address();
             setup.peers = addresses
                 .iter()
-                .filter(|address| **address != own)
+                .filter(|address| **address != own_address)
                 .cloned()
                 .collect();
         }
@@ -264,21 +264,21 @@ impl Node<'_> {
     /// Returns this node's `last_seen` value for `peer`, if it lists the peer as `Online`.
     pub async fn peer_last_seen(&self, peer: &str) -> Option<u64> {
         let response = self.setup.get("/api/v1/cluster/peers").await?.json();
-        let found = response
+        let peer_row = response
             .as_array()?
             .iter()
             .find(|row| row["id"] == peer && row["status"] == "Online")?;
-        found["last_seen"].as_u64()
+        peer_row["last_seen"].as_u64()
     }
 
     /// Waits until this node lists `peer` as online with a `last_seen` after `newer_than`, and
     /// returns that value.
     pub async fn wait_for_peer(&self, peer: &str, newer_than: u64) -> u64 {
-        let what = format!("{} sees {peer} online after {newer_than}", self.setup.id);
-        wait_for(NODE_TIMEOUT, &what, async || {
+        let description = format!("{} sees {peer} online after {newer_than}", self.setup.id);
+        wait_for(NODE_TIMEOUT, &description, async || {
             self.peer_last_seen(peer)
                 .await
-                .filter(|seen| *seen > newer_than)
+                .filter(|last_seen| *last_seen > newer_than)
         })
         .await
     }

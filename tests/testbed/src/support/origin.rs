@@ -103,7 +103,7 @@ impl Origin {
         state
             .requested_paths
             .iter()
-            .filter(|read| **read == path)
+            .filter(|requested| **requested == path)
             .count()
     }
 
@@ -128,31 +128,31 @@ impl Drop for Origin {
 /// Reads one request, records it, and responds according to the file's `Mode`.
 async fn respond(stream: TcpStream, state: &Mutex<ServerState>) -> std::io::Result<()> {
     let mut stream = BufReader::new(stream);
-    let mut first = String::new();
-    stream.read_line(&mut first).await?;
-    let mut head = first.clone();
+    let mut request_line = String::new();
+    stream.read_line(&mut request_line).await?;
+    let mut head = request_line.clone();
     // The headers end with an empty line, which is two bytes long.
     while stream.read_line(&mut head).await? > 2 {}
-    let target = first.split(' ').nth(1).unwrap_or_default();
+    let target = request_line.split(' ').nth(1).unwrap_or_default();
     // A client that uses this server as a proxy sends the absolute URL.
     let path = match target.strip_prefix("http://") {
         Some(rest) => rest.find('/').map_or("/", |slash| &rest[slash..]),
         None => target,
     };
     let path = path.to_owned();
-    let (found, earlier_requests) = {
+    let (file, earlier_requests) = {
         let mut state = state.lock().expect("the server state is not poisoned");
         let earlier_requests = state
             .requested_paths
             .iter()
-            .filter(|read| **read == path)
+            .filter(|requested| **requested == path)
             .count();
         state.requested_paths.push(path.clone());
         state.request_heads.push_str(&head);
         (state.files.get(&path).cloned(), earlier_requests)
     };
     let mut stream = stream.into_inner();
-    let Some((mode, bytes)) = found else {
+    let Some((mode, bytes)) = file else {
         return send_whole(&mut stream, "404 Not Found", b"no such file").await;
     };
     match mode {
@@ -214,14 +214,14 @@ fn range_start(head: &str) -> usize {
 async fn send_part(
     stream: &mut TcpStream,
     bytes: &[u8],
-    from: usize,
+    offset: usize,
     length: usize,
 ) -> std::io::Result<()> {
-    let (last, rest) = (bytes.len() - 1, &bytes[from..]);
-    let status = match from {
+    let (last, rest) = (bytes.len() - 1, &bytes[offset..]);
+    let status = match offset {
         0 => "200 OK".to_owned(),
         _ => format!(
-            "206 Partial Content\r\ncontent-range: bytes {from}-{last}/{}",
+            "206 Partial Content\r\ncontent-range: bytes {offset}-{last}/{}",
             bytes.len()
         ),
     };

@@ -20,12 +20,12 @@ pub struct Strace {
 /// Returns whether `strace` is installed and permitted. If not, prints a line starting with
 /// `skipped:` to report that the test did not run.
 pub fn is_available() -> bool {
-    let found = std::process::Command::new("strace")
+    let result = std::process::Command::new("strace")
         .args(["-o", "/dev/null", "true"])
         .stdout(Stdio::null())
         .stderr(Stdio::null())
         .status();
-    let available = found.is_ok_and(|status| status.success());
+    let available = result.is_ok_and(|status| status.success());
     if !available {
         println!("skipped: needs strace");
     }

@@ -22,8 +22,8 @@ async fn daemon_death_does_not_change_rotation() {
     let wait_for_rotation = |expected: &'static [&'static str]| {
         let balancer = &balancer;
         async move {
-            let what = format!("the rotation is {expected:?}");
-            wait_until(NODE_TIMEOUT, &what, || async {
+            let description = format!("the rotation is {expected:?}");
+            wait_until(NODE_TIMEOUT, &description, || async {
                 balancer.in_rotation() == expected
             })
             .await;
@@ -33,7 +33,7 @@ async fn daemon_death_does_not_change_rotation() {
     // All daemons die. n1 last reported not ready, and the others ready.
     let addresses: Vec<String> = daemons
         .drain(..)
-        .map(|probe| probe.address.clone())
+        .map(|daemon| daemon.address.clone())
         .collect();
     for address in &addresses {
         wait_until(NODE_TIMEOUT, "the daemon is gone", || async {
@@ -123,16 +123,16 @@ async fn read_back_detects_lost_writes() {
     let mut nodes = fixture.start_all().await;
     let balancer = fixture.balancer(&daemons).await;
     let log = load_for(&balancer, fixture.clock, 100).await;
-    let on_third = log
+    let writes_on_n3 = log
         .acknowledged
         .iter()
         .filter(|write| write.backend == "n3")
         .count();
-    assert!(on_third > 0);
+    assert!(writes_on_n3 > 0);
     // Restart n3 without its data.
     nodes.pop().unwrap().stop().await;
     std::fs::remove_file(fixture.setups[2].data_dir.join("data.log")).unwrap();
     nodes.push(fixture.setups[2].start_healthy(&fixture.old.path).await);
-    let found = read_back(&log.acknowledged, &fixture.addresses()).await;
-    assert_eq!(found.lost.len(), on_third, "{:?}", found.lost);
+    let result = read_back(&log.acknowledged, &fixture.addresses()).await;
+    assert_eq!(result.lost.len(), writes_on_n3, "{:?}", result.lost);
 }

@@ -91,13 +91,13 @@ impl Fixture {
             .setups
             .iter()
             .zip(daemons)
-            .map(|(setup, probe)| Address {
+            .map(|(setup, daemon)| Address {
                 name: setup.id.clone(),
                 database: setup.port.address(),
-                readiness_endpoint: probe.address.clone(),
+                readiness_endpoint: daemon.address.clone(),
             });
-        let any = "127.0.0.1:0".parse().unwrap();
-        Balancer::start(any, addresses.collect(), self.clock)
+        let listen_address = "127.0.0.1:0".parse().unwrap();
+        Balancer::start(listen_address, addresses.collect(), self.clock)
             .await
             .unwrap()
     }
@@ -126,7 +126,7 @@ impl Fixture {
             node,
             step,
             term: 1,
-            leader: false,
+            is_leader: false,
         }
     }
 }

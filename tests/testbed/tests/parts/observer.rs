@@ -18,11 +18,11 @@ async fn records_starts_exits_digests_and_health() {
     let began_ms = fixture.clock.now_ms();
     let node = setup.start_healthy(&fixture.old.path).await;
     let pid = node.pid().unwrap();
-    let wait_observed = |what: &'static str, ready: fn(&Observations) -> bool| {
+    let wait_observed = |description: &'static str, predicate: fn(&Observations) -> bool| {
         let observer = &observer;
         async move {
-            wait_until(NODE_TIMEOUT, what, || async {
-                ready(&observer.observations())
+            wait_until(NODE_TIMEOUT, description, || async {
+                predicate(&observer.observations())
             })
             .await
         }

@@ -19,7 +19,7 @@ use aegis_updates_testbed::{report, scenario_result, verdict};
 use crate::fixture::{FakeDaemon, Fixture, failures, load_config, three_fake_daemons};
 
 /// Updates every node to the new release. Each node is drained first only if `should_drain` is set.
-async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
+async fn roll(fixture: &Fixture, should_drain: bool) -> ScenarioResult {
     let daemons = three_fake_daemons().await;
     let mut nodes = fixture.start_all().await;
     let observer = fixture.observer();
@@ -43,17 +43,17 @@ async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
     };
     // n1 plays the leader, so it is updated last.
     for index in [1, 2, 0] {
-        roll.update(index, &mut nodes, &load, drained).await;
+        roll.update(index, &mut nodes, &load, should_drain).await;
     }
     // Keep the load running past the last update, then collect the results.
-    let before = load.sent();
+    let sent_before = load.sent();
     wait_until(NODE_TIMEOUT, "100 more requests have finished", || async {
-        load.sent() > before + 100
+        load.sent() > sent_before + 100
     })
     .await;
     let log = load.finish().await;
     let read_back = read_back(&log.acknowledged, &fixture.addresses()).await;
-    let seen = roll.observer.finish().await;
+    let observed = roll.observer.finish().await;
     let to_ms = fixture.clock.now_ms();
     for node in nodes {
         node.stop().await;
@@ -70,7 +70,7 @@ async fn roll(fixture: &Fixture, drained: bool) -> ScenarioResult {
         load: log,
         read_back,
         balancer: roll.balancer.events(),
-        observations: seen,
+        observations: observed,
         expected: expected(fixture),
     }
 }
@@ -91,11 +91,11 @@ impl<'a> Roll<'a> {
         index: usize,
         nodes: &mut Vec<Node<'a>>,
         load: &Load,
-        drained: bool,
+        should_drain: bool,
     ) {
         let (fixture, setup) = (self.fixture, &self.fixture.setups[index]);
         self.facts.push(fixture.fact(&setup.id, "Draining"));
-        if drained {
+        if should_drain {
             self.daemons[index].set_status(503);
             wait_until(
                 NODE_TIMEOUT,
@@ -108,15 +108,15 @@ impl<'a> Roll<'a> {
         }
         self.facts.push(fixture.fact(&setup.id, "Restarting"));
         let position = nodes.iter().position(|node| node.setup.id == setup.id);
-        let failed = load.failed();
+        let failed_before = load.failed();
         nodes.remove(position.unwrap()).stop().await;
-        if !drained {
+        if !should_drain {
             // The balancer still routes to the stopped node. Wait for a failed request, however
             // slow the clients are.
             wait_until(
                 NODE_TIMEOUT,
                 "a request to the stopped node has failed",
-                || async { load.failed() > failed },
+                || async { load.failed() > failed_before },
             )
             .await;
         }

@@ -70,13 +70,13 @@ pub async fn verify(session: &Session, version: &str, rebuilt: Option<&Path>) ->
 }
 
 async fn find_signed_release(session: &Session, version: &str) -> Result<Release, Failure> {
-    let known: Releases = session.client.get("/releases").await?;
-    if known.url.is_none() {
+    let response: Releases = session.client.get("/releases").await?;
+    if response.url.is_none() {
         return Err(Failure::usage(
             "this cluster trusts no release repository; run `aegis-updates release trust ROOT --at URL` first",
         ));
     }
-    known.find(version).ok_or_else(|| {
+    response.find(version).ok_or_else(|| {
         Failure::usage(format!(
             "{version} is not a signed release; list the signed releases with `aegis-updates release list`"
         ))
@@ -103,8 +103,8 @@ fn source(provenance: &Option<Provenance>) -> String {
 }
 
 /// Formats whether the release can be rolled. The argument is the reason why it cannot, if any.
-fn format_rollable(not_for_us: &Option<String>) -> String {
-    match not_for_us {
+fn format_rollable(blocked_reason: &Option<String>) -> String {
+    match blocked_reason {
         Some(why) => format!("no: {why}"),
         None => "yes".to_owned(),
     }

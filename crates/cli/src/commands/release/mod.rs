@@ -175,8 +175,8 @@ pub async fn run(session: &Session, Verbs::Release(verb): Verbs) -> CommandResul
             );
         }
         ReleaseVerb::Make(verb) => {
-            let printed = run_publisher_command(verb, session.globals.reason.as_deref()).await;
-            data(&printed.map_err(Failure::usage)?);
+            let result = run_publisher_command(verb, session.globals.reason.as_deref()).await;
+            data(&result.map_err(Failure::usage)?);
         }
     }
     Ok(Exit::Reached)
@@ -240,10 +240,10 @@ async fn list(session: &Session) -> Result<(), Failure> {
 async fn upload(session: &Session, version: &str, file: PathBuf) -> Result<(), Failure> {
     check_binary_or_archive(&file).map_err(Failure::usage)?;
     upload::upload_and_record(session, file, version).await?;
-    let known: Releases = session.client.get("/releases").await?;
+    let response: Releases = session.client.get("/releases").await?;
     let is_signed =
         |release: &api::releases::Release| release.version == version.trim_start_matches('v');
-    if known.url.is_some() && !known.releases.iter().any(is_signed) {
+    if response.url.is_some() && !response.releases.iter().any(is_signed) {
         note!("warning: this cluster runs only signed releases, and {version} is not signed yet");
     }
     note!(
@@ -263,10 +263,10 @@ fn trust_request(
 ) -> Result<TrustRepository, String> {
     let text = std::fs::read_to_string(&root);
     let text = text.map_err(|error| format!("failed to read {}: {error}", root.display()))?;
-    let read: Value = serde_json::from_str(&text).unwrap_or_default();
-    if read["signed"]["_type"] != "root" {
-        let what = "is not a repository root; use the repository's metadata/1.root.json";
-        return Err(format!("{} {what}", root.display()));
+    let document: Value = serde_json::from_str(&text).unwrap_or_default();
+    if document["signed"]["_type"] != "root" {
+        let problem = "is not a repository root; use the repository's metadata/1.root.json";
+        return Err(format!("{} {problem}", root.display()));
     }
     let files = copy.map(|copy| offline::metadata(&copy)).transpose()?;
     Ok(TrustRepository {
@@ -279,12 +279,12 @@ fn trust_request(
 
 /// Imports a repository's metadata from a local copy, and uploads the newest release that can be
 /// rolled. Manual and automatic rolls of that release then need no web server.
-async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
-    let files = offline::metadata(&copy).map_err(Failure::usage)?;
+async fn import(session: &Session, repository_copy: PathBuf) -> Result<(), Failure> {
+    let files = offline::metadata(&repository_copy).map_err(Failure::usage)?;
     let body = ImportMetadata { files };
     let api::WriteOutcome { changed } = session.client.post("/releases", &body).await?;
-    let known: Releases = session.client.get("/releases").await?;
-    let newest = known.releases.first();
+    let response: Releases = session.client.get("/releases").await?;
+    let newest = response.releases.first();
     let newest = newest.map_or("none", |release| release.version.as_str());
     if changed {
         note!("imported the metadata; the newest signed release is {newest}")
@@ -295,18 +295,18 @@ async fn import(session: &Session, copy: PathBuf) -> Result<(), Failure> {
     let can_be_rolled = |release: &&Release| {
         release.platform == platform() && release.not_for_us.is_none() && release.runs_on.is_empty()
     };
-    let mut rollable = known.releases.iter().filter(can_be_rolled).peekable();
+    let mut rollable = response.releases.iter().filter(can_be_rolled).peekable();
     let Some(&newest) = rollable.peek() else {
         return Ok(());
     };
     // An export contains only one release's files, so prefer a release that is in the copy. If
     // there is none, the upload reports what is missing.
-    let available = offline::files(&copy).map_err(Failure::usage)?;
+    let available = offline::files(&repository_copy).map_err(Failure::usage)?;
     let newest = rollable
         .find(|release| available.contains(&release.file_sha256))
         .unwrap_or(newest);
     let version = &newest.version;
-    upload::upload_file(session, copy, version).await?;
+    upload::upload_file(session, repository_copy, version).await?;
     note!("uploaded {version}; to roll it, run `aegis-updates roll {version}`");
     Ok(())
 }

@@ -117,9 +117,9 @@ fn parse_absolute_time(text: &str) -> Result<String, String> {
 pub fn check_binary_or_archive(file: &Path) -> Result<(), String> {
     let read_error = |error| format!("failed to read {}: {error}", file.display());
     let opened = File::open(file).map_err(read_error)?;
-    let mut start = [0; ELF_MAGIC.len()];
-    let read = opened.read_at(&mut start, 0).map_err(read_error)?;
-    if start[..read] == ELF_MAGIC || archive::is_archive(&opened) {
+    let mut magic = [0; ELF_MAGIC.len()];
+    let bytes_read = opened.read_at(&mut magic, 0).map_err(read_error)?;
+    if magic[..bytes_read] == ELF_MAGIC || archive::is_archive(&opened) {
         Ok(())
     } else {
         Err(format!(
@@ -140,7 +140,7 @@ pub async fn add(args: AddArgs) -> Result<String, String> {
     let binary_name = args.program.as_deref();
     let program =
         find_binary_in_archive(&args.file, binary_name.unwrap_or(Path::new(&args.product)))?;
-    let (name, program) = program.unzip();
+    let (binary_path, program) = program.unzip();
     let manifest = Manifest {
         provenance: provenance(&args, program)?,
         product: args.product,
@@ -178,10 +178,11 @@ pub async fn add(args: AddArgs) -> Result<String, String> {
     let Manifest {
         product, version, ..
     } = manifest;
-    let name = name.map(|name| format!(" (binary: {})", name.display()));
+    let binary_path =
+        binary_path.map(|binary_path| format!(" (binary: {})", binary_path.display()));
     Ok(format!(
         "signed {product} {version}{}",
-        name.unwrap_or_default()
+        binary_path.unwrap_or_default()
     ))
 }
 
@@ -198,7 +199,7 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
 
 /// Builds the release's provenance (source, commit and build inputs) if `--source` was given.
 /// `binary_digest` is set only if the file is an archive.
-fn provenance(args: &AddArgs, program: Option<Digest>) -> Result<Option<Provenance>, String> {
+fn provenance(args: &AddArgs, binary_digest: Option<Digest>) -> Result<Option<Provenance>, String> {
     let Some((source, commit)) = args.source.clone().zip(args.commit.clone()) else {
         return Ok(None);
     };
@@ -211,13 +212,13 @@ fn provenance(args: &AddArgs, program: Option<Digest>) -> Result<Option<Provenan
             ));
         }
     }
-    let program = program.map_or_else(|| digest(&args.file), Ok)?;
+    let binary_digest = binary_digest.map_or_else(|| digest(&args.file), Ok)?;
     Ok(Some(Provenance::new(
         &args.product,
         source,
         commit,
         inputs,
-        &program,
+        &binary_digest,
     )))
 }
 

@@ -165,11 +165,11 @@ pub async fn run_publisher_command(
 ) -> Result<String, String> {
     match verb {
         PublisherVerb::Keygen { file } => {
-            let public = keys::keygen(&file)?;
+            let public_key_path = keys::keygen(&file)?;
             Ok(format!(
                 "wrote the private key to {} (keep it secret) and the public key to {}",
                 file.display(),
-                public.display()
+                public_key_path.display()
             ))
         }
         PublisherVerb::Init {
@@ -179,9 +179,9 @@ pub async fn run_publisher_command(
             signing,
         } => {
             let repository = LocalRepository::new(directory);
-            let lasts = signing.lasts.as_duration();
+            let lifetime = signing.lasts.as_duration();
             let root = repository
-                .init(&root_key, threshold, &signing.key, lasts)
+                .init(&root_key, threshold, &signing.key, lifetime)
                 .await?;
             Ok(format!(
                 "created the repository; its root for `release trust` is {}",
@@ -199,10 +199,10 @@ pub async fn run_publisher_command(
         } => {
             let why =
                 reason.ok_or("`--reason` is required to revoke a release; operators see it")?;
-            let (repository, lasts) =
+            let (repository, lifetime) =
                 (LocalRepository::new(directory), signing.lasts.as_duration());
             repository
-                .revoke(&version, why, &signing.key, lasts)
+                .revoke(&version, why, &signing.key, lifetime)
                 .await?;
             Ok(format!("revoked {version}"))
         }
@@ -212,10 +212,10 @@ pub async fn run_publisher_command(
             by,
             signing,
         } => {
-            let (repository, lasts) =
+            let (repository, lifetime) =
                 (LocalRepository::new(directory), signing.lasts.as_duration());
-            let done = repository.supersede(&version, &by, &signing.key, lasts);
-            done.await?;
+            let edit = repository.supersede(&version, &by, &signing.key, lifetime);
+            edit.await?;
             Ok(format!("{version} is superseded by {by}"))
         }
         PublisherVerb::Rotate {
@@ -223,9 +223,9 @@ pub async fn run_publisher_command(
             root_key,
             signing,
         } => {
-            let (repository, lasts) =
+            let (repository, lifetime) =
                 (LocalRepository::new(directory), signing.lasts.as_duration());
-            repository.rotate(&root_key, &signing.key, lasts).await?;
+            repository.rotate(&root_key, &signing.key, lifetime).await?;
             Ok("renewed the root; only the keys given with --key can now sign releases".to_owned())
         }
         PublisherVerb::Renew { directory, signing } => {

@@ -56,22 +56,23 @@ fn cancel_hints(summary: &Summary) -> Vec<String> {
         return Vec::new();
     };
     let plans = std::iter::once(&progress.plan).chain(&summary.beside);
-    let stop = plans.map(|plan| format!("    to cancel {plan}:  aegis-updates plan cancel {plan}"));
-    let stop = if summary.beside.is_empty() {
+    let hints =
+        plans.map(|plan| format!("    to cancel {plan}:  aegis-updates plan cancel {plan}"));
+    let hints = if summary.beside.is_empty() {
         vec![format!(
             "    to cancel:  aegis-updates plan cancel {}",
             progress.plan
         )]
     } else {
-        stop.collect()
+        hints.collect()
     };
-    [vec![String::new()], stop].concat()
+    [vec![String::new()], hints].concat()
 }
 
 /// Runs `explain` for the given plan, or for the whole cluster.
-pub(crate) async fn explain(session: &Session, named: Option<String>) -> CommandResult {
+pub(crate) async fn explain(session: &Session, plan_id: Option<String>) -> CommandResult {
     let format = session.globals.output;
-    match named {
+    match plan_id {
         Some(id) => {
             let response: Explanation = session.client.get(&format!("/plans/{id}/explain")).await?;
             match format {
@@ -102,8 +103,8 @@ fn print(lines: &[String]) {
 
 /// Returns whether to use colour: stdout is a terminal and `NO_COLOR` is unset or empty.
 pub fn is_coloured() -> bool {
-    let plain = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    !plain && std::io::stdout().is_terminal()
+    let is_disabled = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+    !is_disabled && std::io::stdout().is_terminal()
 }
 
 /// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
@@ -127,8 +128,12 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));
     // Show a transient wait only if it has a deadline after which something else happens.
-    let passing = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
-    let listed: Vec<&Wait> = summary.waits.iter().filter(|wait| !passing(wait)).collect();
+    let is_hidden = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
+    let listed: Vec<&Wait> = summary
+        .waits
+        .iter()
+        .filter(|wait| !is_hidden(wait))
+        .collect();
     lines.extend(render_waits(summary, &listed));
     // An informational wait needs no action, so the cluster still counts as idle.
     let is_offer = |wait: &&&Wait| wait.kind == WaitKind::Offer;
@@ -166,25 +171,25 @@ fn failed_attempt_lines(summary: &Summary, is_idle: bool) -> Vec<String> {
 fn render_waits(summary: &Summary, waits: &[&Wait]) -> Vec<String> {
     let mut lines = Vec::new();
     let mut subjects_by_code: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    for (number, wait) in waits.iter().enumerate() {
-        let listed = subjects_by_code.entry(&wait.code).or_default();
-        listed.extend(wait.subject.as_deref());
-        if listed.len() > MAX_SIMILAR_WAITS {
+    for (index, wait) in waits.iter().enumerate() {
+        let subjects = subjects_by_code.entry(&wait.code).or_default();
+        subjects.extend(wait.subject.as_deref());
+        if subjects.len() > MAX_SIMILAR_WAITS {
             continue;
         }
         lines.push(String::new());
-        if number == 0 && summary.verdict == Verdict::Attention {
+        if index == 0 && summary.verdict == Verdict::Attention {
             lines.extend(render_remedies(&wait.help))
         } else {
             lines.extend(sentence(wait))
         }
     }
     // Name the subjects of the waits that were not printed, in one line per code.
-    for listed in subjects_by_code
+    for subjects in subjects_by_code
         .values()
-        .filter(|listed| listed.len() > MAX_SIMILAR_WAITS)
+        .filter(|subjects| subjects.len() > MAX_SIMILAR_WAITS)
     {
-        let (printed, others) = listed.split_at(MAX_SIMILAR_WAITS);
+        let (printed, others) = subjects.split_at(MAX_SIMILAR_WAITS);
         let example = printed.first().unwrap_or(&"");
         lines.push(String::new());
         lines.extend(wrapped(
@@ -204,13 +209,16 @@ fn headline(summary: &Summary) -> String {
         Verdict::Updating | Verdict::Restarting | Verdict::GoingBack
     );
     let is_running = is_running && summary.beside.is_empty();
-    if let Some(progress) = summary.progress.filter(|one| is_running && one.total > 0) {
-        let full = progress.done * PROGRESS_BAR_WIDTH / progress.total.max(1);
+    if let Some(progress) = summary
+        .progress
+        .filter(|plan_progress| is_running && plan_progress.total > 0)
+    {
+        let filled = progress.done * PROGRESS_BAR_WIDTH / progress.total.max(1);
         let (done, total) = (progress.done, progress.total);
         let bar = format!(
             "{}>{}",
-            "=".repeat(full),
-            ".".repeat(PROGRESS_BAR_WIDTH - full)
+            "=".repeat(filled),
+            ".".repeat(PROGRESS_BAR_WIDTH - filled)
         );
         line.push_str(&format!("  [{bar}]  {done} of {total}"));
         // Omit the estimate while a node may be rolled back, because it does not include that time.
@@ -320,10 +328,10 @@ pub fn reasons(summary: &Summary) -> Vec<String> {
 fn rollback_reason(summary: &Summary) -> Vec<String> {
     let running_plan = summary.progress.map(|progress| progress.plan);
     let update = summary.newest_update.as_ref();
-    let is_match = |update: &&NewestUpdate| {
+    let is_being_rolled_back = |update: &&NewestUpdate| {
         running_plan.is_some() && [Some(update.plan), update.taken_back_by].contains(&running_plan)
     };
-    let update = update.filter(is_match);
+    let update = update.filter(is_being_rolled_back);
     let why = update.and_then(|update| update.detail.as_ref());
     match why.filter(|_| summary.verdict == Verdict::GoingBack) {
         Some(why) => wrapped(&format!("Reason: {why}."), WIDTH, "    "),
@@ -337,8 +345,8 @@ fn explain_plan(response: &Explanation) -> Vec<String> {
     let is_listed = |why: &&String| response.waits.iter().any(|wait| wait.detail.contains(*why));
     let why = response.detail.as_ref().filter(|why| !is_listed(why));
     let why = why.map(|why| format!(": {why}"));
-    let first = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
-    let mut lines = wrapped(&first, WIDTH, "    ");
+    let heading = format!("{} is {status}{}", response.plan, why.unwrap_or_default());
+    let mut lines = wrapped(&heading, WIDTH, "    ");
     for wait in &response.waits {
         lines.push(String::new());
         lines.extend(sentence(wait));
@@ -350,11 +358,11 @@ fn explain_plan(response: &Explanation) -> Vec<String> {
 /// commands that resolve it.
 pub fn sentence(wait: &Wait) -> Vec<String> {
     // Do not capitalize a node's name.
-    let named = wait
+    let starts_with_name = wait
         .subject
         .as_ref()
         .is_some_and(|name| wait.detail.starts_with(name));
-    let mut text = if named {
+    let mut text = if starts_with_name {
         wait.detail.clone()
     } else {
         capitalize(&wait.detail)
@@ -391,11 +399,11 @@ fn render_remedies(help: &[Help]) -> Vec<String> {
         .iter()
         .all(|help| 4 + width + 2 + help.command.len() <= WIDTH);
     let line = |help: &Help| {
-        let when = format!("{}:", help.when);
+        let label = format!("{}:", help.when);
         if fits {
-            vec![format!("    {when:width$}  {}", help.command)]
+            vec![format!("    {label:width$}  {}", help.command)]
         } else {
-            vec![format!("    {when}"), format!("        {}", help.command)]
+            vec![format!("    {label}"), format!("        {}", help.command)]
         }
     };
     help.iter().flat_map(line).collect()

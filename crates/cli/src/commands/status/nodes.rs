@@ -18,14 +18,14 @@ pub fn lines(nodes: &[NodeState]) -> Vec<String> {
     } else {
         grouped(nodes)
     };
-    let names = rows.iter().map(|[name, ..]| name.len()).max().unwrap_or(0);
-    let versions = rows
+    let name_width = rows.iter().map(|[name, ..]| name.len()).max().unwrap_or(0);
+    let version_width = rows
         .iter()
         .map(|[_, version, _]| version.len())
         .max()
         .unwrap_or(0);
     let line = |[name, version, doing]: &[String; 3]| {
-        format!("  {name:names$}  {version:versions$}  {doing}")
+        format!("  {name:name_width$}  {version:version_width$}  {doing}")
     };
     rows.iter().map(line).collect()
 }
@@ -45,7 +45,7 @@ fn grouped(nodes: &[NodeState]) -> Vec<[String; 3]> {
         .into_iter()
         .flat_map(|((doing, version), group)| match group.len() {
             ..=MAX_EXPANDED_GROUP => group.into_iter().map(row).collect(),
-            many => vec![[format!("{many} nodes"), version, doing.to_owned()]],
+            count => vec![[format!("{count} nodes"), version, doing.to_owned()]],
         });
     rows.collect()
 }
@@ -87,10 +87,10 @@ fn large_cluster_lists_exceptions_first() {
         for_ms: None,
         left_ms: None,
     };
-    let shown = [
+    let expected = [
         "  db977      1.0.0  unhealthy",
         "  400 nodes  1.1.0  serving",
         "  599 nodes  1.0.0  serving",
     ];
-    assert_eq!(lines(&(0..1_000).map(node).collect::<Vec<_>>()), shown);
+    assert_eq!(lines(&(0..1_000).map(node).collect::<Vec<_>>()), expected);
 }

@@ -16,12 +16,12 @@ use crate::plans::progress::{self, Step};
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::OnNodeFailure;
 
-fn explained(fixture: &Fixture) -> Vec<Wait> {
+fn explain_waits(fixture: &Fixture) -> Vec<Wait> {
     explain(&fixture.state, &fixture.view)
 }
 
 fn single_wait(fixture: &Fixture) -> Wait {
-    let waits = explained(fixture);
+    let waits = explain_waits(fixture);
     let [wait] = waits.try_into().expect("exactly one wait");
     wait
 }
@@ -73,14 +73,14 @@ fn explain_shows_unreachable_duration_and_next_action() {
 /// In a three-node cluster, the two remaining nodes have none to spare, so skipping would not help.
 #[test]
 fn skip_is_suggested_only_if_it_unblocks_plan() {
-    for (nodes, is_enough) in [(3, false), (5, true)] {
+    for (nodes, skip_helps) in [(3, false), (5, true)] {
         let mut fixture = Fixture::with_nodes(nodes);
         fixture.set_unreachable(2, 20_000);
         let wait = single_wait(&fixture);
         let offered = commands(&wait).contains(&"aegis-updates node skip n2");
         assert_eq!(
             (&*wait.code, offered),
-            ("host_silent", is_enough),
+            ("host_silent", skip_helps),
             "{nodes}"
         );
     }
@@ -150,8 +150,8 @@ fn mixed_versions_suggest_rollback_and_roll() {
     fixture.plan().status = Status::Failed;
     let wait = single_wait(&fixture);
     assert!(wait.detail.contains("1.1.0 on n2"), "{wait:?}");
-    let both = ["aegis-updates rollback p-1", "aegis-updates roll 1.1.0"];
-    assert_eq!(commands(&wait), both);
+    let expected = ["aegis-updates rollback p-1", "aegis-updates roll 1.1.0"];
+    assert_eq!(commands(&wait), expected);
 }
 
 /// While a host is unreachable, resuming would have no effect.
@@ -179,9 +179,12 @@ fn host_is_off_flag_is_never_suggested() {
     let mut fixture = in_step(Step::Restarting);
     fixture.set_unreachable(2, 400_000);
     fixture.set_unreachable(3, 400_000);
-    let waits = explained(&fixture);
-    let mut all = waits.iter().flat_map(commands);
-    assert!(all.all(|command| !command.contains("is-off")), "{waits:?}");
+    let waits = explain_waits(&fixture);
+    let mut suggestions = waits.iter().flat_map(commands);
+    assert!(
+        suggestions.all(|command| !command.contains("is-off")),
+        "{waits:?}"
+    );
 }
 
 /// In a rollback plan, `--forward` would misleadingly mean the old version.
@@ -212,7 +215,7 @@ fn new_leader_reports_no_unreachable_hosts() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().status = Status::Completed;
     *fixture.host(2) = Default::default();
-    assert_eq!(explained(&fixture), []);
+    assert_eq!(explain_waits(&fixture), []);
     fixture.host(2).unreachable_for = Millis(10_000);
     assert_eq!(
         single_wait(&fixture).subject.as_deref(),

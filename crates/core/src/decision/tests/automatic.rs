@@ -86,11 +86,11 @@ fn automatic_roll_starts_once_inside_window() {
 #[test]
 fn automatic_roll_follows_signer_advice() {
     let mut fixture = idle_cluster(Some("daily 00:00-00:00"));
-    let advise = |fixture: &mut Fixture, cohort: Option<&str>, from: Option<u64>| {
+    let advise = |fixture: &mut Fixture, cohort: Option<&str>, not_before_ms: Option<u64>| {
         let repository_state = fixture.state.repositories.get_mut(&()).unwrap();
         let advice = Advice {
             cohort: cohort.map(str::to_owned),
-            not_before_wall_ms: from,
+            not_before_wall_ms: not_before_ms,
         };
         repository_state.metadata.advice = [(Digest::of(b"newest"), advice)].into();
     };
@@ -168,43 +168,43 @@ fn unhealthy_nodes_or_quarantine_block_automatic_roll() {
 
 #[test]
 fn explain_lists_blockers_before_window_opens() {
-    let next = |fixture: &Fixture| {
+    let next_action = |fixture: &Fixture| {
         let waits = explain(&fixture.state, &fixture.view);
         let released = waits.into_iter().find(|wait| wait.code == "released");
         released.unwrap().next.unwrap()
     };
     let mut fixture = idle_cluster(Some("wed 12:00-13:00"));
     assert_eq!(
-        next(&fixture),
+        next_action(&fixture),
         "it will be rolled automatically: wed 12:00-13:00 (UTC)"
     );
     fixture.set_unhealthy(2, 1_000);
     assert_eq!(
-        next(&fixture),
+        next_action(&fixture),
         "it will not be rolled automatically: n2 is unhealthy, out of rotation or was changed externally"
     );
 }
 
 #[test]
 fn explain_announces_new_release() {
-    let reported = |fixture: &Fixture| {
+    let announcement = |fixture: &Fixture| {
         let waits = explain(&fixture.state, &fixture.view);
-        let found = waits.into_iter().find(|wait| wait.code == "released");
-        found.map(|wait| (wait.detail, wait.next, wait.help[0].command.clone()))
+        let release_wait = waits.into_iter().find(|wait| wait.code == "released");
+        release_wait.map(|wait| (wait.detail, wait.next, wait.help[0].command.clone()))
     };
     let fixture = idle_cluster(Some("sat,sun 02:00-04:00"));
-    let (detail, next, command) = reported(&fixture).unwrap();
+    let (detail, next, command) = announcement(&fixture).unwrap();
     assert_eq!(detail, "release 1.2.0 is available");
     assert!(next.unwrap().ends_with("sat,sun 02:00-04:00 (UTC)"));
     assert_eq!(command, "aegis-updates roll 1.2.0");
     let mut fixture = idle_cluster(None);
     fixture.node(2).database.version = Some("1.2.0".to_owned());
-    assert_eq!(reported(&fixture), None);
+    assert_eq!(announcement(&fixture), None);
     assert!(fixture.state.plans.contains_key(&PLAN));
 }
 
 /// Returns a cluster in which every node runs 1.1.0, which has been revoked.
-fn revoked(window: Option<&str>) -> Fixture {
+fn cluster_on_revoked_release(window: Option<&str>) -> Fixture {
     let mut fixture = idle_cluster(window);
     fixture.mark_updated(1..=3);
     let repository_state = fixture.state.repositories.get_mut(&()).unwrap();
@@ -231,17 +231,19 @@ fn revoked_release_rolls_back_once_inside_window() {
     let starts_rollback =
         |fixture: &Fixture| matches!(fixture.decide().proposal, Some(Command::RollBackRevoked(_)));
     assert!(
-        !starts_rollback(&revoked(None)),
+        !starts_rollback(&cluster_on_revoked_release(None)),
         "automatic rollbacks are disabled"
     );
-    assert!(!starts_rollback(&revoked(Some("wed 12:00-13:00"))));
-    let mut fixture = revoked(Some("wed 11:00-12:00"));
+    assert!(!starts_rollback(&cluster_on_revoked_release(Some(
+        "wed 12:00-13:00"
+    ))));
+    let mut fixture = cluster_on_revoked_release(Some("wed 11:00-12:00"));
     let reported = explain(&fixture.state, &fixture.view);
     let reported = reported.iter().find(|wait| wait.code == "revoked").unwrap();
     assert!(reported.next.as_ref().unwrap().contains("wed 11:00-12:00"));
     fixture.set_unreachable(2, 5_000);
     assert!(!starts_rollback(&fixture), "a node is unreachable");
-    let mut fixture = revoked(Some("wed 11:00-12:00"));
+    let mut fixture = cluster_on_revoked_release(Some("wed 11:00-12:00"));
     let proposed = fixture.decide().proposal.unwrap();
     assert!(
         matches!(proposed, Command::RollBackRevoked(_)),
@@ -265,7 +267,7 @@ fn revoked_release_rolls_back_once_inside_window() {
 
 #[test]
 fn no_automatic_rollback_to_revoked_release() {
-    let mut fixture = revoked(Some("daily 00:00-00:00"));
+    let mut fixture = cluster_on_revoked_release(Some("daily 00:00-00:00"));
     fixture.state.quarantine.insert(Quarantine {
         sha256: Digest::of(b"old"),
         version: "1.0.0".to_owned(),
@@ -281,14 +283,14 @@ fn no_automatic_rollback_to_revoked_release() {
 fn builder_dispute_is_reported_until_quarantine() {
     let mut fixture = idle_cluster(None);
     let (sha256, version) = (Digest::of(b"forged"), "1.3.0".to_owned());
-    let repository_state = fixture
+    let old_metadata = fixture
         .state
         .repositories
         .get(&())
         .unwrap()
         .metadata
         .clone();
-    let mut metadata = repository_state.clone();
+    let mut metadata = old_metadata.clone();
     metadata.versions.targets += 1;
     let builder = "https://lab.example".to_owned();
     metadata.disputed = [(
@@ -301,7 +303,7 @@ fn builder_dispute_is_reported_until_quarantine() {
     .into();
     // The journal records a dispute only when it first appears.
     assert!(matches!(
-        change_facts(&repository_state, &metadata)[..],
+        change_facts(&old_metadata, &metadata)[..],
         [Fact::BuildersDisagree { .. }]
     ));
     assert_eq!(change_facts(&metadata, &metadata), []);

@@ -11,8 +11,8 @@ use crate::state_machine::commands::{AdvanceCaRotation, Command};
 #[test]
 fn rotation_waits_for_unreachable_or_lagging_members() {
     let authority = Digest::of(b"new");
-    let (before, step) = (Phase::Trust, Phase::Present);
-    let [before, step] = [before, step].map(|phase| Step {
+    let (previous_step, step) = (Phase::Trust, Phase::Present);
+    let [previous_step, step] = [previous_step, step].map(|phase| Step {
         ca_digest: authority,
         phase,
     });
@@ -33,7 +33,7 @@ fn rotation_waits_for_unreachable_or_lagging_members() {
     });
     assert_eq!(fixture.decide().proposal, Some(advance));
     // `n2` is one phase behind and `n3` is unreachable, so it waits for both.
-    fixture.host(2).ca_rotation_step = Some(before);
+    fixture.host(2).ca_rotation_step = Some(previous_step);
     fixture.set_unreachable(3, 0);
     assert_eq!(fixture.decide().proposal, None);
     let wait = wait(&fixture.state, &fixture.view).unwrap();

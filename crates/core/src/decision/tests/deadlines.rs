@@ -34,8 +34,8 @@ fn failed_node(fixture: &Fixture) -> Option<(String, Class)> {
 fn with_status(status: Status) -> Fixture {
     let mut fixture = Fixture::with_nodes(3);
     fixture.plan().strategy.deadlines = deadlines();
-    let granted = fixture.decide().proposal.expect("a grant");
-    fixture.commit(granted);
+    let grant = fixture.decide().proposal.expect("a grant");
+    fixture.commit(grant);
     let is_rollback = matches!(status, Status::RollingBack { .. });
     if is_rollback {
         fixture.begin_rollback();
@@ -88,15 +88,15 @@ fn deadlines() -> Deadlines {
 }
 
 /// Sets the time that `n2` has spent in its current step, in milliseconds.
-fn set_elapsed(fixture: &mut Fixture, spent: u64) {
+fn set_elapsed(fixture: &mut Fixture, elapsed_ms: u64) {
     fixture.progress(2).since_run_ms = 0;
-    fixture.state.head.clock.run_ms = spent;
+    fixture.state.head.clock.run_ms = elapsed_ms;
 }
 
 #[test]
 fn step_fails_after_deadline_plus_reconnect_grace() {
     let updating = |step| Status::Updating { step };
-    let back = |step| Status::RollingBack { step };
+    let rolling_back = |step| Status::RollingBack { step };
     // Each case is a status, the total time in ms that `deadlines()` allows for it, and the failure
     // class.
     let cases = [
@@ -148,38 +148,42 @@ fn step_fails_after_deadline_plus_reconnect_grace() {
             100_000_010,
             Class::HealthGateFailed,
         ),
-        (back(Some(Step::Flushing)), 1_001_000, Class::FlushFailed),
+        (
+            rolling_back(Some(Step::Flushing)),
+            1_001_000,
+            Class::FlushFailed,
+        ),
     ];
     for (status, deadline, class) in cases {
         let mut fixture = with_status(status.clone());
         set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0);
         assert_eq!(failed_node(&fixture), None, "{status:?}");
         set_elapsed(&mut fixture, deadline + RECONNECT_GRACE.0 + 1);
-        let wanted = Some(("n2".to_owned(), class));
-        assert_eq!(failed_node(&fixture), wanted, "{status:?}");
+        let expected = Some(("n2".to_owned(), class));
+        assert_eq!(failed_node(&fixture), expected, "{status:?}");
     }
 }
 
 #[test]
 fn deadline_ignores_finished_unreachable_and_paused_nodes() {
-    let late = || {
+    let overdue = || {
         let mut fixture = with_status(Status::Updating {
             step: Some(Step::Verifying),
         });
         set_elapsed(&mut fixture, 3_000_000 + RECONNECT_GRACE.0 + 1);
         fixture
     };
-    assert!(failed_node(&late()).is_some());
-    let mut answered = late();
-    answered.node(2).result = Some(ReportedResult {
+    assert!(failed_node(&overdue()).is_some());
+    let mut finished = overdue();
+    finished.node(2).result = Some(ReportedResult {
         outcome: IntentResult::Reverted,
         used_restart_permit: false,
     });
-    assert_eq!(failed_node(&answered), None);
-    let mut unreachable = late();
+    assert_eq!(failed_node(&finished), None);
+    let mut unreachable = overdue();
     unreachable.set_unreachable(2, 1);
     assert_eq!(failed_node(&unreachable), None);
-    let mut paused = late();
+    let mut paused = overdue();
     paused.plan().status = Plan::Paused {
         direction: Direction::Forward,
         quorum_lost: false,
@@ -209,8 +213,8 @@ fn only_updated_nodes_fail_for_staying_unhealthy() {
     assert_eq!(failed_node(&unhealthy()), None);
     let mut updated = unhealthy();
     updated.mark_updated([2]);
-    let wanted = Some(("n2".to_owned(), Class::HealthGateFailed));
-    assert_eq!(failed_node(&updated), wanted);
+    let expected = Some(("n2".to_owned(), Class::HealthGateFailed));
+    assert_eq!(failed_node(&updated), expected);
     updated.begin_rollback();
     assert_eq!(failed_node(&updated), None);
 }
@@ -236,15 +240,15 @@ fn reachability_changes_are_recorded_once() {
     fixture.set_unreachable(2, ISOLATED_AFTER.0);
     assert_eq!(fixture.decide().proposal, None);
     fixture.set_unreachable(2, ISOLATED_AFTER.0 + 1);
-    let lost = record(&fixture, false);
-    fixture.commit(lost);
+    let became_unreachable = record(&fixture, false);
+    fixture.commit(became_unreachable);
     assert_eq!(fixture.decide().proposal, None);
     // Mark the nodes as updated, or a grant would take priority.
     fixture.progress(2).status = Status::Updated;
     fixture.mark_updated([1, 3]);
     *fixture.host(2) = reachable_host;
-    let back = record(&fixture, true);
-    fixture.commit(back);
+    let became_reachable = record(&fixture, true);
+    fixture.commit(became_reachable);
     assert_eq!(fixture.progress(2).unreachable_since_run_ms, None);
 }
 

@@ -38,7 +38,7 @@ pub struct Fixture {
 }
 
 impl Fixture {
-    pub fn with_nodes(nodes: u64) -> Self {
+    pub fn with_nodes(node_count: u64) -> Self {
         let mut state = State::default();
         let mut view = ClusterView {
             local_member: Some(MemberId(1)),
@@ -61,7 +61,7 @@ impl Fixture {
             opened: true,
             ..Term::default()
         };
-        for number in 1..=nodes {
+        for number in 1..=node_count {
             let (member, name) = (MemberId(number), name(number));
             state.head.membership.voters.insert(member);
             state.head.membership.members.insert(member);
@@ -128,13 +128,13 @@ impl Fixture {
     }
 
     pub fn progress(&mut self, number: u64) -> &mut Progress {
-        let found = self.plan().nodes.get_mut(&name(number));
-        found.expect("the plan has the node")
+        let entry = self.plan().nodes.get_mut(&name(number));
+        entry.expect("the plan has the node")
     }
 
     pub fn node(&mut self, number: u64) -> &mut Node {
-        let found = self.state.nodes.get_mut(&name(number));
-        found.expect("the fixture has the node")
+        let entry = self.state.nodes.get_mut(&name(number));
+        entry.expect("the fixture has the node")
     }
 
     pub fn host(&mut self, number: u64) -> &mut Host {
@@ -142,20 +142,20 @@ impl Fixture {
     }
 
     /// Marks the node's database as unhealthy for the last `duration_ms`. Its host stays reachable.
-    pub fn set_unhealthy(&mut self, number: u64, since_ms: u64) {
+    pub fn set_unhealthy(&mut self, number: u64, duration_ms: u64) {
         *self.host(number) = Host {
-            unhealthy_for: Some(Millis(since_ms)),
+            unhealthy_for: Some(Millis(duration_ms)),
             ..reachable_host(false)
         };
     }
 
     /// Marks the node's host as unreachable for the last `duration_ms`.
-    pub fn set_unreachable(&mut self, number: u64, since_ms: u64) {
+    pub fn set_unreachable(&mut self, number: u64, duration_ms: u64) {
         *self.host(number) = Host {
             liveness: Liveness::Unreachable {
-                age: Millis(since_ms),
+                age: Millis(duration_ms),
             },
-            unreachable_for: Millis(since_ms),
+            unreachable_for: Millis(duration_ms),
             ..Host::default()
         };
     }

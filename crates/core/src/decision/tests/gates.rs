@@ -22,13 +22,13 @@ fn healthy_cluster_grants_first_follower_with_evidence() {
         panic!("expected a grant");
     };
     assert_eq!((grant.node, grant.purpose), (name(2), Purpose::Update));
-    let observed: Vec<_> = grant
+    let health_by_node: Vec<_> = grant
         .evidence
         .iter()
-        .map(|seen| (&seen.node, seen.healthy))
+        .map(|entry| (&entry.node, entry.healthy))
         .collect();
     assert_eq!(
-        observed,
+        health_by_node,
         [(&name(1), true), (&name(2), true), (&name(3), true)]
     );
 }
@@ -62,13 +62,13 @@ fn members_check_excludes_candidate_and_slot_holders() {
         fixture
     };
     assert_eq!(three_with_one_behind.waits(), ["gate_members"]);
-    let five = |behind: &[u64], slots: &[u64]| {
+    let five_nodes = |lagging: &[u64], slot_holders: &[u64]| {
         let mut fixture = Fixture::with_nodes(5);
         fixture.plan().strategy.max_unavailable = 2;
-        behind
+        lagging
             .iter()
             .for_each(|number| fixture.set_lagging(*number));
-        for number in slots {
+        for number in slot_holders {
             fixture.give_slot(*number);
             fixture.progress(*number).status = Status::Updating { step: None };
         }
@@ -76,32 +76,46 @@ fn members_check_excludes_candidate_and_slot_holders() {
     };
     // Three of five voters must remain. `n2` is the candidate, so only one more may be lagging or
     // hold a slot.
-    assert_eq!(five(&[4], &[]).next_granted_node().as_deref(), Some("n2"));
-    assert_eq!(five(&[], &[3]).next_granted_node().as_deref(), Some("n2"));
-    assert_eq!(five(&[4, 5], &[]).waits(), ["gate_members"]);
-    assert_eq!(five(&[4], &[3]).waits(), ["host_working", "gate_members"]);
+    assert_eq!(
+        five_nodes(&[4], &[]).next_granted_node().as_deref(),
+        Some("n2")
+    );
+    assert_eq!(
+        five_nodes(&[], &[3]).next_granted_node().as_deref(),
+        Some("n2")
+    );
+    assert_eq!(five_nodes(&[4, 5], &[]).waits(), ["gate_members"]);
+    assert_eq!(
+        five_nodes(&[4], &[3]).waits(),
+        ["host_working", "gate_members"]
+    );
 }
 
 #[test]
 fn stale_or_missing_sample_blocks_grant() {
-    let at_age = |age| {
+    let with_sample_age = |age| {
         let mut fixture = Fixture::with_nodes(3);
-        if let Liveness::Recent { age: observed, .. } = &mut fixture.host(3).liveness {
-            *observed = Millis(age);
+        if let Liveness::Recent {
+            age: sample_age, ..
+        } = &mut fixture.host(3).liveness
+        {
+            *sample_age = Millis(age);
         }
         fixture
     };
     assert_eq!(
-        at_age(HEALTH_AGE_MAX.0).next_granted_node().as_deref(),
+        with_sample_age(HEALTH_AGE_MAX.0)
+            .next_granted_node()
+            .as_deref(),
         Some("n2")
     );
     assert_eq!(
-        at_age(HEALTH_AGE_MAX.0 + 1).waits(),
+        with_sample_age(HEALTH_AGE_MAX.0 + 1).waits(),
         ["gate_databases", "gate_outsiders"]
     );
-    let mut never = Fixture::with_nodes(3);
-    *never.host(3) = Host::default();
-    assert_eq!(never.waits(), ["gate_databases", "gate_outsiders"]);
+    let mut without_sample = Fixture::with_nodes(3);
+    *without_sample.host(3) = Host::default();
+    assert_eq!(without_sample.waits(), ["gate_databases", "gate_outsiders"]);
 }
 
 #[test]

@@ -65,13 +65,13 @@ fn zone_waits_for_previous_zone_including_leader() {
 
 #[test]
 fn handoff_prefers_updated_caught_up_voter_without_slot() {
-    let last = || {
+    let only_leader_left = || {
         let mut fixture = Fixture::with_nodes(5);
         fixture.mark_updated([2, 3, 4, 5]);
         fixture
     };
     // A lagging voter is passed over.
-    let mut fixture = last();
+    let mut fixture = only_leader_left();
     fixture.set_lagging(2);
     assert_eq!(fixture.decide().handoff, Some(MemberId(3)));
     // An unhealthy leader's node goes first, so some voters are not updated yet.
@@ -80,7 +80,7 @@ fn handoff_prefers_updated_caught_up_voter_without_slot() {
     fixture.set_unhealthy(1, 0);
     assert_eq!(fixture.decide().handoff, Some(MemberId(3)));
     // So is a voter that holds a slot.
-    let mut fixture = last();
+    let mut fixture = only_leader_left();
     fixture.plan().strategy.max_unavailable = 2;
     fixture.give_slot(2);
     assert_eq!(fixture.decide().handoff, Some(MemberId(3)));
@@ -109,15 +109,15 @@ fn failed_handoff_is_recorded_then_leader_is_granted() {
     fixture.state.head.term.handoff_failed = true;
     assert_eq!(fixture.next_granted_node().as_deref(), Some("n1"));
     // A sole voter needs no handoff.
-    let mut alone = Fixture::with_nodes(3);
-    alone.mark_updated([2, 3]);
-    alone
+    let mut sole_voter = Fixture::with_nodes(3);
+    sole_voter.mark_updated([2, 3]);
+    sole_voter
         .state
         .head
         .membership
         .voters
         .retain(|member| *member == MemberId(1));
-    assert_eq!(alone.next_granted_node().as_deref(), Some("n1"));
+    assert_eq!(sole_voter.next_granted_node().as_deref(), Some("n1"));
 }
 
 #[test]
@@ -125,8 +125,8 @@ fn rollback_order_is_unhealthy_then_newest_then_leader() {
     let mut fixture = Fixture::with_nodes(5);
     fixture.mark_updated([1, 2, 3, 4]);
     fixture.begin_rollback();
-    for (number, changed) in [(1, 400), (2, 100), (3, 300), (4, 200)] {
-        fixture.progress(number).since_run_ms = changed;
+    for (number, changed_at_ms) in [(1, 400), (2, 100), (3, 300), (4, 200)] {
+        fixture.progress(number).since_run_ms = changed_at_ms;
     }
     assert_eq!(fixture.next_granted_node().as_deref(), Some("n3"));
     fixture.set_unhealthy(2, 0);
@@ -151,7 +151,7 @@ fn node_without_permit_is_not_rolled_back() {
 
 #[test]
 fn stale_grant_is_renewed_if_host_is_reachable() {
-    let granted = |age_ms: u64| {
+    let with_grant_age = |age_ms: u64| {
         let mut fixture = Fixture::with_nodes(3);
         let grant = fixture.decide().proposal.expect("a grant");
         fixture.commit(grant);
@@ -160,21 +160,24 @@ fn stale_grant_is_renewed_if_host_is_reachable() {
     };
     let (fresh, old) = (GRANT_AGE_MAX.0, GRANT_AGE_MAX.0 + 1);
     // A grant is renewed if it is too old or from an earlier term.
-    assert_eq!(granted(fresh).next_granted_node(), None);
-    assert_eq!(granted(old).next_granted_node().as_deref(), Some("n2"));
-    let mut next_term = granted(0);
+    assert_eq!(with_grant_age(fresh).next_granted_node(), None);
+    assert_eq!(
+        with_grant_age(old).next_granted_node().as_deref(),
+        Some("n2")
+    );
+    let mut next_term = with_grant_age(0);
     next_term.view.term += 1;
     next_term.state.head.term.number += 1;
     assert_eq!(next_term.next_granted_node().as_deref(), Some("n2"));
     // It is not renewed if the host is unreachable or a safety check fails.
-    let mut unreachable = granted(old);
+    let mut unreachable = with_grant_age(old);
     unreachable.set_unreachable(2, 1);
     assert_eq!(unreachable.next_granted_node(), None);
-    let mut blocked = granted(old);
+    let mut blocked = with_grant_age(old);
     blocked.set_unhealthy(3, 0);
     assert_eq!(blocked.next_granted_node(), None);
     // Nor is it renewed if the host has used it or has reported a result.
-    let mut permitted = granted(old);
+    let mut permitted = with_grant_age(old);
     let generation = permitted.node(2).generation;
     permitted.node(2).open_permits = vec![Permit {
         generation,
@@ -182,12 +185,12 @@ fn stale_grant_is_renewed_if_host_is_reachable() {
         attempt: 1,
     }];
     assert_eq!(permitted.next_granted_node(), None);
-    let mut answered = granted(old);
-    answered.node(2).result = Some(ReportedResult {
+    let mut finished = with_grant_age(old);
+    finished.node(2).result = Some(ReportedResult {
         outcome: IntentResult::Reverted,
         used_restart_permit: false,
     });
-    assert_eq!(answered.next_granted_node(), None);
+    assert_eq!(finished.next_granted_node(), None);
 }
 
 #[test]
@@ -219,12 +222,12 @@ fn commit_point_decides_between_revert_and_rollback() {
 /// `n2` is `Updating` but has no slot, as after an operator's `node release-slot`.
 #[test]
 fn released_node_is_granted_again_once_reachable() {
-    for (is_reachable, granted) in [(false, None), (true, Some("n2"))] {
+    for (is_reachable, expected) in [(false, None), (true, Some("n2"))] {
         let mut fixture = Fixture::with_nodes(3);
         fixture.progress(2).status = Status::Updating { step: None };
         if !is_reachable {
             fixture.set_unreachable(2, 1_000);
         }
-        assert_eq!(fixture.next_granted_node().as_deref(), granted);
+        assert_eq!(fixture.next_granted_node().as_deref(), expected);
     }
 }

@@ -32,7 +32,7 @@ fn blocking_gate(fixture: &Fixture, number: u64) -> Option<Gate> {
 }
 
 /// Commits the next proposal, and asserts that it is a grant for this node.
-fn granted(mut fixture: Fixture, number: u64) -> Fixture {
+fn commit_grant(mut fixture: Fixture, number: u64) -> Fixture {
     let proposed = fixture.decide().proposal.expect("a grant");
     fixture.commit(proposed);
     let name = name(number);
@@ -43,22 +43,22 @@ fn granted(mut fixture: Fixture, number: u64) -> Fixture {
 
 #[test]
 fn permit_requires_leader_of_opened_term() {
-    let fixture = || granted(Fixture::with_nodes(3), 2);
+    let fixture = || commit_grant(Fixture::with_nodes(3), 2);
     assert_eq!(request_permit(&fixture(), 2), Ok(()));
     let mut follower = fixture();
     follower.view.is_leader = false;
-    let mut later = fixture();
-    later.view.term += 1;
+    let mut newer_term = fixture();
+    newer_term.view.term += 1;
     let mut unopened = fixture();
     unopened.state.head.term.opened = false;
-    for fixture in [follower, later, unopened] {
+    for fixture in [follower, newer_term, unopened] {
         assert_eq!(request_permit(&fixture, 2), Err(Refusal::NotTheLeader));
     }
 }
 
 #[test]
 fn update_permit_rechecks_quorum_voters_and_databases() {
-    let fixture = || granted(Fixture::with_nodes(3), 2);
+    let fixture = || commit_grant(Fixture::with_nodes(3), 2);
     let mut no_quorum_ack = fixture();
     no_quorum_ack.view.quorum_ack_age = None;
     assert_eq!(blocking_gate(&no_quorum_ack, 2), Some(Gate::Quorum));
@@ -75,7 +75,7 @@ fn rollback_permit_checks_databases_unless_node_is_unhealthy() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.mark_updated([2]);
     fixture.begin_rollback();
-    let mut fixture = granted(fixture, 2);
+    let mut fixture = commit_grant(fixture, 2);
     assert_eq!(request_permit(&fixture, 2), Ok(()));
     fixture.set_unhealthy(3, 0);
     assert_eq!(blocking_gate(&fixture, 2), Some(Gate::Databases));
@@ -89,27 +89,27 @@ fn rollback_permit_checks_databases_unless_node_is_unhealthy() {
 /// cache invalidation. Here `n3` has applied index 6.
 #[test]
 fn cache_barrier_waits_for_lagging_members_until_timeout() {
-    let behind = || {
-        let mut fixture = granted(Fixture::with_nodes(3), 2);
+    let with_lagging_member = || {
+        let mut fixture = commit_grant(Fixture::with_nodes(3), 2);
         fixture.view.hosts.get_mut(&name(3)).unwrap().applied = Some(6);
         fixture
     };
-    let waits = |fixture: &Fixture, required_index| {
+    let is_blocked = |fixture: &Fixture, required_index| {
         cache_barrier(&fixture.state, &fixture.view, &name(2), required_index).is_err()
     };
-    assert!(waits(&behind(), 7) && !waits(&behind(), 6));
+    assert!(is_blocked(&with_lagging_member(), 7) && !is_blocked(&with_lagging_member(), 6));
     // An unreachable member is ignored.
-    let mut unreachable = behind();
+    let mut unreachable = with_lagging_member();
     unreachable.view.hosts.get_mut(&name(3)).unwrap().liveness = Liveness::Unknown;
-    assert!(!waits(&unreachable, 7));
+    assert!(!is_blocked(&unreachable, 7));
     // The timeout counts only in the `Swapping` step.
-    let mut late = behind();
-    late.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
+    let mut past_timeout = with_lagging_member();
+    past_timeout.state.head.clock.run_ms += CACHE_BARRIER_MAX.0 + 1;
     assert!(
-        waits(&late, 7),
+        is_blocked(&past_timeout, 7),
         "time spent draining must not count against the barrier's timeout"
     );
     let step = Some(Step::Swapping);
-    late.plan().nodes.get_mut(&name(2)).unwrap().status = Status::Updating { step };
-    assert!(!waits(&late, 7));
+    past_timeout.plan().nodes.get_mut(&name(2)).unwrap().status = Status::Updating { step };
+    assert!(!is_blocked(&past_timeout, 7));
 }

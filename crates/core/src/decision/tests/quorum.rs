@@ -19,11 +19,11 @@ use crate::state_machine::commands::{
 const PAST_GRACE_MS: u64 = GRACE_MS + 1;
 
 /// Returns the databases that are down, if the leader proposes to record a loss of quorum.
-fn lost(fixture: &Fixture) -> Option<Vec<String>> {
+fn proposed_quorum_loss(fixture: &Fixture) -> Option<Vec<String>> {
     match fixture.decide().proposal {
         Some(Command::RecordQuorumLoss(RecordQuorumLoss {
-            down_nodes: lost, ..
-        })) => Some(lost.iter().map(ToString::to_string).collect()),
+            down_nodes: down, ..
+        })) => Some(down.iter().map(ToString::to_string).collect()),
         _ => None,
     }
 }
@@ -32,22 +32,29 @@ fn lost(fixture: &Fixture) -> Option<Vec<String>> {
 fn two_of_three_down_past_grace_loses_quorum() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
     fixture.set_unhealthy(2, GRACE_MS);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
     assert!(fixture.waits().contains(&"gate_quorum_loss".to_owned()));
     fixture.set_unhealthy(2, PAST_GRACE_MS);
-    assert_eq!(lost(&fixture), Some(vec!["n2".to_owned(), "n3".to_owned()]));
+    assert_eq!(
+        proposed_quorum_loss(&fixture),
+        Some(vec!["n2".to_owned(), "n3".to_owned()])
+    );
 }
 
 #[test]
 fn unreachable_host_counts_only_after_failed_probe() {
     let mut fixture = Fixture::with_nodes(3);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
-    for (probed, is_lost) in [(None, false), (Some(true), false), (Some(false), true)] {
+    for (is_serving, is_lost) in [(None, false), (Some(true), false), (Some(false), true)] {
         fixture.set_unreachable(2, PAST_GRACE_MS);
-        fixture.host(2).probe_result = probed;
-        assert_eq!(lost(&fixture).is_some(), is_lost, "{probed:?}");
+        fixture.host(2).probe_result = is_serving;
+        assert_eq!(
+            proposed_quorum_loss(&fixture).is_some(),
+            is_lost,
+            "{is_serving:?}"
+        );
     }
 }
 
@@ -65,7 +72,11 @@ fn successful_probe_restarts_grace_period() {
         (Some(PAST_GRACE_MS), true),
     ] {
         fixture.host(2).since_last_serving = served_ago.map(Millis);
-        assert_eq!(lost(&fixture).is_some(), is_lost, "{served_ago:?}");
+        assert_eq!(
+            proposed_quorum_loss(&fixture).is_some(),
+            is_lost,
+            "{served_ago:?}"
+        );
     }
 }
 
@@ -74,15 +85,18 @@ fn loss_threshold_is_capped_at_majority() {
     let mut fixture = Fixture::with_nodes(5);
     fixture.set_unhealthy(4, PAST_GRACE_MS);
     fixture.set_unhealthy(5, PAST_GRACE_MS);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
     // A `min_available` above the majority does not raise the threshold.
     fixture.plan().strategy.min_available = Some(4);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
     fixture.set_unhealthy(3, PAST_GRACE_MS);
-    assert_eq!(lost(&fixture).map(|lost| lost.len()), Some(3));
+    assert_eq!(
+        proposed_quorum_loss(&fixture).map(|down| down.len()),
+        Some(3)
+    );
     // One below the majority lowers it.
     fixture.plan().strategy.min_available = Some(1);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
 }
 
 #[test]
@@ -94,15 +108,15 @@ fn quorum_loss_is_recorded_once_even_while_paused() {
         direction: Direction::Forward,
         quorum_lost: false,
     };
-    assert!(lost(&fixture).is_some());
+    assert!(proposed_quorum_loss(&fixture).is_some());
     fixture.plan().status = Status::Paused {
         direction: Direction::Forward,
         quorum_lost: true,
     };
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
     fixture.plan().status = Status::InProgress;
     fixture.plan().rollback_notice_until_run_ms = Some(1);
-    assert_eq!(lost(&fixture), None);
+    assert_eq!(proposed_quorum_loss(&fixture), None);
 }
 
 #[test]
@@ -137,14 +151,21 @@ fn failure_during_notice_keeps_full_rollback() {
         fixture.plan().rollback_notice_until_run_ms = Some(2_000);
         let grace = fixture.plan().strategy.deadlines.health_grace;
         fixture.set_unhealthy(2, grace.0 + 1);
-        let failed = fixture.decide().proposal;
-        assert!(matches!(failed, Some(Command::FailNode(_))), "{failed:?}");
-        fixture.commit(failed.unwrap());
-        let noticed = (
+        let proposal = fixture.decide().proposal;
+        assert!(
+            matches!(proposal, Some(Command::FailNode(_))),
+            "{proposal:?}"
+        );
+        fixture.commit(proposal.unwrap());
+        let status_and_notice = (
             fixture.plan().status.clone(),
             fixture.plan().rollback_notice_until_run_ms,
         );
-        assert_eq!(noticed, (Status::InProgress, Some(2_000)), "{strategy:?}");
+        assert_eq!(
+            status_and_notice,
+            (Status::InProgress, Some(2_000)),
+            "{strategy:?}"
+        );
         // The notice expires, and every node is rolled back whatever the strategy.
         fixture.commit(Command::Tick(Tick { previous_ms: 1 }));
         let rollback_scope = fixture.plan().rollback.clone().map(|cause| cause.scope);
@@ -156,18 +177,18 @@ fn failure_during_notice_keeps_full_rollback() {
 #[test]
 fn unreachable_host_is_given_up_after_timeout() {
     let mut fixture = Fixture::with_nodes(3);
-    let after = fixture.plan().strategy.unreachable_after;
-    fixture.set_unreachable(2, after.0);
+    let timeout = fixture.plan().strategy.unreachable_after;
+    fixture.set_unreachable(2, timeout.0);
     // Mark the outage as already recorded, or the leader would propose that first.
     fixture.progress(2).unreachable_since_run_ms = Some(1);
     assert_eq!(fixture.decide().proposal, None);
-    fixture.set_unreachable(2, after.0 + 1);
+    fixture.set_unreachable(2, timeout.0 + 1);
     let given_up = matches!(fixture.decide().proposal, Some(Command::HandleUnreachable(HandleUnreachable { node, .. })) if node == name(2));
     assert!(given_up);
     // A rollback never gives up on a host.
     fixture.begin_rollback();
     assert_eq!(fixture.decide().proposal, None);
-    assert!(after > Millis::seconds(60));
+    assert!(timeout > Millis::seconds(60));
 }
 
 #[test]
@@ -178,8 +199,8 @@ fn unreachable_host_is_given_up_only_if_blocking() {
         if holds_slot {
             fixture.give_slot(2);
         }
-        let after = fixture.plan().strategy.unreachable_after;
-        fixture.set_unreachable(2, after.0 + 1);
+        let timeout = fixture.plan().strategy.unreachable_after;
+        fixture.set_unreachable(2, timeout.0 + 1);
         matches!(
             fixture.decide().proposal,
             Some(Command::HandleUnreachable(_))

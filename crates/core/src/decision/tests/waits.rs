@@ -40,10 +40,10 @@ fn cancellation_or_rollback_notice_stops_grants() {
 
 #[test]
 fn paused_plan_suggestions_depend_on_direction() {
-    let suggestions = |of, quorum_lost| {
+    let suggestions = |plan_direction, quorum_lost| {
         let mut fixture = Fixture::with_nodes(3);
         fixture.plan().status = Status::Paused {
-            direction: of,
+            direction: plan_direction,
             quorum_lost,
         };
         let wait = single_wait(&fixture);

@@ -10,54 +10,54 @@ use crate::base::failure::Class;
 use crate::fleet::observation::IntentResult;
 
 /// Simulates a crash that the supervisor repairs, which shows as a new PID.
-fn crash_database(rig: &mut Harness) {
-    rig.pid += 1;
-    rig.run_for(1_000);
+fn crash_database(harness: &mut Harness) {
+    harness.pid += 1;
+    harness.run_for(1_000);
 }
 
-fn is_healthy(rig: &Harness) -> bool {
-    let probe = rig.host.memory.probe.as_ref();
+fn is_healthy(harness: &Harness) -> bool {
+    let probe = harness.host.memory.probe.as_ref();
     probe.is_some_and(|probe| probe.database.healthy)
 }
 
 #[test]
 fn two_crashes_in_a_minute_mark_database_unhealthy() {
-    let mut rig = Harness::new();
-    crash_database(&mut rig);
-    assert!(is_healthy(&rig), "one crash is not a crash loop");
-    crash_database(&mut rig);
+    let mut harness = Harness::new();
+    crash_database(&mut harness);
+    assert!(is_healthy(&harness), "one crash is not a crash loop");
+    crash_database(&mut harness);
     assert!(
-        !is_healthy(&rig) && rig.ready,
+        !is_healthy(&harness) && harness.ready,
         "a crash-looping database should be unhealthy but stay in rotation"
     );
     // The database is healthy again once it has stayed up for a minute.
-    rig.run_for(50_000);
-    assert!(!is_healthy(&rig));
-    rig.run_for(12_000);
-    assert!(is_healthy(&rig));
-    rig.run_for(60_000);
-    crash_database(&mut rig);
-    assert!(is_healthy(&rig), "old crashes should not count");
+    harness.run_for(50_000);
+    assert!(!is_healthy(&harness));
+    harness.run_for(12_000);
+    assert!(is_healthy(&harness));
+    harness.run_for(60_000);
+    crash_database(&mut harness);
+    assert!(is_healthy(&harness), "old crashes should not count");
 }
 
 #[test]
 fn three_crashes_fail_verification_immediately() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while rig.running != Some(new().digest) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while harness.running != Some(new().digest) {
+        harness.run_for(250);
     }
-    rig.run_for(500);
-    let began_ms = rig.now.ms;
-    (0..3).for_each(|_| crash_database(&mut rig));
-    let answer = rig.finish();
+    harness.run_for(500);
+    let start_ms = harness.now.ms;
+    (0..3).for_each(|_| crash_database(&mut harness));
+    let answer = harness.finish();
     assert!(
         matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
         "{answer:?}"
     );
     assert!(
-        rig.now.ms - began_ms < 5_000,
+        harness.now.ms - start_ms < 5_000,
         "verification should fail well before its timeout"
     );
 }
@@ -66,26 +66,26 @@ fn three_crashes_fail_verification_immediately() {
 /// would stay drained until the verify timeout.
 #[test]
 fn manager_restart_count_fails_verification() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while rig.running != Some(new().digest) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while harness.running != Some(new().digest) {
+        harness.run_for(250);
     }
-    let began_ms = rig.now.ms;
-    rig.running = None;
+    let start_ms = harness.now.ms;
+    harness.running = None;
     // The count includes earlier crashes of the old binary.
     for restarts in 7..12 {
-        rig.manager.restarts = restarts;
-        rig.run_for(500);
+        harness.manager.restarts = restarts;
+        harness.run_for(500);
     }
-    let answer = rig.finish();
+    let answer = harness.finish();
     assert!(
         matches!(&answer, IntentResult::Failed { class: Class::HealthGateFailed, detail, .. } if detail.contains("3 times")),
         "{answer:?}"
     );
     assert!(
-        rig.now.ms - began_ms < 5_000,
+        harness.now.ms - start_ms < 5_000,
         "verification should fail well before its timeout"
     );
 }
@@ -94,27 +94,27 @@ fn manager_restart_count_fails_verification() {
 /// short verify timeout would fail after a release that crash-loops.
 #[test]
 fn crashes_of_release_do_not_fail_rollback() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while rig.running != Some(new().digest) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while harness.running != Some(new().digest) {
+        harness.run_for(250);
     }
-    rig.run_for(500);
-    (0..3).for_each(|_| crash_database(&mut rig));
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    let began_ms = rig.now.ms;
-    rig.apply_intent(rollback(true));
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
-    assert!(rig.now.ms - began_ms < 30_000);
+    harness.run_for(500);
+    (0..3).for_each(|_| crash_database(&mut harness));
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    let start_ms = harness.now.ms;
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert!(harness.now.ms - start_ms < 30_000);
 }
 
 #[test]
 fn planned_restarts_do_not_count() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    rig.apply_intent(rollback(false));
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
-    assert!(rig.host.memory.restarts.is_empty());
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    harness.apply_intent(rollback(false));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert!(harness.host.memory.restarts.is_empty());
 }

@@ -33,31 +33,31 @@ const EFFECTS: [&str; 9] = [
 fn update_resumes_after_crash_at_any_effect() {
     for effect in EFFECTS {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
-            let mut rig = Harness::new();
-            rig.crash_at = Some((effect, crash_point));
-            rig.apply_intent(update());
-            let answer = rig.finish();
+            let mut harness = Harness::new();
+            harness.crash_at = Some((effect, crash_point));
+            harness.apply_intent(update());
+            let answer = harness.finish();
             assert!(
                 matches!(answer, IntentResult::Updated { .. }),
                 "{effect} {crash_point:?}: {answer:?}"
             );
             assert_eq!(
-                rig.crash_at, None,
+                harness.crash_at, None,
                 "the crash at {effect} should have happened"
             );
-            assert_eq!(rig.starts, 1, "{effect} {crash_point:?}");
-            assert_eq!(rig.running, Some(new().digest));
+            assert_eq!(harness.start_count, 1, "{effect} {crash_point:?}");
+            assert_eq!(harness.running, Some(new().digest));
             assert_eq!(
-                rig.notices(),
+                harness.notices(),
                 Vec::<&Notice>::new(),
                 "{effect} {crash_point:?}"
             );
             assert_eq!(
-                rig.entered_steps(),
+                harness.entered_steps(),
                 Step::GRANTED_STEPS,
                 "{effect} {crash_point:?}"
             );
-            rig.assert_clean();
+            harness.assert_clean();
         }
     }
 }
@@ -66,21 +66,21 @@ fn update_resumes_after_crash_at_any_effect() {
 fn revert_resumes_after_crash() {
     for effect in ["remove_prepared", "undrain"] {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
-            let mut rig = Harness::new();
+            let mut harness = Harness::new();
             // Without a restart permit, the update times out and the host reverts.
-            rig.allowed_permits.remove(&PermitKind::Restart);
-            rig.crash_at = Some((effect, crash_point));
-            rig.apply_intent(update());
-            let answer = rig.finish();
+            harness.allowed_permits.remove(&PermitKind::Restart);
+            harness.crash_at = Some((effect, crash_point));
+            harness.apply_intent(update());
+            let answer = harness.finish();
             assert!(
                 matches!(answer, IntentResult::GrantReturned { .. }),
                 "{answer:?}"
             );
             assert_eq!(
-                rig.crash_at, None,
+                harness.crash_at, None,
                 "the crash at {effect} should have happened"
             );
-            rig.assert_clean();
+            harness.assert_clean();
         }
     }
 }
@@ -89,89 +89,90 @@ fn revert_resumes_after_crash() {
 fn rollback_resumes_after_crash() {
     for effect in ["prepare", "swap", "stop", "start", "undrain"] {
         for crash_point in [CrashPoint::Before, CrashPoint::After] {
-            let mut rig = Harness::new();
-            rig.apply_intent(update());
-            rig.finish();
-            rig.starts = 0;
-            rig.crash_at = Some((effect, crash_point));
-            rig.apply_intent(rollback(false));
-            let answer = rig.finish();
+            let mut harness = Harness::new();
+            harness.apply_intent(update());
+            harness.finish();
+            harness.start_count = 0;
+            harness.crash_at = Some((effect, crash_point));
+            harness.apply_intent(rollback(false));
+            let answer = harness.finish();
             assert!(
                 matches!(answer, IntentResult::RolledBack { .. }),
                 "{answer:?}"
             );
             assert_eq!(
-                rig.crash_at, None,
+                harness.crash_at, None,
                 "the crash at {effect} should have happened"
             );
             assert_eq!(
-                (rig.starts, rig.running),
+                (harness.start_count, harness.running),
                 (1, Some(old().digest)),
                 "{effect}"
             );
-            rig.assert_clean();
+            harness.assert_clean();
         }
     }
 }
 
 #[test]
 fn update_finishes_despite_repeated_crashes() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
     for _ in 0..200 {
-        if rig.applied.result.is_some() {
+        if harness.applied.result.is_some() {
             break;
         }
-        rig.crash();
-        rig.run_for(4_000);
+        harness.crash();
+        harness.run_for(4_000);
     }
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    assert_eq!(rig.starts, 1);
-    rig.assert_clean();
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    assert_eq!(harness.start_count, 1);
+    harness.assert_clean();
 }
 
 #[test]
 fn daemon_restart_does_not_affect_database() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     for _ in 0..20 {
-        rig.crash();
-        rig.run_for(1_000);
+        harness.crash();
+        harness.run_for(1_000);
     }
-    assert_eq!((rig.pid, rig.effects.len()), (1, 0));
-    assert_eq!(rig.notices(), Vec::<&Notice>::new());
+    assert_eq!((harness.pid, harness.effects.len()), (1, 0));
+    assert_eq!(harness.notices(), Vec::<&Notice>::new());
 }
 
 #[test]
 fn reboot_invalidates_permit_lease() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
     // Reboot right after a request, while the lease would still be valid by its time alone.
-    let request_count = rig.permit_requests.len();
-    while rig.permit_requests.len() == request_count {
-        rig.run_for(250);
+    let request_count = harness.permit_requests.len();
+    while harness.permit_requests.len() == request_count {
+        harness.run_for(250);
     }
-    let granted = rig
+    let granted = harness
         .permit_requests
         .last()
         .cloned()
         .expect("a permit request");
     // After a reboot, the clock can have the same value as when the permit was requested.
-    rig.now.boot = crate::base::digest::Digest::of(b"another boot");
-    rig.applied.open_permits.push(granted.clone());
-    rig.crash();
+    harness.now.boot = crate::base::digest::Digest::of(b"another boot");
+    harness.applied.open_permits.push(granted.clone());
+    harness.crash();
     // The drain grace period starts over. The host must then request a new permit instead of using
     // the old one.
-    while rig.permit_requests.last() == Some(&granted) {
-        assert!(!rig.effects.contains(&"swap"));
-        rig.run_for(250);
+    while harness.permit_requests.last() == Some(&granted) {
+        assert!(!harness.effects.contains(&"swap"));
+        harness.run_for(250);
     }
-    assert!(!rig.effects.contains(&"swap"));
+    assert!(!harness.effects.contains(&"swap"));
     assert!(
-        rig.permit_requests
+        harness
+            .permit_requests
             .last()
             .is_some_and(|request| request.attempt > granted.attempt)
     );
@@ -179,41 +180,41 @@ fn reboot_invalidates_permit_lease() {
 
 #[test]
 fn report_is_resent_until_applied() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // Without contact to the cluster, reports stay in the outbox.
-    rig.contact = false;
-    rig.apply_intent(stage(None));
-    rig.run_for(3_000);
-    assert!(!rig.host.ledger.outbox.is_empty());
-    rig.contact = true;
-    assert_eq!(rig.finish(), IntentResult::Staged);
-    rig.run_for(2_000);
-    assert!(rig.host.ledger.outbox.is_empty());
-    let answers = rig.reports.len();
-    rig.run_for(5_000);
-    assert_eq!(rig.reports.len(), answers);
+    harness.contact = false;
+    harness.apply_intent(stage(None));
+    harness.run_for(3_000);
+    assert!(!harness.host.ledger.outbox.is_empty());
+    harness.contact = true;
+    assert_eq!(harness.finish(), IntentResult::Staged);
+    harness.run_for(2_000);
+    assert!(harness.host.ledger.outbox.is_empty());
+    let report_count = harness.reports.len();
+    harness.run_for(5_000);
+    assert_eq!(harness.reports.len(), report_count);
 }
 
 #[test]
 fn new_generation_waits_for_running_effect() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     let effect = Effect::Flush {
         hands_over_work: false,
         timeout: Harness::deadlines().flush,
     };
-    rig.hold(effect.name());
-    rig.apply_intent(update());
-    rig.run_for(10_000);
-    assert_eq!(rig.effects.last(), Some(&"flush"));
-    rig.apply_intent(rollback(false));
-    rig.run_for(10_000);
+    harness.hold(effect.name());
+    harness.apply_intent(update());
+    harness.run_for(10_000);
+    assert_eq!(harness.effects.last(), Some(&"flush"));
+    harness.apply_intent(rollback(false));
+    harness.run_for(10_000);
     assert_eq!(
-        rig.effects.last(),
+        harness.effects.last(),
         Some(&"flush"),
         "the previous effect is still running"
     );
-    rig.release();
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
-    assert_eq!(rig.starts, 0);
-    rig.assert_clean();
+    harness.release();
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert_eq!(harness.start_count, 0);
+    harness.assert_clean();
 }

@@ -15,23 +15,23 @@ use crate::host_machine::{Failure, FailureKind, Input};
 use crate::plans::data_policy::DataPolicy;
 
 /// Runs `goal` with the default data checks enabled, and returns its result.
-fn run(rig: &mut Harness, goal: Goal) -> IntentResult {
-    rig.commit_intent(goal);
-    rig.applied.intent.as_mut().unwrap().data_policy = Some(DataPolicy::default());
-    rig.send(Input::AppliedState(rig.applied.clone()));
-    rig.finish()
+fn run_with_data_checks(harness: &mut Harness, goal: Goal) -> IntentResult {
+    harness.commit_intent(goal);
+    harness.applied.intent.as_mut().unwrap().data_policy = Some(DataPolicy::default());
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.finish()
 }
 
 /// Returns the index at which the named operation first ran.
-fn position(rig: &Harness, effect: &str) -> Option<usize> {
-    rig.effects.iter().position(|name| *name == effect)
+fn position(harness: &Harness, effect: &str) -> Option<usize> {
+    harness.effects.iter().position(|name| *name == effect)
 }
 
 #[test]
 fn data_is_compared_and_replayed_before_the_undrain() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     assert!(matches!(
-        run(&mut rig, update()),
+        run_with_data_checks(&mut harness, update()),
         IntentResult::Updated { .. }
     ));
     let order = [
@@ -45,50 +45,52 @@ fn data_is_compared_and_replayed_before_the_undrain() {
     ];
     assert!(
         order
-            .map(|effect| position(&rig, effect).unwrap())
+            .map(|effect| position(&harness, effect).unwrap())
             .is_sorted(),
         "{:?}",
-        rig.effects
+        harness.effects
     );
 }
 
 #[test]
 fn failed_rehearsal_drains_nothing() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // The rehearsal reports a loss in the `vault` data model.
-    rig.failures
+    harness
+        .failures
         .push(("rehearse", Failure::new(FailureKind::Permanent, "vault")));
     assert!(matches!(
-        run(&mut rig, stage(Some("url"))),
+        run_with_data_checks(&mut harness, stage(Some("url"))),
         IntentResult::Failed { .. }
     ));
-    assert_eq!(position(&rig, "drain"), None);
-    rig.assert_clean();
+    assert_eq!(position(&harness, "drain"), None);
+    harness.assert_clean();
 }
 
 #[test]
 fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // The comparison after the restart finds that data is missing.
-    rig.failures
+    harness
+        .failures
         .push(("compare_data", Failure::new(FailureKind::Permanent, "keys")));
     assert!(matches!(
-        run(&mut rig, update()),
+        run_with_data_checks(&mut harness, update()),
         IntentResult::Failed { .. }
     ));
-    rig.run_for(60_000);
+    harness.run_for(60_000);
     // A retry finds the target running and healthy, which must not count as updated.
     assert!(matches!(
-        run(&mut rig, stage(Some("url"))),
+        run_with_data_checks(&mut harness, stage(Some("url"))),
         IntentResult::Failed { .. }
     ));
-    assert!(!rig.ready && rig.host.ledger.drained);
-    assert_eq!(position(&rig, "replay_writes"), None);
+    assert!(!harness.ready && harness.host.ledger.drained);
+    assert_eq!(position(&harness, "replay_writes"), None);
 
     assert!(matches!(
-        run(&mut rig, rollback(false)),
+        run_with_data_checks(&mut harness, rollback(false)),
         IntentResult::RolledBack { .. }
     ));
-    assert!(position(&rig, "replay_writes").is_some());
-    rig.assert_clean();
+    assert!(position(&harness, "replay_writes").is_some());
+    harness.assert_clean();
 }

@@ -25,60 +25,60 @@ fn update() -> Goal {
 
 #[test]
 fn data_is_copied_between_stop_and_start() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    assert_eq!(rig.data_copies, [old().digest]);
-    rig.assert_clean();
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    assert_eq!(harness.data_copies, [old().digest]);
+    harness.assert_clean();
 }
 
 /// A rollback after a finished update must not start the old binary with arguments that it does not
 /// support.
 #[test]
 fn rollback_plan_starts_with_previous_settings() {
-    for returns in [false, true] {
-        let mut rig = Harness::new();
-        rig.apply_intent(Goal::Update {
+    for is_rollback in [false, true] {
+        let mut harness = Harness::new();
+        harness.apply_intent(Goal::Update {
             target: new(),
             rollback_target: old(),
             back_up_data: false,
-            is_rollback_plan: returns,
+            is_rollback_plan: is_rollback,
             irreversible: false,
         });
-        assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+        assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
         let plan = PlanId(1);
-        let expected = if returns {
+        let expected = if is_rollback {
             LaunchConfig::Previous { plan: Some(plan) }
         } else {
             LaunchConfig::Configured { plan }
         };
-        assert_eq!(rig.launch_config, Some(expected));
+        assert_eq!(harness.launch_config, Some(expected));
     }
 }
 
 #[test]
 fn isolated_restore_requires_no_client_writes() {
     for has_served in [false, true] {
-        let mut rig = Harness::new();
+        let mut harness = Harness::new();
         // Either finish the update, so that clients can write, or block it at the start of the new
         // binary.
-        rig.apply_intent(update());
+        harness.apply_intent(update());
         if has_served {
-            assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+            assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
         } else {
-            while !rig.effects.contains(&"start") {
-                rig.hold("start");
-                rig.run_for(250);
+            while !harness.effects.contains(&"start") {
+                harness.hold("start");
+                harness.run_for(250);
             }
         }
         // The new binary fails on an isolated host. If it has served clients, it also exits.
-        rig.unhealthy.insert(new().digest);
-        rig.release();
-        rig.contact = false;
-        rig.running = rig.running.filter(|_| !has_served);
-        rig.run_for(300_000);
+        harness.unhealthy.insert(new().digest);
+        harness.release();
+        harness.contact = false;
+        harness.running = harness.running.filter(|_| !has_served);
+        harness.run_for(300_000);
         let expected = if has_served { new() } else { old() };
-        assert_eq!(rig.running, Some(expected.digest), "{has_served}");
+        assert_eq!(harness.running, Some(expected.digest), "{has_served}");
     }
 }
 
@@ -87,20 +87,25 @@ fn isolated_restore_requires_no_client_writes() {
 #[test]
 fn only_operator_rollback_discards_writes() {
     for (has_served, keeps_writes) in [(true, true), (true, false), (false, true)] {
-        let mut rig = Harness::new();
+        let mut harness = Harness::new();
         // An unhealthy release never returns to rotation, so it serves no clients.
-        rig.unhealthy.extend((!has_served).then(|| new().digest));
-        rig.apply_intent(update());
-        rig.finish();
-        rig.apply_intent(Goal::Rollback {
+        harness
+            .unhealthy
+            .extend((!has_served).then(|| new().digest));
+        harness.apply_intent(update());
+        harness.finish();
+        harness.apply_intent(Goal::Rollback {
             target: old(),
             is_unhealthy: false,
             must_keep_writes: keeps_writes,
         });
-        let stays = has_served && keeps_writes;
-        assert_eq!(matches!(rig.finish(), IntentResult::Failed { .. }), stays);
-        assert_eq!(rig.running == Some(new().digest), stays);
-        rig.assert_clean();
+        let is_rejected = has_served && keeps_writes;
+        assert_eq!(
+            matches!(harness.finish(), IntentResult::Failed { .. }),
+            is_rejected
+        );
+        assert_eq!(harness.running == Some(new().digest), is_rejected);
+        harness.assert_clean();
     }
 }
 
@@ -108,58 +113,62 @@ fn only_operator_rollback_discards_writes() {
 fn isolated_host_never_undoes_irreversible_update() {
     // In the last case, the new binary is already installed when the update starts.
     for (irreversible, installed) in [(false, old()), (true, old()), (true, new())] {
-        let mut rig = Harness::new();
-        rig.installed = installed.digest;
-        rig.unhealthy.insert(new().digest);
-        rig.apply_intent(Goal::Update {
+        let mut harness = Harness::new();
+        harness.installed = installed.digest;
+        harness.unhealthy.insert(new().digest);
+        harness.apply_intent(Goal::Update {
             target: new(),
             rollback_target: old(),
             back_up_data: false,
             is_rollback_plan: false,
             irreversible,
         });
-        assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-        rig.contact = false;
-        rig.run_for(300_000);
-        assert_eq!(rig.installed == new().digest, irreversible);
+        assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+        harness.contact = false;
+        harness.run_for(300_000);
+        assert_eq!(harness.installed == new().digest, irreversible);
         assert_eq!(
-            rig.host.ledger.startable_binaries().contains(&old().digest),
+            harness
+                .host
+                .ledger
+                .startable_binaries()
+                .contains(&old().digest),
             !irreversible
         );
         // As a last resort, an operator installs the old binary manually.
-        (rig.installed, rig.running) = (old().digest, Some(old().digest));
-        rig.run_for(300_000);
-        assert_eq!(rig.host.ledger.last_good, Some(old()));
+        (harness.installed, harness.running) = (old().digest, Some(old().digest));
+        harness.run_for(300_000);
+        assert_eq!(harness.host.ledger.last_good, Some(old()));
     }
 }
 
 /// Makes the current work fail at its stop, and then ends its plan.
-fn fail_at_stop(rig: &mut Harness) {
+fn fail_at_stop(harness: &mut Harness) {
     let failure = Failure::new(FailureKind::TimedOut, "it ignores SIGTERM");
-    rig.failures.push(("stop", failure));
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.applied.is_plan_active = false;
-    rig.run_for(60_000);
+    harness.failures.push(("stop", failure));
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.applied.is_plan_active = false;
+    harness.run_for(60_000);
 }
 
 #[test]
 fn crash_after_failed_rollback_does_not_discard_writes() {
     for contact in [true, false] {
-        let mut rig = Harness::new();
-        rig.apply_intent(update());
-        rig.finish();
-        rig.apply_intent(Goal::Rollback {
+        let mut harness = Harness::new();
+        harness.apply_intent(update());
+        harness.finish();
+        harness.apply_intent(Goal::Rollback {
             target: old(),
             is_unhealthy: false,
             must_keep_writes: false,
         });
-        fail_at_stop(&mut rig);
+        fail_at_stop(&mut harness);
         // The old binary is installed, but the new one still serves. When it crashes, starting the
         // old one would restore the data copy, so the database must stay down.
-        assert!(rig.ready && rig.installed == old().digest);
-        (rig.running, rig.contact) = (None, contact);
-        rig.run_for(300_000);
-        assert_eq!(rig.running, None, "{contact}");
+        assert!(harness.ready && harness.installed == old().digest);
+        (harness.running, harness.contact) = (None, contact);
+        harness.run_for(300_000);
+        assert_eq!(harness.running, None, "{contact}");
     }
 }
 
@@ -167,35 +176,38 @@ fn crash_after_failed_rollback_does_not_discard_writes() {
 /// binary itself, so a copy is made only if another binary was installed before.
 #[test]
 fn data_copy_is_never_attributed_to_target() {
-    for (had_the_data, copies) in [(new(), vec![]), (old(), vec![old().digest])] {
-        let mut rig = Harness::new();
-        (rig.running, rig.installed) = (None, had_the_data.digest);
-        rig.apply_intent(Goal::Update {
+    for (previous_binary, expected_copies) in [(new(), vec![]), (old(), vec![old().digest])] {
+        let mut harness = Harness::new();
+        (harness.running, harness.installed) = (None, previous_binary.digest);
+        harness.apply_intent(Goal::Update {
             target: new(),
             rollback_target: new(),
             back_up_data: true,
             is_rollback_plan: false,
             irreversible: false,
         });
-        rig.finish();
-        assert_eq!((rig.starts, rig.data_copies), (1, copies));
+        harness.finish();
+        assert_eq!(
+            (harness.start_count, harness.data_copies),
+            (1, expected_copies)
+        );
     }
 }
 
 #[test]
 fn ignored_stop_does_not_undo_irreversible_update() {
-    let mut rig = Harness::new();
-    rig.apply_intent(Goal::Update {
+    let mut harness = Harness::new();
+    harness.apply_intent(Goal::Update {
         target: new(),
         rollback_target: old(),
         back_up_data: false,
         is_rollback_plan: false,
         irreversible: true,
     });
-    fail_at_stop(&mut rig);
+    fail_at_stop(&mut harness);
     // The old process finally exits, and the new binary comes up unhealthy on an isolated host.
-    rig.unhealthy.insert(new().digest);
-    (rig.running, rig.contact) = (Some(new().digest), false);
-    rig.run_for(300_000);
-    assert_eq!(rig.installed, new().digest);
+    harness.unhealthy.insert(new().digest);
+    (harness.running, harness.contact) = (Some(new().digest), false);
+    harness.run_for(300_000);
+    assert_eq!(harness.installed, new().digest);
 }

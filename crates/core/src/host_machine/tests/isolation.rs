@@ -21,165 +21,183 @@ use crate::plans::progress::Step;
 
 #[test]
 fn isolation_before_commit_point_reverts_node() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
-    rig.contact = false;
-    rig.run_for(12_000);
-    rig.assert_clean();
-    rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
+    harness.contact = false;
+    harness.run_for(12_000);
+    harness.assert_clean();
+    harness.contact = true;
+    assert!(matches!(
+        harness.finish(),
+        IntentResult::GrantReturned { .. }
+    ));
 }
 
 #[test]
 fn isolation_after_commit_point_finishes_update() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // The first start fails, so the update is still running when contact is lost.
-    rig.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
-    rig.apply_intent(update());
-    while !rig.effects.contains(&"stop") {
-        rig.run_for(250);
+    harness.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
+    harness.apply_intent(update());
+    while !harness.effects.contains(&"stop") {
+        harness.run_for(250);
     }
-    rig.contact = false;
-    rig.run_for(30_000);
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
-    rig.assert_clean();
-    rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    harness.contact = false;
+    harness.run_for(30_000);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
+    harness.assert_clean();
+    harness.contact = true;
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
 fn isolated_host_restores_rollback_target_once() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while !rig.effects.contains(&"stop") {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while !harness.effects.contains(&"stop") {
+        harness.run_for(250);
     }
-    rig.contact = false;
-    rig.run_for(60_000);
-    assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
+    harness.contact = false;
+    harness.run_for(60_000);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (2, Some(old().digest))
+    );
     // The restored binary fails too, but the host does not try again.
-    rig.unhealthy.insert(old().digest);
-    rig.run_for(60_000);
-    assert_eq!(rig.starts, 2, "the restore should be attempted only once");
+    harness.unhealthy.insert(old().digest);
+    harness.run_for(60_000);
+    assert_eq!(
+        harness.start_count, 2,
+        "the restore should be attempted only once"
+    );
     // When contact returns, the host reports the failure and its own action.
-    rig.unhealthy.remove(&old().digest);
-    rig.run_for(1_000);
-    rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.run_for(20_000);
+    harness.unhealthy.remove(&old().digest);
+    harness.run_for(1_000);
+    harness.contact = true;
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.run_for(20_000);
     assert!(matches!(
-        rig.notices().as_slice(),
+        harness.notices().as_slice(),
         [Notice::ActedIsolated { .. }]
     ));
-    rig.assert_clean();
+    harness.assert_clean();
 }
 
 #[test]
 fn recovery_before_swap_cancels_restore() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while !rig.effects.contains(&"stop") {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while !harness.effects.contains(&"stop") {
+        harness.run_for(250);
     }
-    rig.contact = false;
+    harness.contact = false;
     // The database becomes healthy while the restore prepares the old binary.
-    rig.heals_at = Some("prepare");
-    rig.run_for(60_000);
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
+    harness.heals_at = Some("prepare");
+    harness.run_for(60_000);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
 }
 
 #[test]
 fn isolated_host_starts_stopped_database() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.run_for(15_000);
-    rig.running = None;
-    rig.run_for(1_000);
-    assert_eq!((rig.starts, rig.running), (1, Some(old().digest)));
-    rig.contact = true;
-    rig.run_for(5_000);
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.run_for(15_000);
+    harness.running = None;
+    harness.run_for(1_000);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(old().digest))
+    );
+    harness.contact = true;
+    harness.run_for(5_000);
     assert!(matches!(
-        rig.notices().as_slice(),
+        harness.notices().as_slice(),
         [Notice::ActedIsolated { .. }]
     ));
-    assert_eq!(rig.host.ledger.recovery, None);
+    assert_eq!(harness.host.ledger.recovery, None);
 }
 
 /// The boot-time clock starts from zero after a reboot. A start time from the previous boot would
 /// postpone the timeout by the old uptime.
 #[test]
 fn reboot_restarts_the_timeout_of_an_isolated_start() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.now.ms = 86_400_000;
-    rig.unhealthy.insert(old().digest);
-    rig.running = None;
-    rig.run_for(15_000);
-    let recovery = rig.host.ledger.recovery;
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.now.ms = 86_400_000;
+    harness.unhealthy.insert(old().digest);
+    harness.running = None;
+    harness.run_for(15_000);
+    let recovery = harness.host.ledger.recovery;
     assert!(matches!(recovery, Some(IsolatedRecovery::Started { .. })));
 
-    rig.now.boot = Digest::of(b"another boot");
-    rig.now.ms = 1_000;
-    rig.crash();
-    let Some(IsolatedRecovery::Started { at_ms }) = rig.host.ledger.recovery else {
-        panic!("{:?}", rig.host.ledger.recovery);
+    harness.now.boot = Digest::of(b"another boot");
+    harness.now.ms = 1_000;
+    harness.crash();
+    let Some(IsolatedRecovery::Started { at_ms }) = harness.host.ledger.recovery else {
+        panic!("{:?}", harness.host.ledger.recovery);
     };
-    assert!(at_ms <= rig.now.ms, "{at_ms}");
+    assert!(at_ms <= harness.now.ms, "{at_ms}");
 }
 
 #[test]
 fn connected_host_does_not_start_stopped_database() {
-    let mut rig = Harness::new();
-    rig.running = None;
-    rig.run_for(60_000);
-    assert_eq!(rig.starts, 0);
+    let mut harness = Harness::new();
+    harness.running = None;
+    harness.run_for(60_000);
+    assert_eq!(harness.start_count, 0);
 }
 
 #[test]
 fn isolated_host_never_starts_unknown_binary() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.run_for(15_000);
-    rig.installed = Digest::of(b"unknown binary");
-    rig.running = None;
-    rig.run_for(60_000);
-    assert!(rig.effects.is_empty());
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.run_for(15_000);
+    harness.installed = Digest::of(b"unknown binary");
+    harness.running = None;
+    harness.run_for(60_000);
+    assert!(harness.effects.is_empty());
 }
 
 #[test]
 fn only_external_changes_are_reported_once() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // A replaced file is reported once.
-    rig.installed = Digest::of(b"unknown binary");
-    rig.run_for(5_000);
+    harness.installed = Digest::of(b"unknown binary");
+    harness.run_for(5_000);
     assert!(matches!(
-        rig.notices().as_slice(),
+        harness.notices().as_slice(),
         [Notice::ExternalChange { .. }]
     ));
     // A new PID is an external change only if the built-in supervisor does not manage the process.
-    let mut rig = Harness::new();
-    rig.pid = 77;
-    rig.run_for(5_000);
+    let mut harness = Harness::new();
+    harness.pid = 77;
+    harness.run_for(5_000);
     assert_eq!(
-        rig.notices(),
+        harness.notices(),
         Vec::<&Notice>::new(),
         "a restart by the built-in supervisor is not an external change"
     );
-    rig.supervised = false;
-    rig.pid = 78;
-    rig.run_for(5_000);
-    assert_eq!(rig.notices().len(), 1);
+    harness.supervised = false;
+    harness.pid = 78;
+    harness.run_for(5_000);
+    assert_eq!(harness.notices().len(), 1);
     // The supervisor starts only the installed binary, so any other is an external change.
-    let mut rig = Harness::new();
-    rig.running = Some(Digest::of(b"unknown binary"));
-    rig.run_for(5_000);
-    assert_eq!(rig.notices().len(), 1);
+    let mut harness = Harness::new();
+    harness.running = Some(Digest::of(b"unknown binary"));
+    harness.run_for(5_000);
+    assert_eq!(harness.notices().len(), 1);
     let process = |pid| Process {
         pid,
         start_time: 1,
@@ -190,44 +208,47 @@ fn only_external_changes_are_reported_once() {
 
 #[test]
 fn inactive_plan_leaves_healthy_database_alone() {
-    let mut rig = Harness::new();
-    rig.applied.is_plan_active = false;
-    rig.apply_intent(stage(None));
-    rig.run_for(60_000);
-    assert!(rig.effects.is_empty());
-    rig.apply_intent(Goal::Revert);
-    assert_eq!(rig.finish(), IntentResult::Reverted);
+    let mut harness = Harness::new();
+    harness.applied.is_plan_active = false;
+    harness.apply_intent(stage(None));
+    harness.run_for(60_000);
+    assert!(harness.effects.is_empty());
+    harness.apply_intent(Goal::Revert);
+    assert_eq!(harness.finish(), IntentResult::Reverted);
 }
 
 #[test]
 fn isolation_returns_unready_node_to_rotation() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    while rig.ready {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    while harness.ready {
+        harness.run_for(250);
     }
     assert!(
-        !rig.drained,
+        !harness.drained,
         "the adapter drains only after the grace period"
     );
     // A new update supersedes the first and gets no permit. The host then loses contact.
-    rig.allowed_permits.clear();
-    rig.apply_intent(update());
-    rig.contact = false;
-    rig.run_for(11_000);
-    rig.assert_clean();
-    rig.contact = true;
-    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
+    harness.allowed_permits.clear();
+    harness.apply_intent(update());
+    harness.contact = false;
+    harness.run_for(11_000);
+    harness.assert_clean();
+    harness.contact = true;
+    assert!(matches!(
+        harness.finish(),
+        IntentResult::GrantReturned { .. }
+    ));
 }
 
 #[test]
 fn isolated_host_leaves_unhealthy_process_running() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.unhealthy.insert(old().digest);
-    rig.run_for(60_000);
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.unhealthy.insert(old().digest);
+    harness.run_for(60_000);
     assert_eq!(
-        (rig.effects.as_slice(), rig.host.ledger.recovery),
+        (harness.effects.as_slice(), harness.host.ledger.recovery),
         ([].as_slice(), None)
     );
 }
@@ -235,64 +256,70 @@ fn isolated_host_leaves_unhealthy_process_running() {
 /// An updated node crashes without a quorum. The host starts it and waits for the plan's timeouts.
 #[test]
 fn isolated_restore_waits_for_plan_timeouts() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    rig.finish();
-    rig.contact = false;
-    rig.run_for(12_000);
-    rig.unhealthy.insert(new().digest);
-    (rig.running, rig.effects) = (None, Vec::new());
-    rig.run_for(250);
-    assert_eq!(rig.effects, ["start"]);
-    let Some(IsolatedRecovery::Started { at_ms }) = rig.host.ledger.recovery else {
-        panic!("{:?}", rig.host.ledger.recovery);
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    harness.finish();
+    harness.contact = false;
+    harness.run_for(12_000);
+    harness.unhealthy.insert(new().digest);
+    (harness.running, harness.effects) = (None, Vec::new());
+    harness.run_for(250);
+    assert_eq!(harness.effects, ["start"]);
+    let Some(IsolatedRecovery::Started { at_ms }) = harness.host.ledger.recovery else {
+        panic!("{:?}", harness.host.ledger.recovery);
     };
     // The restore begins exactly when the start and verify timeouts have both elapsed.
     let deadlines = Harness::deadlines();
-    rig.now.ms = at_ms + deadlines.start.0 + deadlines.verify.0 - 1;
-    rig.send(Input::HealthProbe(rig.probe()));
-    assert_eq!(rig.effects, ["start"]);
-    rig.now.ms += 1;
-    rig.send(Input::HealthProbe(rig.probe()));
-    rig.run_for(1_000);
-    assert_eq!(rig.effects, ["start", "prepare", "swap", "stop", "start"]);
-    assert_eq!(rig.running, Some(old().digest));
+    harness.now.ms = at_ms + deadlines.start.0 + deadlines.verify.0 - 1;
+    harness.send(Input::HealthProbe(harness.probe()));
+    assert_eq!(harness.effects, ["start"]);
+    harness.now.ms += 1;
+    harness.send(Input::HealthProbe(harness.probe()));
+    harness.run_for(1_000);
+    assert_eq!(
+        harness.effects,
+        ["start", "prepare", "swap", "stop", "start"]
+    );
+    assert_eq!(harness.running, Some(old().digest));
 }
 
 #[test]
 fn isolated_host_starts_previously_run_binaries() {
-    for (ran, installed) in [(new(), new()), (new(), old())] {
-        let mut rig = Harness::new();
-        rig.unhealthy.insert(new().digest);
-        (rig.running, rig.installed) = (Some(ran.digest), installed.digest);
-        rig.contact = false;
-        rig.run_for(15_000);
-        assert_eq!(rig.host.ledger.last_good, Some(old()));
-        rig.running = None;
-        rig.run_for(1_000);
-        assert_eq!((rig.starts, rig.running), (1, Some(installed.digest)));
+    for (previous_binary, installed) in [(new(), new()), (new(), old())] {
+        let mut harness = Harness::new();
+        harness.unhealthy.insert(new().digest);
+        (harness.running, harness.installed) = (Some(previous_binary.digest), installed.digest);
+        harness.contact = false;
+        harness.run_for(15_000);
+        assert_eq!(harness.host.ledger.last_good, Some(old()));
+        harness.running = None;
+        harness.run_for(1_000);
+        assert_eq!(
+            (harness.start_count, harness.running),
+            (1, Some(installed.digest))
+        );
     }
 }
 
 /// A package upgrade followed by a reboot, after which systemd or PM2 starts the installed binary.
 #[test]
 fn unhealthy_external_binary_is_replaced_by_last_good() {
-    let mut rig = Harness::new();
-    rig.run_for(2_000);
+    let mut harness = Harness::new();
+    harness.run_for(2_000);
     let packaged = binary("2.0.0").digest;
-    rig.unhealthy.insert(packaged);
-    (rig.running, rig.installed) = (Some(packaged), packaged);
+    harness.unhealthy.insert(packaged);
+    (harness.running, harness.installed) = (Some(packaged), packaged);
     let deadlines = Deadlines::default();
-    rig.run_for(deadlines.start.0 + deadlines.verify.0 - 2_000);
+    harness.run_for(deadlines.start.0 + deadlines.verify.0 - 2_000);
     assert_eq!(
-        rig.effects,
+        harness.effects,
         Vec::<&str>::new(),
         "no restore before the timeouts"
     );
-    rig.run_for(5_000);
-    assert_eq!(rig.effects, ["prepare", "swap", "stop", "start"]);
-    assert_eq!(rig.running, Some(old().digest));
-    let notices = rig.notices();
+    harness.run_for(5_000);
+    assert_eq!(harness.effects, ["prepare", "swap", "stop", "start"]);
+    assert_eq!(harness.running, Some(old().digest));
+    let notices = harness.notices();
     assert!(
         matches!(&notices[..], [.., Notice::ExternalChange { detail }] if detail.contains("restored the last good binary")),
         "{notices:?}"
@@ -300,67 +327,68 @@ fn unhealthy_external_binary_is_replaced_by_last_good() {
 
     // A binary stays if an operator accepted it or it is healthy.
     for accepted in [true, false] {
-        let mut rig = Harness::new();
-        rig.run_for(2_000);
-        rig.unhealthy.extend(accepted.then_some(packaged));
-        rig.applied.accepted = accepted.then_some(packaged);
-        (rig.running, rig.installed) = (Some(packaged), packaged);
-        rig.run_for(deadlines.start.0 + deadlines.verify.0 + 5_000);
-        assert_eq!(rig.effects, Vec::<&str>::new());
+        let mut harness = Harness::new();
+        harness.run_for(2_000);
+        harness.unhealthy.extend(accepted.then_some(packaged));
+        harness.applied.accepted = accepted.then_some(packaged);
+        (harness.running, harness.installed) = (Some(packaged), packaged);
+        harness.run_for(deadlines.start.0 + deadlines.verify.0 + 5_000);
+        assert_eq!(harness.effects, Vec::<&str>::new());
     }
 }
 
 #[test]
 fn recovery_after_swap_undoes_restore() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.effects.clear();
-    (rig.contact, rig.heals_at) = (false, Some("swap"));
-    rig.run_for(75_000);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.effects.clear();
+    (harness.contact, harness.heals_at) = (false, Some("swap"));
+    harness.run_for(75_000);
     assert!(
-        rig.effects
+        harness
+            .effects
             .starts_with(&["prepare", "swap", "prepare", "swap"]),
         "{:?}",
-        rig.effects
+        harness.effects
     );
-    assert!(!rig.effects.contains(&"stop"));
+    assert!(!harness.effects.contains(&"stop"));
     assert_eq!(
-        (rig.running, rig.installed),
+        (harness.running, harness.installed),
         (Some(new().digest), new().digest)
     );
 }
 
 #[test]
 fn flapping_database_is_swapped_only_once() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.effects.clear();
-    (rig.contact, rig.heals_at) = (false, Some("swap"));
-    rig.run_for(75_000);
-    rig.heals_at = None;
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.effects.clear();
+    (harness.contact, harness.heals_at) = (false, Some("swap"));
+    harness.run_for(75_000);
+    harness.heals_at = None;
     // Brief outages do not start another restore.
     for _ in 0..5 {
-        rig.unhealthy.insert(new().digest);
-        rig.run_for(1_000);
-        rig.unhealthy.clear();
-        rig.run_for(1_000);
+        harness.unhealthy.insert(new().digest);
+        harness.run_for(1_000);
+        harness.unhealthy.clear();
+        harness.run_for(1_000);
     }
-    let swaps = rig.effects.iter().filter(|effect| **effect == "swap");
+    let swaps = harness.effects.iter().filter(|effect| **effect == "swap");
     assert_eq!(
         swaps.count(),
         2,
         "expected one swap and its undo: {:?}",
-        rig.effects
+        harness.effects
     );
     // A lasting outage does.
-    rig.unhealthy.insert(new().digest);
-    rig.run_for(75_000);
+    harness.unhealthy.insert(new().digest);
+    harness.run_for(75_000);
     assert_eq!(
-        rig.running,
+        harness.running,
         Some(old().digest),
         "a database that stays unhealthy should be restored"
     );

@@ -21,72 +21,85 @@ use crate::plans::progress::Step;
 #[test]
 fn rejected_permit_reverts_node() {
     for kind in [PermitKind::Drain, PermitKind::Restart] {
-        let mut rig = Harness::new();
-        rig.allowed_permits.remove(&kind);
-        rig.apply_intent(update());
-        let since = rig.now.ms;
-        let answer = rig.finish();
+        let mut harness = Harness::new();
+        harness.allowed_permits.remove(&kind);
+        harness.apply_intent(update());
+        let start_ms = harness.now.ms;
+        let answer = harness.finish();
         assert!(
             matches!(&answer, IntentResult::GrantReturned { reason } if reason == "a safety check failed"),
             "{answer:?}"
         );
-        let waited = rig.now.ms - since;
-        assert!((PERMIT_WAIT.0..PERMIT_WAIT.0 + 5_000).contains(&waited));
-        assert!(!rig.passed_commit_point() && rig.starts == 0 && !rig.effects.contains(&"swap"));
-        assert_eq!(rig.effects.contains(&"drain"), kind == PermitKind::Restart);
-        rig.assert_clean();
-        let attempts: Vec<_> = rig
+        let waited_ms = harness.now.ms - start_ms;
+        assert!((PERMIT_WAIT.0..PERMIT_WAIT.0 + 5_000).contains(&waited_ms));
+        assert!(
+            !harness.passed_commit_point()
+                && harness.start_count == 0
+                && !harness.effects.contains(&"swap")
+        );
+        assert_eq!(
+            harness.effects.contains(&"drain"),
+            kind == PermitKind::Restart
+        );
+        harness.assert_clean();
+        let attempts: Vec<_> = harness
             .permit_requests
             .iter()
             .map(|permit| permit.attempt)
             .collect();
         assert!(attempts.windows(2).all(|pair| pair[0] < pair[1]));
         // Granting permits now has no effect, because the generation has ended on this host.
-        rig.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
-        let effect_count = rig.effects.len();
-        rig.run_for(10_000);
-        assert_eq!((rig.effects.len(), rig.starts), (effect_count, 0));
+        harness.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
+        let effect_count = harness.effects.len();
+        harness.run_for(10_000);
+        assert_eq!(
+            (harness.effects.len(), harness.start_count),
+            (effect_count, 0)
+        );
     }
 }
 
 #[test]
 fn freeze_longer_than_lease_invalidates_permit() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
     // The permit is committed, but the host freezes before it sees it.
-    let late = rig
+    let expired_permit = harness
         .permit_requests
         .last()
         .cloned()
         .expect("a permit request");
-    assert_eq!(late.kind, PermitKind::Restart);
-    rig.now.ms += PERMIT_LEASE.0 + 1;
-    rig.applied.open_permits.push(late.clone());
-    rig.send(Input::AppliedState(rig.applied.clone()));
-    rig.run_for(500);
-    assert!(!rig.effects.contains(&"swap"));
-    let newest = rig.permit_requests.last().expect("a second permit request");
-    assert!(newest.attempt > late.attempt);
-    rig.allowed_permits.insert(PermitKind::Restart);
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    assert_eq!(expired_permit.kind, PermitKind::Restart);
+    harness.now.ms += PERMIT_LEASE.0 + 1;
+    harness.applied.open_permits.push(expired_permit.clone());
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.run_for(500);
+    assert!(!harness.effects.contains(&"swap"));
+    let newest = harness
+        .permit_requests
+        .last()
+        .expect("a second permit request");
+    assert!(newest.attempt > expired_permit.attempt);
+    harness.allowed_permits.insert(PermitKind::Restart);
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
 fn swap_detects_expired_lease() {
-    let mut rig = Harness::new();
-    rig.freeze_ms_before = Some(("swap", PERMIT_LEASE.0 + 1));
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    let swaps = rig
+    let mut harness = Harness::new();
+    harness.freeze_ms_before = Some(("swap", PERMIT_LEASE.0 + 1));
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    let swaps = harness
         .effects
         .iter()
         .filter(|effect| **effect == "swap")
         .count();
-    let restart_permits = rig
+    let restart_permits = harness
         .permit_requests
         .iter()
         .filter(|permit| permit.kind == PermitKind::Restart)
@@ -100,267 +113,279 @@ fn swap_detects_expired_lease() {
 
 #[test]
 fn permit_for_older_attempt_is_ignored() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.clear();
-    rig.apply_intent(update());
-    rig.run_for(3_000);
-    let older = rig
+    let mut harness = Harness::new();
+    harness.allowed_permits.clear();
+    harness.apply_intent(update());
+    harness.run_for(3_000);
+    let older = harness
         .permit_requests
         .first()
         .cloned()
         .expect("a permit request");
-    rig.applied.open_permits.push(older);
-    rig.run_for(500);
-    assert!(!rig.effects.contains(&"drain"), "{:?}", rig.effects);
+    harness.applied.open_permits.push(older);
+    harness.run_for(500);
+    assert!(!harness.effects.contains(&"drain"), "{:?}", harness.effects);
 }
 
 #[test]
 fn revert_before_commit_point_returns_node_to_rotation() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
-    assert!(rig.prepared.is_some() && rig.drained && !rig.ready);
-    rig.apply_intent(Goal::Revert);
-    assert_eq!(rig.finish(), IntentResult::Reverted);
-    assert!(!rig.passed_commit_point());
-    rig.assert_clean();
+    assert!(harness.prepared.is_some() && harness.drained && !harness.ready);
+    harness.apply_intent(Goal::Revert);
+    assert_eq!(harness.finish(), IntentResult::Reverted);
+    assert!(!harness.passed_commit_point());
+    harness.assert_clean();
 }
 
 #[test]
 fn only_rollback_supersedes_committed_work() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Verifying) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Verifying) {
+        harness.run_for(250);
     }
-    let first = rig.applied.generation;
-    rig.apply_intent(Goal::Revert);
-    rig.run_for(1_000);
+    let update_generation = harness.applied.generation;
+    harness.apply_intent(Goal::Revert);
+    harness.run_for(1_000);
     assert_eq!(
-        rig.host.ledger.newest_generation, first,
+        harness.host.ledger.newest_generation, update_generation,
         "a revert must not supersede work past its commit point"
     );
-    rig.apply_intent(rollback(true));
+    harness.apply_intent(rollback(true));
     let rejoin = Rejoin::SelfCheck;
-    assert_eq!(rig.finish(), IntentResult::RolledBack { rejoin });
-    assert_eq!(rig.running, Some(old().digest));
-    rig.assert_clean();
+    assert_eq!(harness.finish(), IntentResult::RolledBack { rejoin });
+    assert_eq!(harness.running, Some(old().digest));
+    harness.assert_clean();
 }
 
 #[test]
 fn lower_generation_is_ignored() {
-    let mut rig = Harness::new();
-    rig.apply_intent(stage(None));
-    rig.finish();
-    let applied = rig.applied.clone();
-    rig.apply_intent(Goal::Revert);
-    rig.finish();
-    let newest = rig.host.ledger.newest_generation;
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(None));
+    harness.finish();
+    let applied = harness.applied.clone();
+    harness.apply_intent(Goal::Revert);
+    harness.finish();
+    let newest = harness.host.ledger.newest_generation;
     // Deliver the earlier generation again.
-    rig.applied.generation = applied.generation;
-    rig.applied.intent = applied.intent;
-    rig.applied.result = None;
-    let effect_count = rig.effects.len();
-    rig.run_for(5_000);
+    harness.applied.generation = applied.generation;
+    harness.applied.intent = applied.intent;
+    harness.applied.result = None;
+    let effect_count = harness.effects.len();
+    harness.run_for(5_000);
     assert_eq!(
-        (rig.host.ledger.newest_generation, rig.effects.len()),
+        (harness.host.ledger.newest_generation, harness.effects.len()),
         (newest, effect_count)
     );
 }
 
 #[test]
 fn grant_of_inactive_plan_is_ignored() {
-    let mut rig = Harness::new();
-    rig.applied.is_plan_active = false;
-    rig.apply_intent(update());
-    rig.run_for(60_000);
-    assert!(rig.permit_requests.is_empty() && rig.effects.is_empty());
-    rig.applied.is_plan_active = true;
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    let mut harness = Harness::new();
+    harness.applied.is_plan_active = false;
+    harness.apply_intent(update());
+    harness.run_for(60_000);
+    assert!(harness.permit_requests.is_empty() && harness.effects.is_empty());
+    harness.applied.is_plan_active = true;
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
 fn cleanup_removes_file_left_by_revert() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
     let failure = Failure::new(FailureKind::Transient, "no");
     // Enough failures for the revert to give up, and for the first cleanup attempt to fail.
-    rig.failures = vec![("remove_prepared", failure); 4];
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
+    harness.failures = vec![("remove_prepared", failure); 4];
+    harness.apply_intent(update());
+    assert!(matches!(
+        harness.finish(),
+        IntentResult::GrantReturned { .. }
+    ));
     assert!(
-        rig.prepared.is_some(),
+        harness.prepared.is_some(),
         "the result should be reported before the file is removed"
     );
-    rig.run_for(5_000);
-    rig.assert_clean();
+    harness.run_for(5_000);
+    harness.assert_clean();
 }
 
 /// An operator can make the leader stop counting a node as being updated (release its slot). The
 /// host then sees a new generation without any work.
 #[test]
 fn released_slot_ends_work_without_answer() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
-    rig.applied.generation = rig.applied.generation.next();
-    rig.applied.intent = None;
-    rig.run_for(2_000);
-    assert_eq!(rig.applied.result, None);
-    rig.assert_clean();
+    harness.applied.generation = harness.applied.generation.next();
+    harness.applied.intent = None;
+    harness.run_for(2_000);
+    assert_eq!(harness.applied.result, None);
+    harness.assert_clean();
 }
 
 /// A rollback that was granted because the node was unhealthy is abandoned if the node recovers.
 #[test]
 fn marked_rollback_skips_recovered_node() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // Set up an unhealthy node on the new binary, for the second case below.
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.crash();
-    rig.run_for(1_000);
-    rig.unhealthy.insert(new().digest);
-    rig.run_for(1_000);
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.crash();
+    harness.run_for(1_000);
+    harness.unhealthy.insert(new().digest);
+    harness.run_for(1_000);
     // The node recovers before it is drained.
-    let mut early = Harness::new();
-    (early.running, early.installed) = (Some(new().digest), new().digest);
-    early.crash();
-    early.run_for(1_000);
-    early.apply_intent(rollback(true));
-    assert_eq!(early.finish(), IntentResult::Recovered);
-    assert!(!early.passed_commit_point() && early.effects.is_empty());
+    let mut recovered_early = Harness::new();
+    (recovered_early.running, recovered_early.installed) = (Some(new().digest), new().digest);
+    recovered_early.crash();
+    recovered_early.run_for(1_000);
+    recovered_early.apply_intent(rollback(true));
+    assert_eq!(recovered_early.finish(), IntentResult::Recovered);
+    assert!(!recovered_early.passed_commit_point() && recovered_early.effects.is_empty());
     // The node recovers while it waits for its restart permit.
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(rollback(true));
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(rollback(true));
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
-    rig.unhealthy.clear();
-    rig.allowed_permits.insert(PermitKind::Restart);
-    assert_eq!(rig.finish(), IntentResult::Recovered);
-    assert!(!rig.passed_commit_point() && rig.starts == 0);
-    rig.assert_clean();
+    harness.unhealthy.clear();
+    harness.allowed_permits.insert(PermitKind::Restart);
+    assert_eq!(harness.finish(), IntentResult::Recovered);
+    assert!(!harness.passed_commit_point() && harness.start_count == 0);
+    harness.assert_clean();
 }
 
 #[test]
 fn recovery_between_swap_and_stop_keeps_binary() {
-    let mut rig = Harness::new();
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.unhealthy.insert(new().digest);
-    rig.crash();
-    rig.run_for(1_000);
-    rig.heals_at = Some("swap");
-    rig.apply_intent(rollback(true));
-    assert_eq!(rig.finish(), IntentResult::Recovered);
-    assert_eq!((rig.starts, rig.running), (0, Some(new().digest)));
+    let mut harness = Harness::new();
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.unhealthy.insert(new().digest);
+    harness.crash();
+    harness.run_for(1_000);
+    harness.heals_at = Some("swap");
+    harness.apply_intent(rollback(true));
+    assert_eq!(harness.finish(), IntentResult::Recovered);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (0, Some(new().digest))
+    );
     assert!(
-        rig.effects.contains(&"start"),
+        harness.effects.contains(&"start"),
         "the supervisor should be told to keep the database running"
     );
-    rig.assert_clean();
+    harness.assert_clean();
 }
 
 /// The cluster would treat `Recovered` together with an unhealthy database as a failed rollback.
 #[test]
 fn relapse_during_revert_reports_returned() {
-    let mut rig = Harness::new();
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.unhealthy.insert(new().digest);
-    rig.crash();
-    rig.run_for(1_000);
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(rollback(true));
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.unhealthy.insert(new().digest);
+    harness.crash();
+    harness.run_for(1_000);
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(rollback(true));
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
-    rig.unhealthy.clear();
-    rig.hold("remove_prepared");
-    rig.allowed_permits.insert(PermitKind::Restart);
-    while rig.prepared.is_some() && !rig.effects.contains(&"remove_prepared") {
-        rig.run_for(250);
+    harness.unhealthy.clear();
+    harness.hold("remove_prepared");
+    harness.allowed_permits.insert(PermitKind::Restart);
+    while harness.prepared.is_some() && !harness.effects.contains(&"remove_prepared") {
+        harness.run_for(250);
     }
-    rig.unhealthy.insert(new().digest);
-    rig.release();
-    assert!(matches!(rig.finish(), IntentResult::GrantReturned { .. }));
-    assert!(!rig.passed_commit_point() && rig.starts == 0);
-    rig.assert_clean();
+    harness.unhealthy.insert(new().digest);
+    harness.release();
+    assert!(matches!(
+        harness.finish(),
+        IntentResult::GrantReturned { .. }
+    ));
+    assert!(!harness.passed_commit_point() && harness.start_count == 0);
+    harness.assert_clean();
 }
 
 #[test]
 fn stopped_database_is_not_drained_or_flushed() {
-    let mut rig = Harness::new();
-    rig.running = None;
-    rig.installed = new().digest;
-    rig.crash();
-    rig.apply_intent(rollback(true));
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
-    assert_eq!(rig.effects, ["prepare", "swap", "stop", "start"]);
-    assert_eq!(rig.running, Some(old().digest));
+    let mut harness = Harness::new();
+    harness.running = None;
+    harness.installed = new().digest;
+    harness.crash();
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert_eq!(harness.effects, ["prepare", "swap", "stop", "start"]);
+    assert_eq!(harness.running, Some(old().digest));
 }
 
 #[test]
 fn process_started_after_last_probe_is_stopped() {
-    let mut rig = Harness::new();
-    rig.running = None;
-    rig.crash();
-    rig.revives_before = Some("swap");
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
-    rig.assert_clean();
+    let mut harness = Harness::new();
+    harness.running = None;
+    harness.crash();
+    harness.revives_before = Some("swap");
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
+    harness.assert_clean();
 }
 
 #[test]
 fn superseded_download_is_cancelled_once() {
-    let mut rig = Harness::new();
-    rig.hold("stage");
-    rig.apply_intent(stage(Some("http://origin/db")));
-    rig.run_for(12_000);
-    assert!(rig.cancelled.is_empty());
-    rig.apply_intent(stage(Some("http://origin/db")));
-    rig.run_for(1_000);
-    assert_eq!(rig.cancelled.len(), 1);
-    rig.release();
-    assert_eq!(rig.finish(), IntentResult::Staged);
+    let mut harness = Harness::new();
+    harness.hold("stage");
+    harness.apply_intent(stage(Some("http://origin/db")));
+    harness.run_for(12_000);
+    assert!(harness.cancelled.is_empty());
+    harness.apply_intent(stage(Some("http://origin/db")));
+    harness.run_for(1_000);
+    assert_eq!(harness.cancelled.len(), 1);
+    harness.release();
+    assert_eq!(harness.finish(), IntentResult::Staged);
     // An effect that changes the database is not cancelled.
-    let mut rig = Harness::new();
-    rig.hold("flush");
-    rig.apply_intent(update());
-    rig.run_for(10_000);
-    rig.apply_intent(Goal::Revert);
-    rig.run_for(1_000);
+    let mut harness = Harness::new();
+    harness.hold("flush");
+    harness.apply_intent(update());
+    harness.run_for(10_000);
+    harness.apply_intent(Goal::Revert);
+    harness.run_for(1_000);
     assert_eq!(
-        (rig.effects.last(), rig.cancelled.len()),
+        (harness.effects.last(), harness.cancelled.len()),
         (Some(&"flush"), 0)
     );
 }
 
 #[test]
 fn isolation_cancels_drain_wait() {
-    let mut rig = Harness::new();
-    rig.hold("wait_drained");
-    rig.apply_intent(update());
-    rig.run_for(15_000);
+    let mut harness = Harness::new();
+    harness.hold("wait_drained");
+    harness.apply_intent(update());
+    harness.run_for(15_000);
     assert_eq!(
-        (rig.effects.last(), rig.cancelled.len()),
+        (harness.effects.last(), harness.cancelled.len()),
         (Some(&"wait_drained"), 0)
     );
-    rig.contact = false;
-    rig.run_for(15_000);
-    assert_eq!(rig.cancelled.len(), 1);
-    let mut rig = Harness::new();
-    rig.hold("stage");
-    rig.apply_intent(stage(Some("http://origin/db")));
-    rig.contact = false;
-    rig.run_for(15_000);
+    harness.contact = false;
+    harness.run_for(15_000);
+    assert_eq!(harness.cancelled.len(), 1);
+    let mut harness = Harness::new();
+    harness.hold("stage");
+    harness.apply_intent(stage(Some("http://origin/db")));
+    harness.contact = false;
+    harness.run_for(15_000);
     assert!(
-        rig.cancelled.is_empty(),
+        harness.cancelled.is_empty(),
         "isolation should not cancel a download"
     );
 }

@@ -20,92 +20,103 @@ use crate::plans::progress::Step;
 
 #[test]
 fn outdated_probe_is_ignored() {
-    let mut rig = Harness::new();
-    rig.crash();
-    let changed_ms = rig.host.memory.changed_ms;
+    let mut harness = Harness::new();
+    harness.crash();
+    let changed_ms = harness.host.memory.changed_ms;
     assert!(
-        changed_ms + 1 >= rig.now.ms,
+        changed_ms + 1 >= harness.now.ms,
         "a daemon restart should count as a change"
     );
     // Returns whether a probe that started at `at_ms` replaces the stored one.
-    let mut is_accepted = |at_ms: u64, known: Option<HealthProbe>| {
-        rig.host.memory.probe = known;
-        let mut probe = rig.probe();
+    let mut is_accepted = |at_ms: u64, stored_probe: Option<HealthProbe>| {
+        harness.host.memory.probe = stored_probe;
+        let mut probe = harness.probe();
         (probe.at_ms, probe.detail) = (at_ms, Some("this one".to_owned()));
-        rig.send(Input::HealthProbe(probe.clone()));
-        rig.host.memory.probe == Some(probe)
+        harness.send(Input::HealthProbe(probe.clone()));
+        harness.host.memory.probe == Some(probe)
     };
-    let mut known = Harness::new().probe();
-    known.at_ms = changed_ms + 10;
+    let mut stored_probe = Harness::new().probe();
+    stored_probe.at_ms = changed_ms + 10;
     // A probe must not be older than the last change, or than the stored probe.
     assert!(!is_accepted(changed_ms - 1, None));
     assert!(is_accepted(changed_ms, None));
-    assert!(!is_accepted(known.at_ms - 1, Some(known.clone())));
-    assert!(is_accepted(known.at_ms, Some(known.clone())));
-    assert!(!is_accepted(changed_ms - 1, Some(known)));
+    assert!(!is_accepted(
+        stored_probe.at_ms - 1,
+        Some(stored_probe.clone())
+    ));
+    assert!(is_accepted(stored_probe.at_ms, Some(stored_probe.clone())));
+    assert!(!is_accepted(changed_ms - 1, Some(stored_probe)));
 }
 
 #[test]
 fn startup_requests_one_probe_at_a_time() {
-    let rig = Harness::new();
+    let harness = Harness::new();
     let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
     let mut host = Host::new(ledger);
     let mut probe_requests = |input: Input| {
-        let actions = advance(&mut host, input, rig.now);
+        let actions = advance(&mut host, input, harness.now);
         actions
             .into_iter()
-            .filter(|it| *it == Action::HealthProbe)
+            .filter(|action| *action == Action::HealthProbe)
             .count()
     };
     assert_eq!(probe_requests(Input::Restarted), 1);
     assert_eq!(probe_requests(Input::Tick), 0);
-    let mut early = rig.probe();
-    early.at_ms = rig.now.ms - 1;
+    let mut outdated_probe = harness.probe();
+    outdated_probe.at_ms = harness.now.ms - 1;
     assert_eq!(
-        probe_requests(Input::HealthProbe(early)),
+        probe_requests(Input::HealthProbe(outdated_probe)),
         1,
         "a probe from before the daemon started should be requested again"
     );
     assert_eq!(probe_requests(Input::Tick), 0);
-    assert_eq!(probe_requests(Input::HealthProbe(rig.probe())), 0);
+    assert_eq!(probe_requests(Input::HealthProbe(harness.probe())), 0);
     assert_eq!(probe_requests(Input::Tick), 0);
 }
 
 #[test]
 fn permit_request_needs_recent_probe() {
-    for (age_ms, asks) in [(PROBE_AGE_MAX.0, 1), (PROBE_AGE_MAX.0 + 1, 0)] {
-        let mut rig = Harness::new();
-        rig.send(Input::HealthProbe(rig.probe()));
-        rig.now.ms += age_ms;
+    for (age_ms, expected_requests) in [(PROBE_AGE_MAX.0, 1), (PROBE_AGE_MAX.0 + 1, 0)] {
+        let mut harness = Harness::new();
+        harness.send(Input::HealthProbe(harness.probe()));
+        harness.now.ms += age_ms;
         // A drain has no files to prepare before it requests its permit.
-        rig.commit_intent(Goal::Drain);
-        let actions = advance(&mut rig.host, Input::AppliedState(rig.applied), rig.now);
-        let permits = |action: &&Action| matches!(action, Action::RequestPermit(_));
-        assert_eq!(actions.iter().filter(permits).count(), asks, "{age_ms}");
-        let probes = actions.contains(&Action::HealthProbe);
-        assert_eq!(probes, asks == 0, "{age_ms}");
+        harness.commit_intent(Goal::Drain);
+        let actions = advance(
+            &mut harness.host,
+            Input::AppliedState(harness.applied),
+            harness.now,
+        );
+        let is_permit_request = |action: &&Action| matches!(action, Action::RequestPermit(_));
+        assert_eq!(
+            actions.iter().filter(is_permit_request).count(),
+            expected_requests,
+            "{age_ms}"
+        );
+        let requests_probe = actions.contains(&Action::HealthProbe);
+        assert_eq!(requests_probe, expected_requests == 0, "{age_ms}");
     }
 }
 
 #[test]
 fn old_version_counts_as_healthy_before_restart() {
-    let mut rig = Harness::new();
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        assert!(rig.host.memory.healthy_since_ms.is_some());
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        assert!(harness.host.memory.healthy_since_ms.is_some());
+        harness.run_for(250);
     }
-    assert!(rig.host.memory.healthy_since_ms.is_some());
+    assert!(harness.host.memory.healthy_since_ms.is_some());
 }
 
 #[test]
 fn report_after_restart_omits_old_process() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Verifying) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Verifying) {
+        harness.run_for(250);
     }
     let reported = Database {
         digest: Some(new().digest),
@@ -114,53 +125,53 @@ fn report_after_restart_omits_old_process() {
         healthy: false,
         drained: true,
     };
-    assert_eq!(rig.host.ledger.reported, Some(reported));
+    assert_eq!(harness.host.ledger.reported, Some(reported));
 }
 
 #[test]
 fn unready_node_is_reported_as_drained() {
-    let mut rig = Harness::new();
-    let reported = rig.host.ledger.reported.as_ref();
+    let mut harness = Harness::new();
+    let reported = harness.host.ledger.reported.as_ref();
     assert_eq!(reported.map(|database| database.drained), Some(false));
-    rig.apply_intent(update());
-    while rig.ready {
-        rig.run_for(250);
+    harness.apply_intent(update());
+    while harness.ready {
+        harness.run_for(250);
     }
     assert!(
-        !rig.drained,
+        !harness.drained,
         "the adapter drains only after the grace period"
     );
     // An external change triggers a report, which includes the database's state.
-    rig.installed = Digest::of(b"unknown binary");
-    rig.send(Input::HealthProbe(rig.probe()));
-    let reported = rig.host.ledger.outbox.last().expect("a notice");
-    let noticed =
+    harness.installed = Digest::of(b"unknown binary");
+    harness.send(Input::HealthProbe(harness.probe()));
+    let reported = harness.host.ledger.outbox.last().expect("a notice");
+    let is_external_change =
         |report: &Report| matches!(report, Report::Noticed(Notice::ExternalChange { .. }));
-    assert!(noticed(&reported.report) && reported.database.drained);
+    assert!(is_external_change(&reported.report) && reported.database.drained);
 }
 
 #[test]
 fn own_start_is_not_an_external_change() {
     // The process appears although the start effect reports a failure.
-    let mut rig = Harness::new();
-    rig.supervised = false;
-    rig.revives_before = Some("start");
-    rig.failures = vec![("start", Failure::new(FailureKind::TimedOut, "no"))];
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    assert_eq!(rig.notices(), Vec::<&Notice>::new());
+    let mut harness = Harness::new();
+    harness.supervised = false;
+    harness.revives_before = Some("start");
+    harness.failures = vec![("start", Failure::new(FailureKind::TimedOut, "no"))];
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    assert_eq!(harness.notices(), Vec::<&Notice>::new());
     // The daemon crashes after it starts the process.
-    let mut rig = Harness::new();
-    rig.supervised = false;
-    rig.contact = false;
-    rig.run_for(15_000);
-    rig.running = None;
-    rig.crash_at = Some(("start", CrashPoint::After));
-    rig.run_for(1_000);
-    assert_eq!((rig.starts, rig.crash_at), (1, None));
-    rig.contact = true;
-    rig.run_for(5_000);
-    assert_eq!(rig.notices(), Vec::<&Notice>::new());
+    let mut harness = Harness::new();
+    harness.supervised = false;
+    harness.contact = false;
+    harness.run_for(15_000);
+    harness.running = None;
+    harness.crash_at = Some(("start", CrashPoint::After));
+    harness.run_for(1_000);
+    assert_eq!((harness.start_count, harness.crash_at), (1, None));
+    harness.contact = true;
+    harness.run_for(5_000);
+    assert_eq!(harness.notices(), Vec::<&Notice>::new());
 }
 
 #[test]

@@ -27,7 +27,7 @@ const EFFECTS: [&str; 12] = [
     "start",
     "ask_peers",
 ];
-const KINDS: [FailureKind; 4] = [
+const FAILURE_KINDS: [FailureKind; 4] = [
     FailureKind::Transient,
     FailureKind::Permanent,
     FailureKind::TimedOut,
@@ -58,73 +58,76 @@ impl SeededRng {
 }
 
 /// Injects or clears one random fault, or assigns new work.
-fn inject_fault(rig: &mut Harness, rng: &mut SeededRng) {
+fn inject_fault(harness: &mut Harness, rng: &mut SeededRng) {
     match rng.below(16) {
-        0 => rig.crash(),
+        0 => harness.crash(),
         // Reboot the host.
         1 => {
-            rig.now.boot = Digest::of(&rig.now.ms.to_le_bytes());
-            rig.crash();
+            harness.now.boot = Digest::of(&harness.now.ms.to_le_bytes());
+            harness.crash();
         }
-        2 => rig.contact = !rig.contact,
-        3 => rig.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into(),
+        2 => harness.contact = !harness.contact,
+        3 => harness.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into(),
         4 => {
-            rig.allowed_permits
+            harness
+                .allowed_permits
                 .remove(&rng.choose(&[PermitKind::Drain, PermitKind::Restart]));
         }
         5 => {
-            rig.unhealthy
+            harness
+                .unhealthy
                 .insert(rng.choose(&[old().digest, new().digest]));
         }
-        6 => rig.unhealthy.clear(),
+        6 => harness.unhealthy.clear(),
         7 => {
             let effect = rng.choose(&EFFECTS);
-            rig.crash_at = Some((effect, rng.choose(&[CrashPoint::Before, CrashPoint::After])));
+            harness.crash_at = Some((effect, rng.choose(&[CrashPoint::Before, CrashPoint::After])));
         }
         8 | 9 => {
-            let (effect, kind) = (rng.choose(&EFFECTS), rng.choose(&KINDS));
+            let (effect, kind) = (rng.choose(&EFFECTS), rng.choose(&FAILURE_KINDS));
             let times = rng.below(3) + 1;
             let failure = Failure::new(kind, "injected failure");
-            rig.failures
+            harness
+                .failures
                 .extend(std::iter::repeat_n((effect, failure), times));
         }
         // Freeze the host for longer than a permit's lease.
-        10 => rig.freeze_ms_before = Some((rng.choose(&EFFECTS), 20_000)),
-        11 => rig.unseen_by_peers = !rig.unseen_by_peers,
-        12 => rig.applied.is_plan_active = !rig.applied.is_plan_active,
-        13 => rig.running = None,
+        10 => harness.freeze_ms_before = Some((rng.choose(&EFFECTS), 20_000)),
+        11 => harness.unseen_by_peers = !harness.unseen_by_peers,
+        12 => harness.applied.is_plan_active = !harness.applied.is_plan_active,
+        13 => harness.running = None,
         _ => {
             let is_unhealthy = rng.below(2) == 0;
             let goals = [update(), rollback(is_unhealthy), stage(None), Goal::Revert];
-            rig.apply_intent(goals[rng.below(goals.len())].clone());
+            harness.apply_intent(goals[rng.below(goals.len())].clone());
         }
     }
 }
 
 /// Clears all faults and repeats a rollback, as a leader would, until it succeeds.
-fn recover(rig: &mut Harness, seed: u64) {
-    rig.contact = true;
-    rig.unseen_by_peers = false;
-    rig.applied.is_plan_active = true;
-    rig.unhealthy.clear();
-    rig.failures.clear();
-    rig.crash_at = None;
-    rig.freeze_ms_before = None;
-    rig.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
+fn recover(harness: &mut Harness, seed: u64) {
+    harness.contact = true;
+    harness.unseen_by_peers = false;
+    harness.applied.is_plan_active = true;
+    harness.unhealthy.clear();
+    harness.failures.clear();
+    harness.crash_at = None;
+    harness.freeze_ms_before = None;
+    harness.allowed_permits = [PermitKind::Drain, PermitKind::Restart].into();
     for _ in 0..10 {
-        rig.run_for(1_000);
+        harness.run_for(1_000);
         // The argument of `rollback` states whether the leader sees the node as unhealthy.
-        let healthy = rig.running.is_some();
-        rig.apply_intent(rollback(!healthy));
-        if matches!(rig.finish(), IntentResult::RolledBack { .. }) {
-            rig.run_for(20_000);
-            assert_eq!(rig.running, Some(old().digest), "seed {seed}");
-            assert!(rig.host.ledger.outbox.is_empty(), "seed {seed}");
-            rig.assert_clean();
+        let healthy = harness.running.is_some();
+        harness.apply_intent(rollback(!healthy));
+        if matches!(harness.finish(), IntentResult::RolledBack { .. }) {
+            harness.run_for(20_000);
+            assert_eq!(harness.running, Some(old().digest), "seed {seed}");
+            assert!(harness.host.ledger.outbox.is_empty(), "seed {seed}");
+            harness.assert_clean();
             return;
         }
     }
-    panic!("seed {seed} did not recover: {:?}", rig.host);
+    panic!("seed {seed} did not recover: {:?}", harness.host);
 }
 
 #[test]
@@ -132,24 +135,25 @@ fn node_recovers_after_random_faults() {
     let mut updated = 0;
     let mut swaps = 0;
     for seed in 0..100 {
-        let mut rig = Harness::new();
+        let mut harness = Harness::new();
         let mut rng = SeededRng { seed, count: 0 };
-        rig.apply_intent(update());
+        harness.apply_intent(update());
         for _ in 0..40 {
             let ms = rng.choose(&[250, 1_000, 3_000, 12_000]);
-            rig.run_for(ms);
-            inject_fault(&mut rig, &mut rng);
-            let answered = rig.applied.result.as_ref();
-            updated += usize::from(
-                answered.is_some_and(|it| matches!(it.outcome, IntentResult::Updated { .. })),
-            );
+            harness.run_for(ms);
+            inject_fault(&mut harness, &mut rng);
+            let last_result = harness.applied.result.as_ref();
+            updated +=
+                usize::from(last_result.is_some_and(|reported| {
+                    matches!(reported.outcome, IntentResult::Updated { .. })
+                }));
         }
-        swaps += rig
+        swaps += harness
             .effects
             .iter()
             .filter(|effect| **effect == "swap")
             .count();
-        recover(&mut rig, seed);
+        recover(&mut harness, seed);
     }
     // Guard against a run in which the faults block every update, which would test little.
     assert!(

@@ -14,29 +14,37 @@ use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::observation::{IntentResult, Notice, Observation, Report};
 use crate::host_machine::Input;
 
-fn outbox(rig: &Harness) -> &[Observation] {
-    &rig.host.ledger.outbox
+fn outbox(harness: &Harness) -> &[Observation] {
+    &harness.host.ledger.outbox
 }
 
 /// Makes the database unhealthy for `ms`, then healthy for three seconds.
-fn flap(rig: &mut Harness, ms: u64) {
-    rig.unhealthy.insert(old().digest);
-    rig.run_for(ms);
-    rig.unhealthy.clear();
-    rig.run_for(3_000);
+fn flap(harness: &mut Harness, ms: u64) {
+    harness.unhealthy.insert(old().digest);
+    harness.run_for(ms);
+    harness.unhealthy.clear();
+    harness.run_for(3_000);
 }
 
 #[test]
 fn oldest_report_is_resent_every_second() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.proposed.clear();
-    rig.apply_intent(stage(None));
-    rig.run_for(5_000);
-    let oldest = outbox(&rig)[0].sequence;
-    assert!(outbox(&rig).len() > 1);
-    assert!(rig.proposed.iter().all(|(sequence, _)| *sequence == oldest));
-    let gaps = rig.proposed.windows(2).map(|pair| pair[1].1 - pair[0].1);
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.proposed.clear();
+    harness.apply_intent(stage(None));
+    harness.run_for(5_000);
+    let oldest = outbox(&harness)[0].sequence;
+    assert!(outbox(&harness).len() > 1);
+    assert!(
+        harness
+            .proposed
+            .iter()
+            .all(|(sequence, _)| *sequence == oldest)
+    );
+    let gaps = harness
+        .proposed
+        .windows(2)
+        .map(|pair| pair[1].1 - pair[0].1);
     let gaps: Vec<u64> = gaps.collect();
     assert!(gaps.len() >= 3, "{gaps:?}");
     assert!(
@@ -47,93 +55,98 @@ fn oldest_report_is_resent_every_second() {
 
 #[test]
 fn health_changes_are_debounced() {
-    let mut rig = Harness::new();
-    let reported = rig.reports.len();
+    let mut harness = Harness::new();
+    let report_count = harness.reports.len();
     // Only a change that lasts for a second is reported.
-    flap(&mut rig, 750);
-    assert_eq!(rig.reports.len(), reported);
-    flap(&mut rig, 1_000);
+    flap(&mut harness, 750);
+    assert_eq!(harness.reports.len(), report_count);
+    flap(&mut harness, 1_000);
     assert_eq!(
-        rig.reports.len(),
-        reported + 2,
+        harness.reports.len(),
+        report_count + 2,
         "one report for unhealthy and one for healthy"
     );
 }
 
 #[test]
 fn rejected_report_is_dropped_unless_awaited() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.apply_intent(stage(None));
-    rig.run_for(5_000);
-    let find_report = |rig: &Harness, wanted: fn(&Report) -> bool| {
-        let found = outbox(rig).iter().find(|pending| wanted(&pending.report));
-        found.map(|pending| pending.sequence)
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.apply_intent(stage(None));
+    harness.run_for(5_000);
+    let find_report = |harness: &Harness, predicate: fn(&Report) -> bool| {
+        let matching = outbox(harness)
+            .iter()
+            .find(|pending| predicate(&pending.report));
+        matching.map(|pending| pending.sequence)
     };
-    let entered = |report: &Report| matches!(report, Report::Entered(_));
-    let answered = |report: &Report| matches!(report, Report::Finished { .. });
+    let is_step_report = |report: &Report| matches!(report, Report::Entered(_));
+    let is_answer = |report: &Report| matches!(report, Report::Finished { .. });
     // A rejected step report is dropped.
-    let pending = outbox(&rig).len();
-    let sequence = find_report(&rig, entered).expect("a step");
-    rig.send(Input::ReportRefused { sequence });
-    assert_eq!(outbox(&rig).len(), pending - 1);
+    let pending = outbox(&harness).len();
+    let sequence = find_report(&harness, is_step_report).expect("a step");
+    harness.send(Input::ReportRefused { sequence });
+    assert_eq!(outbox(&harness).len(), pending - 1);
     // A rejected answer stays while the leader is waiting for it.
-    let sequence = find_report(&rig, answered).expect("an answer");
-    rig.send(Input::ReportRefused { sequence });
-    assert_eq!(find_report(&rig, answered), Some(sequence));
+    let sequence = find_report(&harness, is_answer).expect("an answer");
+    harness.send(Input::ReportRefused { sequence });
+    assert_eq!(find_report(&harness, is_answer), Some(sequence));
     // It is dropped once the work is withdrawn.
-    rig.applied.intent = None;
-    rig.send(Input::AppliedState(rig.applied.clone()));
-    rig.send(Input::ReportRefused { sequence });
-    assert_eq!(find_report(&rig, answered), None);
+    harness.applied.intent = None;
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.send(Input::ReportRefused { sequence });
+    assert_eq!(find_report(&harness, is_answer), None);
 }
 
 #[test]
 fn new_generation_drops_old_reports_but_keeps_notices() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    flap(&mut rig, 2_000);
-    let noticed = |pending: &Observation| matches!(pending.report, Report::Noticed(_));
-    assert_eq!(outbox(&rig).len(), 2);
-    rig.apply_intent(stage(None));
-    rig.run_for(5_000);
-    assert!(outbox(&rig).len() > 2);
-    rig.apply_intent(Goal::Revert);
-    let newest = rig.applied.generation;
+    let mut harness = Harness::new();
+    harness.contact = false;
+    flap(&mut harness, 2_000);
+    let is_notice = |pending: &Observation| matches!(pending.report, Report::Noticed(_));
+    assert_eq!(outbox(&harness).len(), 2);
+    harness.apply_intent(stage(None));
+    harness.run_for(5_000);
+    assert!(outbox(&harness).len() > 2);
+    harness.apply_intent(Goal::Revert);
+    let newest = harness.applied.generation;
     assert_eq!(
-        outbox(&rig)
+        outbox(&harness)
             .iter()
-            .filter(|pending| noticed(pending))
+            .filter(|pending| is_notice(pending))
             .count(),
         2
     );
     assert!(
-        outbox(&rig)
+        outbox(&harness)
             .iter()
             .all(|pending| pending.generation == newest)
     );
-    rig.contact = true;
-    assert_eq!(rig.finish(), IntentResult::Reverted);
-    rig.run_for(3_000);
-    assert!(outbox(&rig).is_empty());
+    harness.contact = true;
+    assert_eq!(harness.finish(), IntentResult::Reverted);
+    harness.run_for(3_000);
+    assert!(outbox(&harness).is_empty());
 }
 
 #[test]
 fn outbox_is_bounded_during_isolation() {
-    let mut rig = Harness::new();
-    rig.contact = false;
-    rig.run_for(1_000);
+    let mut harness = Harness::new();
+    harness.contact = false;
+    harness.run_for(1_000);
     // Each flap adds two notices, and the outbox holds 64 reports.
     for _ in 0..31 {
-        flap(&mut rig, 2_000);
+        flap(&mut harness, 2_000);
     }
-    assert_eq!(outbox(&rig).len(), 62);
-    let first = outbox(&rig)[0].sequence;
-    flap(&mut rig, 2_000);
-    assert_eq!((outbox(&rig).len(), outbox(&rig)[0].sequence), (64, first));
-    flap(&mut rig, 2_000);
+    assert_eq!(outbox(&harness).len(), 62);
+    let first = outbox(&harness)[0].sequence;
+    flap(&mut harness, 2_000);
     assert_eq!(
-        (outbox(&rig).len(), outbox(&rig)[0].sequence),
+        (outbox(&harness).len(), outbox(&harness)[0].sequence),
+        (64, first)
+    );
+    flap(&mut harness, 2_000);
+    assert_eq!(
+        (outbox(&harness).len(), outbox(&harness)[0].sequence),
         (64, first + 2)
     );
 }
@@ -141,17 +154,17 @@ fn outbox_is_bounded_during_isolation() {
 #[test]
 fn health_notices_are_suppressed_except_during_staging() {
     // Returns the notices that a brief outage produces while the named operation is blocked.
-    let notices_during = |held: &'static str, goal: Goal| {
-        let mut rig = Harness::new();
-        rig.hold(held);
-        rig.allowed_permits.remove(&PermitKind::Restart);
-        rig.apply_intent(goal);
-        while !rig.effects.contains(&held) {
-            rig.run_for(250);
+    let notices_during = |blocked_effect: &'static str, goal: Goal| {
+        let mut harness = Harness::new();
+        harness.hold(blocked_effect);
+        harness.allowed_permits.remove(&PermitKind::Restart);
+        harness.apply_intent(goal);
+        while !harness.effects.contains(&blocked_effect) {
+            harness.run_for(250);
         }
-        let reported = rig.reports.len();
-        flap(&mut rig, 2_000);
-        let mut reported = rig.reports.split_off(reported);
+        let reported = harness.reports.len();
+        flap(&mut harness, 2_000);
+        let mut reported = harness.reports.split_off(reported);
         reported.retain(|report| matches!(report, Report::Noticed(_)));
         reported
     };
@@ -164,23 +177,22 @@ fn health_notices_are_suppressed_except_during_staging() {
 
 #[test]
 fn repeated_answer_replaces_pending_one() {
-    let mut rig = Harness::new();
-    rig.apply_intent(stage(None));
-    rig.contact = false;
-    rig.applied.sequence = 0;
-    rig.run_for(2_000);
-    rig.apply_intent(stage(None));
-    rig.run_for(2_000);
-    let answers = |rig: &Harness| {
-        let find_report =
-            |pending: &&Observation| matches!(pending.report, Report::Finished { .. });
-        let answers = outbox(rig).iter().filter(find_report);
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(None));
+    harness.contact = false;
+    harness.applied.sequence = 0;
+    harness.run_for(2_000);
+    harness.apply_intent(stage(None));
+    harness.run_for(2_000);
+    let answers = |harness: &Harness| {
+        let is_answer = |pending: &&Observation| matches!(pending.report, Report::Finished { .. });
+        let answers = outbox(harness).iter().filter(is_answer);
         answers.map(|pending| pending.sequence).collect::<Vec<_>>()
     };
-    let first = answers(&rig);
+    let first = answers(&harness);
     assert_eq!(first.len(), 1);
-    flap(&mut rig, 2_000);
-    let repeated = answers(&rig);
+    flap(&mut harness, 2_000);
+    let repeated = answers(&harness);
     assert!(
         repeated.len() == 1 && repeated > first,
         "{first:?} {repeated:?}"
@@ -191,15 +203,15 @@ fn repeated_answer_replaces_pending_one() {
 /// host then sees a new generation without any work.
 #[test]
 fn change_after_slot_release_uses_newest_generation() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    rig.finish();
-    rig.applied.generation = rig.applied.generation.next();
-    (rig.applied.intent, rig.applied.result) = (None, None);
-    rig.run_for(1_000);
-    let reported = rig.reports.len();
-    rig.unhealthy.insert(new().digest);
-    rig.run_for(3_000);
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    harness.finish();
+    harness.applied.generation = harness.applied.generation.next();
+    (harness.applied.intent, harness.applied.result) = (None, None);
+    harness.run_for(1_000);
+    let report_count = harness.reports.len();
+    harness.unhealthy.insert(new().digest);
+    harness.run_for(3_000);
     let changed = Report::Noticed(Notice::Changed);
-    assert_eq!(rig.reports.split_off(reported), [changed]);
+    assert_eq!(harness.reports.split_off(report_count), [changed]);
 }

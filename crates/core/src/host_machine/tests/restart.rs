@@ -17,18 +17,18 @@ use crate::plans::progress::Step;
 
 #[test]
 fn old_process_health_does_not_verify_new_process() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.hold("stop");
-    rig.apply_intent(update());
-    while !rig.effects.contains(&"stop") {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.hold("stop");
+    harness.apply_intent(update());
+    while !harness.effects.contains(&"stop") {
+        harness.run_for(250);
     }
     // The old process stops slowly and stays healthy until it exits.
-    rig.run_for(3_000);
-    assert!(rig.host.memory.good_probes > Harness::deadlines().health_successes);
-    rig.release();
-    let answer = rig.finish();
+    harness.run_for(3_000);
+    assert!(harness.host.memory.good_probes > Harness::deadlines().health_successes);
+    harness.release();
+    let answer = harness.finish();
     let class = Class::HealthGateFailed;
     assert!(
         matches!(&answer, IntentResult::Failed { step: Step::Verifying, class: actual_class, .. } if *actual_class == class),
@@ -38,58 +38,72 @@ fn old_process_health_does_not_verify_new_process() {
 
 #[test]
 fn installed_target_skips_prepare_and_swap() {
-    let mut rig = Harness::new();
-    rig.installed = new().digest;
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    assert!(!rig.effects.contains(&"prepare") && !rig.effects.contains(&"swap"));
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
-    rig.assert_clean();
+    let mut harness = Harness::new();
+    harness.installed = new().digest;
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    assert!(!harness.effects.contains(&"prepare") && !harness.effects.contains(&"swap"));
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
+    harness.assert_clean();
 }
 
 #[test]
 fn external_change_before_swap_fails_without_restart() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // The target is already installed, so the host prepares no file to swap in.
-    rig.installed = new().digest;
-    rig.allowed_permits.remove(&PermitKind::Restart);
-    rig.failures = vec![("swap", Failure::new(FailureKind::Permanent, "not prepared"))];
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Swapping) {
-        rig.run_for(250);
+    harness.installed = new().digest;
+    harness.allowed_permits.remove(&PermitKind::Restart);
+    harness.failures = vec![("swap", Failure::new(FailureKind::Permanent, "not prepared"))];
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Swapping) {
+        harness.run_for(250);
     }
     // The old binary is reinstalled externally while the host waits for its permit.
-    rig.installed = old().digest;
-    rig.run_for(250);
-    rig.allowed_permits.insert(PermitKind::Restart);
-    let answer = rig.finish();
-    let at = Step::Swapping;
+    harness.installed = old().digest;
+    harness.run_for(250);
+    harness.allowed_permits.insert(PermitKind::Restart);
+    let answer = harness.finish();
+    let expected_step = Step::Swapping;
     assert!(
-        matches!(&answer, IntentResult::Failed { step, .. } if *step == at),
+        matches!(&answer, IntentResult::Failed { step, .. } if *step == expected_step),
         "{answer:?}"
     );
-    assert!(!rig.effects.contains(&"stop"));
-    assert_eq!(rig.running, Some(old().digest));
+    assert!(!harness.effects.contains(&"stop"));
+    assert_eq!(harness.running, Some(old().digest));
 }
 
 #[test]
 fn crash_during_stop_does_not_stop_new_process() {
-    let count = |rig: &Harness, name| rig.effects.iter().filter(|effect| **effect == name).count();
+    let count = |harness: &Harness, name| {
+        harness
+            .effects
+            .iter()
+            .filter(|effect| **effect == name)
+            .count()
+    };
     // A replacement process on the new binary is kept. One on the old binary needs a second stop.
-    for (runs, stops) in [(new(), 1), (old(), 2)] {
-        let mut rig = Harness::new();
-        rig.hold("stop");
-        rig.apply_intent(update());
-        while !rig.effects.contains(&"stop") {
-            rig.run_for(250);
+    for (replacement, expected_stops) in [(new(), 1), (old(), 2)] {
+        let mut harness = Harness::new();
+        harness.hold("stop");
+        harness.apply_intent(update());
+        while !harness.effects.contains(&"stop") {
+            harness.run_for(250);
         }
         // While the daemon was down, the old process exited and the supervisor started another.
-        (rig.running, rig.pid) = (Some(runs.digest), 2);
-        rig.crash();
-        assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-        assert_eq!(count(&rig, "stop"), stops, "{}", runs.version);
-        assert_eq!(rig.running, Some(new().digest));
-        rig.assert_clean();
+        (harness.running, harness.pid) = (Some(replacement.digest), 2);
+        harness.crash();
+        assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+        assert_eq!(
+            count(&harness, "stop"),
+            expected_stops,
+            "{}",
+            replacement.version
+        );
+        assert_eq!(harness.running, Some(new().digest));
+        harness.assert_clean();
     }
 }
 
@@ -106,41 +120,44 @@ fn restart_goal() -> Goal {
 
 #[test]
 fn restart_plan_uses_current_settings() {
-    let mut rig = Harness::new();
-    rig.restart = true;
-    rig.apply_intent(Goal::Stage {
+    let mut harness = Harness::new();
+    harness.is_restart_plan = true;
+    harness.apply_intent(Goal::Stage {
         target: old(),
         url: None,
         allow_drift: false,
         back_up_data: false,
     });
-    assert_eq!(rig.finish(), IntentResult::Staged);
-    rig.apply_intent(restart_goal());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    assert_eq!(harness.finish(), IntentResult::Staged);
+    harness.apply_intent(restart_goal());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
     let plan = PlanId(1);
     let configured = Some(LaunchConfig::Configured { plan });
-    assert_eq!((rig.starts, rig.launch_config), (1, configured));
-    assert!(!rig.effects.contains(&"prepare") && !rig.effects.contains(&"swap"));
-    rig.assert_clean();
+    assert_eq!(
+        (harness.start_count, harness.launch_config),
+        (1, configured)
+    );
+    assert!(!harness.effects.contains(&"prepare") && !harness.effects.contains(&"swap"));
+    harness.assert_clean();
 }
 
 #[test]
 fn rollback_restores_previous_settings() {
-    let mut rig = Harness::new();
-    rig.restart = true;
-    rig.apply_intent(restart_goal());
-    while !rig.effects.contains(&"start") {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.is_restart_plan = true;
+    harness.apply_intent(restart_goal());
+    while !harness.effects.contains(&"start") {
+        harness.run_for(250);
     }
-    rig.unhealthy.insert(old().digest);
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
+    harness.unhealthy.insert(old().digest);
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
     // The binary is unchanged, so it is the previous settings that make the database healthy again.
-    rig.heals_at = Some("start");
-    rig.apply_intent(rollback(true));
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
+    harness.heals_at = Some("start");
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
     let plan = Some(PlanId(1));
     assert_eq!(
-        (rig.starts, rig.launch_config),
+        (harness.start_count, harness.launch_config),
         (2, Some(LaunchConfig::Previous { plan }))
     );
 }

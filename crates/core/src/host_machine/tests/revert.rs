@@ -13,63 +13,72 @@ use crate::fleet::observation::IntentResult;
 use crate::host_machine::{Failure, FailureKind, Input};
 
 /// Returns `times` transient failures of the named operation.
-fn failing(name: &'static str, times: usize) -> Vec<(&'static str, Failure)> {
+fn transient_failures(name: &'static str, times: usize) -> Vec<(&'static str, Failure)> {
     vec![(name, Failure::new(FailureKind::Transient, "no")); times]
 }
 
 /// Returns how often the named operation ran.
-fn count(rig: &Harness, name: &str) -> usize {
-    rig.effects.iter().filter(|effect| **effect == name).count()
+fn count(harness: &Harness, name: &str) -> usize {
+    harness
+        .effects
+        .iter()
+        .filter(|effect| **effect == name)
+        .count()
 }
 
 /// Runs a rollback of an unhealthy node that recovers just after the swap, and injects `failures`
 /// into the resulting revert.
 fn recovered_after_swap(failures: Vec<(&'static str, Failure)>) -> Harness {
-    let mut rig = Harness::new();
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.unhealthy.insert(new().digest);
-    rig.crash();
-    rig.run_for(1_000);
-    rig.hold("swap");
-    rig.apply_intent(rollback(true));
-    while !rig.effects.contains(&"swap") {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.unhealthy.insert(new().digest);
+    harness.crash();
+    harness.run_for(1_000);
+    harness.hold("swap");
+    harness.apply_intent(rollback(true));
+    while !harness.effects.contains(&"swap") {
+        harness.run_for(250);
     }
-    rig.unhealthy.clear();
-    rig.failures = failures;
-    rig.effects.clear();
+    harness.unhealthy.clear();
+    harness.failures = failures;
+    harness.effects.clear();
     // Let time pass, so that the last unhealthy probe predates the end of the swap.
-    rig.now.ms += 5;
-    rig.release();
-    assert_eq!(rig.finish(), IntentResult::Recovered);
-    assert_eq!((rig.starts, rig.running), (0, Some(new().digest)));
-    rig
+    harness.now.ms += 5;
+    harness.release();
+    assert_eq!(harness.finish(), IntentResult::Recovered);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (0, Some(new().digest))
+    );
+    harness
 }
 
 #[test]
 fn failing_undrain_does_not_block_answer() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     // The failed flush causes the revert. Its three undrains fail, and so does the first one of the
     // cleanup.
-    rig.failures = failing("undrain", 4);
-    rig.failures.extend(failing("flush", 1));
-    rig.apply_intent(update());
-    while rig.applied.result.is_none() {
-        assert!(count(&rig, "undrain") <= 3);
-        rig.run_for(250);
+    harness.failures = transient_failures("undrain", 4);
+    harness.failures.extend(transient_failures("flush", 1));
+    harness.apply_intent(update());
+    while harness.applied.result.is_none() {
+        assert!(count(&harness, "undrain") <= 3);
+        harness.run_for(250);
     }
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }) && !rig.passed_commit_point());
-    assert!(rig.drained && rig.ready);
-    rig.run_for(2_000);
-    assert_eq!(count(&rig, "undrain"), 5);
-    rig.assert_clean();
+    assert!(
+        matches!(harness.finish(), IntentResult::Failed { .. }) && !harness.passed_commit_point()
+    );
+    assert!(harness.drained && harness.ready);
+    harness.run_for(2_000);
+    assert_eq!(count(&harness, "undrain"), 5);
+    harness.assert_clean();
 }
 
 #[test]
 fn failed_prepare_skips_swap_and_start() {
-    let rig = recovered_after_swap(failing("prepare", 3));
+    let harness = recovered_after_swap(transient_failures("prepare", 3));
     assert_eq!(
-        rig.effects,
+        harness.effects,
         [
             "prepare",
             "prepare",
@@ -78,51 +87,54 @@ fn failed_prepare_skips_swap_and_start() {
             "undrain"
         ]
     );
-    assert!(rig.ready && !rig.drained && rig.prepared.is_none());
+    assert!(harness.ready && !harness.drained && harness.prepared.is_none());
 }
 
 #[test]
 fn failing_supervisor_does_not_block_answer() {
-    let rig = recovered_after_swap(failing("start", 9));
-    assert_eq!(count(&rig, "start"), 3);
-    rig.assert_clean();
+    let harness = recovered_after_swap(transient_failures("start", 9));
+    assert_eq!(count(&harness, "start"), 3);
+    harness.assert_clean();
 }
 
 #[test]
 fn unhealthy_node_stays_drained_after_plan_ends() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.applied.is_plan_active = false;
-    let effect_count = rig.effects.len();
-    rig.run_for(60_000);
-    assert_eq!((rig.effects.len(), rig.ready), (effect_count, false));
-    rig.unhealthy.clear();
-    rig.run_for(1_000);
-    rig.assert_clean();
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.applied.is_plan_active = false;
+    let effect_count = harness.effects.len();
+    harness.run_for(60_000);
+    assert_eq!(
+        (harness.effects.len(), harness.ready),
+        (effect_count, false)
+    );
+    harness.unhealthy.clear();
+    harness.run_for(1_000);
+    harness.assert_clean();
 }
 
 #[test]
 fn recovered_node_waits_for_rollback_before_serving() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.unhealthy.clear();
-    rig.run_for(250);
-    let healthy_since_ms = rig
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.unhealthy.clear();
+    harness.run_for(250);
+    let healthy_since_ms = harness
         .host
         .memory
         .healthy_since_ms
         .expect("the database should be healthy");
     // The node returns to rotation exactly `RECONNECT_GRACE` after it became healthy.
-    rig.now.ms = healthy_since_ms + RECONNECT_GRACE.0 - 1;
-    rig.send(Input::Tick);
-    assert!(!rig.effects.contains(&"undrain") && !rig.ready);
-    rig.now.ms += 1;
-    rig.send(Input::Tick);
-    assert!(rig.effects.contains(&"undrain"));
-    rig.run_for(250);
-    rig.assert_clean();
+    harness.now.ms = healthy_since_ms + RECONNECT_GRACE.0 - 1;
+    harness.send(Input::Tick);
+    assert!(!harness.effects.contains(&"undrain") && !harness.ready);
+    harness.now.ms += 1;
+    harness.send(Input::Tick);
+    assert!(harness.effects.contains(&"undrain"));
+    harness.run_for(250);
+    harness.assert_clean();
 }

@@ -12,47 +12,50 @@ use crate::host_machine::{Host, Input, Ledger};
 /// Returns a copy of the ledger taken during the swap, and the host after it has finished the
 /// update.
 fn copied_in_mid_swap() -> (Ledger, Harness) {
-    let mut rig = Harness::new();
-    rig.hold("swap");
-    rig.apply_intent(update());
-    while !rig.host.ledger.swapped {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.hold("swap");
+    harness.apply_intent(update());
+    while !harness.host.ledger.swapped {
+        harness.run_for(250);
     }
-    let copy = rig.host.ledger.clone();
-    rig.release();
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    rig.effects.clear();
-    (copy, rig)
+    let stale_ledger = harness.host.ledger.clone();
+    harness.release();
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    harness.effects.clear();
+    (stale_ledger, harness)
 }
 
 #[test]
 fn stale_ledger_stops_nothing_before_log_catch_up() {
-    let (copy, mut rig) = copied_in_mid_swap();
+    let (stale_ledger, mut harness) = copied_in_mid_swap();
     // The member's Raft store is as old as the ledger, and the host has no quorum.
-    let current = rig.applied.clone();
-    rig.applied.result = None;
-    rig.applied.sequence = copy.sequence;
-    rig.contact = false;
-    rig.host = Host::new(copy);
-    rig.send(Input::Restarted);
-    rig.run_for(120_000);
-    assert_eq!(rig.effects, Vec::<&str>::new());
+    let current = harness.applied.clone();
+    harness.applied.result = None;
+    harness.applied.sequence = stale_ledger.sequence;
+    harness.contact = false;
+    harness.host = Host::new(stale_ledger);
+    harness.send(Input::Restarted);
+    harness.run_for(120_000);
+    assert_eq!(harness.effects, Vec::<&str>::new());
     // The host catches up with the log. The only start remains that of the original update.
-    rig.applied = current;
-    rig.send(Input::AppliedState(rig.applied.clone()));
-    rig.contact = true;
-    rig.run_for(5_000);
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
+    harness.applied = current;
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.contact = true;
+    harness.run_for(5_000);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
 }
 
 #[test]
 fn stale_ledger_work_is_discarded() {
-    let (copy, mut rig) = copied_in_mid_swap();
-    rig.host = Host::new(copy);
-    rig.send(Input::Restarted);
-    rig.send(Input::AppliedState(rig.applied.clone()));
-    rig.run_for(30_000);
-    assert!(!rig.effects.contains(&"stop"), "{:?}", rig.effects);
-    assert_eq!(rig.starts, 1);
-    rig.assert_clean();
+    let (stale_ledger, mut harness) = copied_in_mid_swap();
+    harness.host = Host::new(stale_ledger);
+    harness.send(Input::Restarted);
+    harness.send(Input::AppliedState(harness.applied.clone()));
+    harness.run_for(30_000);
+    assert!(!harness.effects.contains(&"stop"), "{:?}", harness.effects);
+    assert_eq!(harness.start_count, 1);
+    harness.assert_clean();
 }

@@ -17,39 +17,50 @@ use crate::plans::progress::Step;
 
 #[test]
 fn retry_runs_exactly_when_due() {
-    let mut rig = Harness::new();
-    rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no"))];
-    rig.apply_intent(stage(Some("http://origin/db")));
-    assert_eq!(rig.effects, ["stage"]);
-    let retry_at_ms = rig.host.memory.retry_at_ms;
-    rig.now.ms = retry_at_ms - 1;
-    assert_eq!(rig.host.next_wakeup_ms(rig.now.ms), Some(retry_at_ms));
-    rig.send(Input::Tick);
-    assert_eq!(rig.effects.len(), 1);
-    rig.now.ms = retry_at_ms;
+    let mut harness = Harness::new();
+    harness.failures = vec![("stage", Failure::new(FailureKind::Transient, "no"))];
+    harness.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(harness.effects, ["stage"]);
+    let retry_at_ms = harness.host.memory.retry_at_ms;
+    harness.now.ms = retry_at_ms - 1;
     assert_eq!(
-        rig.host.next_wakeup_ms(rig.now.ms),
+        harness.host.next_wakeup_ms(harness.now.ms),
+        Some(retry_at_ms)
+    );
+    harness.send(Input::Tick);
+    assert_eq!(harness.effects.len(), 1);
+    harness.now.ms = retry_at_ms;
+    assert_eq!(
+        harness.host.next_wakeup_ms(harness.now.ms),
         None,
         "the retry is due"
     );
-    rig.send(Input::Tick);
-    assert_eq!(rig.effects.len(), 2);
+    harness.send(Input::Tick);
+    assert_eq!(harness.effects.len(), 2);
 }
 
 #[test]
 fn staging_waits_30s_for_installed_digest() {
-    for (waited_ms, ends) in [(29_999, false), (30_000, true)] {
-        let mut rig = Harness::new();
-        let mut probe = rig.probe();
+    for (waited_ms, should_end) in [(29_999, false), (30_000, true)] {
+        let mut harness = Harness::new();
+        let mut probe = harness.probe();
         probe.database.installed = None;
-        rig.host.memory.probe = Some(probe);
-        rig.commit_intent(stage(None));
-        advance(&mut rig.host, Input::AppliedState(rig.applied), rig.now);
-        assert_eq!(rig.host.ledger.step(), Some(Step::Staging));
-        rig.now.ms += waited_ms;
-        advance(&mut rig.host, Input::Tick, rig.now);
-        let ended = rig.host.ledger.work.is_some_and(|work| work.is_answered());
-        assert_eq!(ended, ends, "{waited_ms}");
+        harness.host.memory.probe = Some(probe);
+        harness.commit_intent(stage(None));
+        advance(
+            &mut harness.host,
+            Input::AppliedState(harness.applied),
+            harness.now,
+        );
+        assert_eq!(harness.host.ledger.step(), Some(Step::Staging));
+        harness.now.ms += waited_ms;
+        advance(&mut harness.host, Input::Tick, harness.now);
+        let ended = harness
+            .host
+            .ledger
+            .work
+            .is_some_and(|work| work.is_answered());
+        assert_eq!(ended, should_end, "{waited_ms}");
     }
 }
 
@@ -57,42 +68,45 @@ fn staging_waits_30s_for_installed_digest() {
 fn permit_timeout_reports_its_own_rejection_reason() {
     // The leader first rejects one kind of permit, and then ignores requests for one kind. Returns
     // the reason that the host reports when it gives up.
-    let expired = |refused: PermitKind, unanswered: PermitKind| {
-        let mut rig = Harness::new();
-        rig.allowed_permits.remove(&refused);
-        rig.apply_intent(update());
-        rig.run_for(3_000);
-        rig.allowed_permits.insert(refused);
-        rig.unanswered = Some(unanswered);
-        let IntentResult::GrantReturned { reason } = rig.finish() else {
+    let timeout_reason = |rejected_kind: PermitKind, unanswered: PermitKind| {
+        let mut harness = Harness::new();
+        harness.allowed_permits.remove(&rejected_kind);
+        harness.apply_intent(update());
+        harness.run_for(3_000);
+        harness.allowed_permits.insert(rejected_kind);
+        harness.ignored_permit = Some(unanswered);
+        let IntentResult::GrantReturned { reason } = harness.finish() else {
             panic!("expected `GrantReturned`");
         };
         reason
     };
     assert_eq!(
-        expired(PermitKind::Drain, PermitKind::Drain),
+        timeout_reason(PermitKind::Drain, PermitKind::Drain),
         "a safety check failed"
     );
-    let unanswered = expired(PermitKind::Drain, PermitKind::Restart);
+    let unanswered = timeout_reason(PermitKind::Drain, PermitKind::Restart);
     assert!(unanswered.contains("no reason was given"), "{unanswered}");
 }
 
 #[test]
 fn rollback_of_ended_plan_runs_only_if_down() {
-    for down in [false, true] {
-        let mut rig = Harness::new();
-        (rig.running, rig.installed) = (Some(new().digest), new().digest);
-        rig.crash();
-        rig.run_for(1_000);
-        rig.running = rig.running.filter(|_| !down);
-        rig.applied.is_plan_active = false;
+    for is_down in [false, true] {
+        let mut harness = Harness::new();
+        (harness.running, harness.installed) = (Some(new().digest), new().digest);
+        harness.crash();
+        harness.run_for(1_000);
+        harness.running = harness.running.filter(|_| !is_down);
+        harness.applied.is_plan_active = false;
         // The argument states whether the leader sees the node as unhealthy.
-        rig.apply_intent(rollback(down));
-        rig.run_for(PERMIT_WAIT.0 + 5_000);
-        assert_eq!(rig.permit_requests.is_empty(), !down);
-        let answered = rig.applied.result.map(|answered| answered.outcome);
-        let is_rolled_back = matches!(answered, Some(IntentResult::RolledBack { .. }));
-        assert_eq!((is_rolled_back, rig.effects.is_empty()), (down, !down));
+        harness.apply_intent(rollback(is_down));
+        harness.run_for(PERMIT_WAIT.0 + 5_000);
+        assert_eq!(harness.permit_requests.is_empty(), !is_down);
+        let reported = harness.applied.result.map(|reported| reported.outcome);
+        let is_rolled_back = matches!(reported, Some(IntentResult::RolledBack { .. }));
+        assert_eq!(
+            (is_rolled_back, harness.effects.is_empty()),
+            (is_down, !is_down)
+        );
     }
 }
 
@@ -100,31 +114,37 @@ fn rollback_of_ended_plan_runs_only_if_down() {
 /// host then sees a new generation (work number) without any work.
 #[test]
 fn released_slot_leaves_failed_node_unchanged() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    let effect_count = rig.effects.len();
-    rig.applied.generation = rig.applied.generation.next();
-    (rig.applied.intent, rig.applied.result) = (None, None);
-    rig.run_for(5_000);
-    assert_eq!(rig.host.ledger.newest_generation, rig.applied.generation);
-    assert_eq!((rig.effects.len(), rig.ready), (effect_count, false));
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    let effect_count = harness.effects.len();
+    harness.applied.generation = harness.applied.generation.next();
+    (harness.applied.intent, harness.applied.result) = (None, None);
+    harness.run_for(5_000);
+    assert_eq!(
+        harness.host.ledger.newest_generation,
+        harness.applied.generation
+    );
+    assert_eq!(
+        (harness.effects.len(), harness.ready),
+        (effect_count, false)
+    );
 }
 
 #[test]
 fn staging_backoff_doubles_with_jitter() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     let transient = || Failure::new(FailureKind::Transient, "no");
-    rig.failures = (0..4).map(|_| ("stage", transient())).collect();
-    rig.apply_intent(stage(Some("http://origin/db")));
+    harness.failures = (0..4).map(|_| ("stage", transient())).collect();
+    harness.apply_intent(stage(Some("http://origin/db")));
     let mut waits = Vec::new();
-    while rig.applied.result.is_none() {
-        let before = rig.host.memory.retry_at_ms;
-        rig.run_for(250);
-        let at = rig.host.memory.retry_at_ms;
-        if at != before && at > rig.now.ms {
-            waits.push(at - rig.now.ms);
+    while harness.applied.result.is_none() {
+        let previous_retry_ms = harness.host.memory.retry_at_ms;
+        harness.run_for(250);
+        let next_retry_ms = harness.host.memory.retry_at_ms;
+        if next_retry_ms != previous_retry_ms && next_retry_ms > harness.now.ms {
+            waits.push(next_retry_ms - harness.now.ms);
         }
     }
     // The first delay, of one second, was set before the loop and is not recorded.
@@ -135,12 +155,19 @@ fn staging_backoff_doubles_with_jitter() {
         "expected three delays after the first: {waits:?}"
     );
     // Jitter adds up to 25% to each delay.
-    let fits = |(wait, base): (&u64, u64)| (base..=base + base / 4).contains(wait);
-    assert!(waits.iter().zip(bases).all(fits), "{waits:?}");
+    let is_within_jitter_range =
+        |(wait, base): (&u64, u64)| (base..=base + base / 4).contains(wait);
+    assert!(
+        waits.iter().zip(bases).all(is_within_jitter_range),
+        "{waits:?}"
+    );
     // The jitter comes from one byte. It must be scaled beyond 255 ms, and must not always be the
     // maximum.
-    let more = |(wait, base): (&u64, u64)| *wait > base + 255;
-    assert!(waits.iter().zip(bases).any(more), "{waits:?}");
-    let less = |(wait, base): (&u64, u64)| *wait < base + base / 4;
-    assert!(waits.iter().zip(bases).any(less), "{waits:?}");
+    let has_scaled_jitter = |(wait, base): (&u64, u64)| *wait > base + 255;
+    assert!(waits.iter().zip(bases).any(has_scaled_jitter), "{waits:?}");
+    let is_below_max_jitter = |(wait, base): (&u64, u64)| *wait < base + base / 4;
+    assert!(
+        waits.iter().zip(bases).any(is_below_max_jitter),
+        "{waits:?}"
+    );
 }

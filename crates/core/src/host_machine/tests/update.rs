@@ -16,28 +16,31 @@ use crate::host_machine::{Failure, FailureKind, Input, ManagerStatus};
 use crate::plans::progress::Step;
 
 /// Returns a predicate that matches a failure at `step` with `class`.
-fn failed(step: Step, class: Class) -> impl Fn(&IntentResult) -> bool {
-    move |answer| matches!(answer, IntentResult::Failed { step: at, class: actual_class, .. } if *at == step && *actual_class == class)
+fn is_failure_at(step: Step, class: Class) -> impl Fn(&IntentResult) -> bool {
+    move |answer| matches!(answer, IntentResult::Failed { step: actual_step, class: actual_class, .. } if *actual_step == step && *actual_class == class)
 }
 
 #[test]
 fn update_runs_every_step_once() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Soaking) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Soaking) {
+        harness.run_for(250);
     }
     assert!(
-        rig.ready && !rig.host.ledger.drained,
+        harness.ready && !harness.host.ledger.drained,
         "the node should soak in rotation"
     );
-    let soaks = rig.effects.len();
+    let effects_before_soak = harness.effects.len();
     let peers = Rejoin::Peers;
-    assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
-    assert_eq!(rig.entered_steps(), Step::GRANTED_STEPS);
-    assert_eq!((rig.starts, rig.running), (1, Some(new().digest)));
-    assert!(rig.passed_commit_point());
-    assert_eq!(rig.notices(), Vec::<&Notice>::new());
+    assert_eq!(harness.finish(), IntentResult::Updated { rejoin: peers });
+    assert_eq!(harness.entered_steps(), Step::GRANTED_STEPS);
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (1, Some(new().digest))
+    );
+    assert!(harness.passed_commit_point());
+    assert_eq!(harness.notices(), Vec::<&Notice>::new());
     let effects = [
         "back_up",
         "prepare",
@@ -53,123 +56,135 @@ fn update_runs_every_step_once() {
         "check",
     ];
     // Only the final check runs after the soak has started.
-    let until_it_soaks = effects.len() - 1;
+    let expected_before_soak = effects.len() - 1;
     assert_eq!(
-        (rig.effects.as_slice(), soaks),
-        (effects.as_slice(), until_it_soaks)
+        (harness.effects.as_slice(), effects_before_soak),
+        (effects.as_slice(), expected_before_soak)
     );
-    rig.assert_clean();
+    harness.assert_clean();
 }
 
 /// The running binary may be the cause of an outage. The rollback target was chosen before the plan
 /// changed the node.
 #[test]
 fn backup_saves_rollback_target_not_running_binary() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     let hotfix = binary("1.0.1").digest;
-    (rig.running, rig.installed) = (Some(hotfix), hotfix);
-    rig.apply_intent(update());
-    rig.finish();
-    assert_eq!(rig.backed_up, Some(old().digest));
+    (harness.running, harness.installed) = (Some(hotfix), hotfix);
+    harness.apply_intent(update());
+    harness.finish();
+    assert_eq!(harness.backed_up, Some(old().digest));
 }
 
 /// The saved copy lets the database start again even if a package upgrade replaces the installed
 /// file.
 #[test]
 fn every_good_binary_is_saved_once() {
-    let mut rig = Harness::new();
-    rig.run_for(2_000);
-    assert_eq!(rig.saved_binaries, [old().digest]);
-    rig.crash();
-    rig.run_for(2_000);
-    rig.apply_intent(update());
-    rig.finish();
-    rig.run_for(2_000);
-    assert_eq!(rig.saved_binaries, [old().digest, new().digest]);
+    let mut harness = Harness::new();
+    harness.run_for(2_000);
+    assert_eq!(harness.saved_binaries, [old().digest]);
+    harness.crash();
+    harness.run_for(2_000);
+    harness.apply_intent(update());
+    harness.finish();
+    harness.run_for(2_000);
+    assert_eq!(harness.saved_binaries, [old().digest, new().digest]);
 }
 
 #[test]
 fn timed_waits_report_their_wakeup_time() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     let deadlines = Harness::deadlines();
     assert_eq!(
-        rig.host.next_wakeup_ms(rig.now.ms),
+        harness.host.next_wakeup_ms(harness.now.ms),
         None,
         "an idle host has no timer"
     );
-    rig.apply_intent(update());
+    harness.apply_intent(update());
     // Record the first wait of each step.
     let mut waits = Vec::new();
-    while rig.applied.result.is_none() {
-        let (step, now_ms) = (rig.host.ledger.step(), rig.now.ms);
-        if let Some(due_ms) = rig.host.next_wakeup_ms(now_ms) {
+    while harness.applied.result.is_none() {
+        let (step, now_ms) = (harness.host.ledger.step(), harness.now.ms);
+        if let Some(due_ms) = harness.host.next_wakeup_ms(now_ms) {
             assert!(due_ms > now_ms, "a timer must be in the future");
             let wait = (step, due_ms - now_ms);
             if waits.last().is_none_or(|(last, _)| *last != step) {
                 waits.push(wait);
             }
             // The work continues exactly at the due time, and not before.
-            rig.now.ms = due_ms - 1;
-            rig.send(Input::Tick);
+            harness.now.ms = due_ms - 1;
+            harness.send(Input::Tick);
             assert_eq!(
-                rig.host.next_wakeup_ms(due_ms - 1),
+                harness.host.next_wakeup_ms(due_ms - 1),
                 Some(due_ms),
                 "{step:?}"
             );
-            rig.now.ms = due_ms;
-            let still = (step, rig.effects.len());
-            rig.send(Input::HealthProbe(rig.probe()));
-            assert_ne!((rig.host.ledger.step(), rig.effects.len()), still);
+            harness.now.ms = due_ms;
+            let progress_before = (step, harness.effects.len());
+            harness.send(Input::HealthProbe(harness.probe()));
+            assert_ne!(
+                (harness.host.ledger.step(), harness.effects.len()),
+                progress_before
+            );
         }
-        rig.run_for(250);
+        harness.run_for(250);
     }
-    let waited = |step| {
+    let wait_ms_of = |step| {
         waits
             .iter()
-            .find(|(at, _)| *at == Some(step))
+            .find(|(wait_step, _)| *wait_step == Some(step))
             .map(|(_, ms)| *ms)
     };
-    assert!(waited(Step::Draining).is_some_and(|ms| ms <= deadlines.drain_grace.0));
-    assert!(waited(Step::Rejoining).is_some_and(|ms| ms <= deadlines.ready_settle.0));
-    assert!(waited(Step::Soaking).is_some_and(|ms| ms <= deadlines.soak.0));
+    assert!(wait_ms_of(Step::Draining).is_some_and(|ms| ms <= deadlines.drain_grace.0));
+    assert!(wait_ms_of(Step::Rejoining).is_some_and(|ms| ms <= deadlines.ready_settle.0));
+    assert!(wait_ms_of(Step::Soaking).is_some_and(|ms| ms <= deadlines.soak.0));
 }
 
 #[test]
 fn verification_uses_plan_probe_interval() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
     let deadlines = Harness::deadlines();
     let plan_timing = (deadlines.health_interval, deadlines.health_timeout);
     let mut timings = Vec::new();
-    while rig.applied.result.is_none() {
-        let verifying = rig.host.ledger.step() >= Some(Step::Verifying);
-        timings.push((verifying, rig.host.probe_timing()));
-        rig.run_for(250);
+    while harness.applied.result.is_none() {
+        let verifying = harness.host.ledger.step() >= Some(Step::Verifying);
+        timings.push((verifying, harness.host.probe_timing()));
+        harness.run_for(250);
     }
     let (during, before): (Vec<_>, Vec<_>) = timings.iter().partition(|(verifying, _)| *verifying);
-    assert!(!before.is_empty() && before.iter().all(|(_, (every, _))| *every != plan_timing.0));
+    assert!(
+        !before.is_empty()
+            && before
+                .iter()
+                .all(|(_, (interval, _))| *interval != plan_timing.0)
+    );
     assert!(!during.is_empty() && during.iter().all(|(_, timing)| *timing == plan_timing));
 }
 
 #[test]
 fn staging_reports_rollback_target() {
-    let mut rig = Harness::new();
-    rig.apply_intent(stage(Some("http://origin/db")));
-    assert_eq!(rig.finish(), IntentResult::Staged);
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(harness.finish(), IntentResult::Staged);
     let rollback_target = old();
-    assert!(rig.reports.contains(&Report::Preflight { rollback_target }));
-    assert_eq!(rig.effects, ["stage"]);
-    rig.assert_clean();
+    assert!(
+        harness
+            .reports
+            .contains(&Report::Preflight { rollback_target })
+    );
+    assert_eq!(harness.effects, ["stage"]);
+    harness.assert_clean();
 }
 
 #[test]
 fn staging_skips_node_already_on_target() {
-    let mut rig = Harness::new();
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.crash();
-    rig.apply_intent(stage(None));
-    assert_eq!(rig.finish(), IntentResult::AlreadyOnTarget);
-    assert_eq!(rig.effects, Vec::<&str>::new());
+    let mut harness = Harness::new();
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.crash();
+    harness.apply_intent(stage(None));
+    assert_eq!(harness.finish(), IntentResult::AlreadyOnTarget);
+    assert_eq!(harness.effects, Vec::<&str>::new());
 }
 
 #[test]
@@ -181,39 +196,39 @@ fn staging_retries_only_transient_errors() {
         (FailureKind::Permanent, 1, Class::StagingFailed, 1),
         (FailureKind::DiskFull, 1, Class::DiskFull, 1),
     ];
-    for (kind, times, class, tries) in cases {
-        let mut rig = Harness::new();
-        rig.failures = vec![("stage", Failure::new(kind, "no")); times];
-        rig.apply_intent(stage(Some("http://origin/db")));
-        let answer = rig.finish();
-        assert!(failed(Step::Staging, class)(&answer), "{answer:?}");
-        assert_eq!(rig.effects.len(), tries, "{kind:?}");
-        assert!(!rig.passed_commit_point());
+    for (kind, times, class, expected_attempts) in cases {
+        let mut harness = Harness::new();
+        harness.failures = vec![("stage", Failure::new(kind, "no")); times];
+        harness.apply_intent(stage(Some("http://origin/db")));
+        let answer = harness.finish();
+        assert!(is_failure_at(Step::Staging, class)(&answer), "{answer:?}");
+        assert_eq!(harness.effects.len(), expected_attempts, "{kind:?}");
+        assert!(!harness.passed_commit_point());
     }
     // The last retry can still succeed.
-    let mut rig = Harness::new();
-    rig.failures = vec![("stage", Failure::new(FailureKind::Transient, "no")); 5];
-    rig.apply_intent(stage(Some("http://origin/db")));
-    assert_eq!(rig.finish(), IntentResult::Staged);
+    let mut harness = Harness::new();
+    harness.failures = vec![("stage", Failure::new(FailureKind::Transient, "no")); 5];
+    harness.apply_intent(stage(Some("http://origin/db")));
+    assert_eq!(harness.finish(), IntentResult::Staged);
 }
 
 #[test]
 fn drift_is_refused_at_staging() {
-    let mut rig = Harness::new();
-    rig.installed = new().digest;
-    rig.run_for(500);
-    rig.apply_intent(stage(None));
-    let answer = rig.finish();
+    let mut harness = Harness::new();
+    harness.installed = new().digest;
+    harness.run_for(500);
+    harness.apply_intent(stage(None));
+    let answer = harness.finish();
     assert!(
-        failed(Step::Staging, Class::StagingFailed)(&answer),
+        is_failure_at(Step::Staging, Class::StagingFailed)(&answer),
         "{answer:?}"
     );
     assert_eq!(
-        rig.notices().len(),
+        harness.notices().len(),
         1,
         "the drift should be reported as an external change"
     );
-    assert_eq!(rig.effects, Vec::<&str>::new());
+    assert_eq!(harness.effects, Vec::<&str>::new());
 }
 
 #[test]
@@ -226,14 +241,17 @@ fn failure_before_commit_point_reverts_node() {
         ("prepare", Step::BackingUp, Class::ApplyFailed),
     ];
     for (effect, step, class) in cases {
-        let mut rig = Harness::new();
-        rig.failures = vec![(effect, Failure::new(FailureKind::Transient, "no"))];
-        rig.apply_intent(update());
-        let answer = rig.finish();
-        assert!(failed(step, class)(&answer), "{effect}: {answer:?}");
-        assert!(!rig.passed_commit_point(), "{effect}");
-        assert_eq!((rig.starts, rig.running), (0, Some(old().digest)));
-        rig.assert_clean();
+        let mut harness = Harness::new();
+        harness.failures = vec![(effect, Failure::new(FailureKind::Transient, "no"))];
+        harness.apply_intent(update());
+        let answer = harness.finish();
+        assert!(is_failure_at(step, class)(&answer), "{effect}: {answer:?}");
+        assert!(!harness.passed_commit_point(), "{effect}");
+        assert_eq!(
+            (harness.start_count, harness.running),
+            (0, Some(old().digest))
+        );
+        harness.assert_clean();
     }
 }
 
@@ -252,73 +270,79 @@ fn failure_after_commit_point_waits_for_rollback() {
         ),
     ];
     for (effect, times, step, class) in cases {
-        let mut rig = Harness::new();
-        rig.failures = vec![(effect, Failure::new(FailureKind::Transient, "no")); times];
-        rig.apply_intent(update());
-        let answer = rig.finish();
-        assert!(failed(step, class)(&answer), "{effect}: {answer:?}");
-        assert!(rig.passed_commit_point(), "{effect}");
-        rig.apply_intent(rollback(rig.running.is_none()));
+        let mut harness = Harness::new();
+        harness.failures = vec![(effect, Failure::new(FailureKind::Transient, "no")); times];
+        harness.apply_intent(update());
+        let answer = harness.finish();
+        assert!(is_failure_at(step, class)(&answer), "{effect}: {answer:?}");
+        assert!(harness.passed_commit_point(), "{effect}");
+        harness.apply_intent(rollback(harness.running.is_none()));
         assert_eq!(
-            rig.finish(),
+            harness.finish(),
             IntentResult::RolledBack {
                 rejoin: Rejoin::SelfCheck
             },
             "{effect}"
         );
-        assert_eq!(rig.running, Some(old().digest), "{effect}");
-        rig.assert_clean();
+        assert_eq!(harness.running, Some(old().digest), "{effect}");
+        harness.assert_clean();
     }
 }
 
 #[test]
 fn failed_start_is_retried() {
-    let mut rig = Harness::new();
-    rig.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    let mut harness = Harness::new();
+    harness.failures = vec![("start", Failure::new(FailureKind::Transient, "no"))];
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
 fn drain_timeout_is_tolerated_by_default() {
-    let mut rig = Harness::new();
-    rig.failures = vec![("wait_drained", Failure::new(FailureKind::TimedOut, "no"))];
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
+    let mut harness = Harness::new();
+    harness.failures = vec![("wait_drained", Failure::new(FailureKind::TimedOut, "no"))];
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
 }
 
 #[test]
 fn unhealthy_binary_fails_verification_and_rolls_back() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    let answer = rig.finish();
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    let answer = harness.finish();
     assert!(
-        failed(Step::Verifying, Class::HealthGateFailed)(&answer),
+        is_failure_at(Step::Verifying, Class::HealthGateFailed)(&answer),
         "{answer:?}"
     );
-    assert!(!rig.ready, "an unhealthy node must stay out of rotation");
-    rig.apply_intent(rollback(true));
-    assert!(matches!(rig.finish(), IntentResult::RolledBack { .. }));
-    assert_eq!((rig.starts, rig.running), (2, Some(old().digest)));
-    rig.assert_clean();
+    assert!(
+        !harness.ready,
+        "an unhealthy node must stay out of rotation"
+    );
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
+    assert_eq!(
+        (harness.start_count, harness.running),
+        (2, Some(old().digest))
+    );
+    harness.assert_clean();
 }
 
 #[test]
 fn unexpected_version_fails_verification() {
-    let mut rig = Harness::new();
+    let mut harness = Harness::new();
     let mut target = new();
     target.version = "1.2.0".to_owned();
-    rig.apply_intent(Goal::Update {
+    harness.apply_intent(Goal::Update {
         target,
         rollback_target: old(),
         back_up_data: false,
         is_rollback_plan: false,
         irreversible: false,
     });
-    let answer = rig.finish();
+    let answer = harness.finish();
     assert!(
-        failed(Step::Verifying, Class::VersionMismatch)(&answer),
+        is_failure_at(Step::Verifying, Class::VersionMismatch)(&answer),
         "{answer:?}"
     );
 }
@@ -326,18 +350,18 @@ fn unexpected_version_fails_verification() {
 #[test]
 fn version_match_ignores_prefix_and_build_metadata() {
     for version in ["v1.1.0", "1.1.0+build5"] {
-        let mut rig = Harness::new();
+        let mut harness = Harness::new();
         let mut target = new();
         assert_eq!(target.version, "1.1.0");
         target.version = version.to_owned();
-        rig.apply_intent(Goal::Update {
+        harness.apply_intent(Goal::Update {
             target,
             rollback_target: old(),
             back_up_data: false,
             is_rollback_plan: false,
             irreversible: false,
         });
-        let answer = rig.finish();
+        let answer = harness.finish();
         assert!(
             matches!(answer, IntentResult::Updated { .. }),
             "{version}: {answer:?}"
@@ -347,48 +371,48 @@ fn version_match_ignores_prefix_and_build_metadata() {
 
 #[test]
 fn rejoin_fails_if_no_peer_sees_node() {
-    let mut rig = Harness::new();
-    rig.unseen_by_peers = true;
-    rig.apply_intent(update());
-    let answer = rig.finish();
+    let mut harness = Harness::new();
+    harness.unseen_by_peers = true;
+    harness.apply_intent(update());
+    let answer = harness.finish();
     assert!(
-        failed(Step::Rejoining, Class::RejoinFailed)(&answer),
+        is_failure_at(Step::Rejoining, Class::RejoinFailed)(&answer),
         "{answer:?}"
     );
-    assert!(rig.passed_commit_point() && !rig.ready);
+    assert!(harness.passed_commit_point() && !harness.ready);
 }
 
 #[test]
 fn rejoin_uses_own_health_without_healthy_peers() {
-    let mut rig = Harness::new();
-    rig.peers.clear();
-    rig.apply_intent(update());
+    let mut harness = Harness::new();
+    harness.peers.clear();
+    harness.apply_intent(update());
     let rejoin = Rejoin::SelfCheck;
-    assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
+    assert_eq!(harness.finish(), IntentResult::Updated { rejoin });
 }
 
 #[test]
 fn brief_outage_restarts_soak_and_long_outage_fails() {
     // The harness tolerates an outage of 3 s, and soaks for 2 s.
     for (unhealthy_ms, fails) in [(1_000, false), (5_000, true)] {
-        let mut rig = Harness::new();
-        rig.apply_intent(update());
-        while !rig.entered_steps().contains(&Step::Soaking) {
-            rig.run_for(250);
+        let mut harness = Harness::new();
+        harness.apply_intent(update());
+        while !harness.entered_steps().contains(&Step::Soaking) {
+            harness.run_for(250);
         }
-        rig.run_for(1_000);
-        rig.unhealthy.insert(new().digest);
-        rig.run_for(unhealthy_ms);
-        rig.unhealthy.clear();
-        rig.run_for(1_500);
+        harness.run_for(1_000);
+        harness.unhealthy.insert(new().digest);
+        harness.run_for(unhealthy_ms);
+        harness.unhealthy.clear();
+        harness.run_for(1_500);
         assert_eq!(
-            rig.applied.result.is_some(),
+            harness.applied.result.is_some(),
             fails,
             "a brief outage should restart the soak, and a long one should fail it"
         );
-        let answer = rig.finish();
+        let answer = harness.finish();
         assert_eq!(
-            failed(Step::Soaking, Class::HealthGateFailed)(&answer),
+            is_failure_at(Step::Soaking, Class::HealthGateFailed)(&answer),
             fails,
             "{answer:?}"
         );
@@ -397,15 +421,15 @@ fn brief_outage_restarts_soak_and_long_outage_fails() {
 
 #[test]
 fn answer_is_repeated_when_database_changes() {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    rig.finish();
-    let expected = rig.reports.len();
-    rig.unhealthy.insert(new().digest);
-    rig.run_for(3_000);
-    rig.unhealthy.clear();
-    rig.run_for(3_000);
-    let repeated = rig.reports.get(expected..).unwrap_or_default();
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    harness.finish();
+    let report_count = harness.reports.len();
+    harness.unhealthy.insert(new().digest);
+    harness.run_for(3_000);
+    harness.unhealthy.clear();
+    harness.run_for(3_000);
+    let repeated = harness.reports.get(report_count..).unwrap_or_default();
     assert_eq!(repeated.len(), 2, "{repeated:?}");
     assert!(
         repeated
@@ -418,7 +442,7 @@ fn answer_is_repeated_when_database_changes() {
 /// late, or start a database that an operator stopped.
 #[test]
 fn process_manager_problems_fail_staging() {
-    let held = ManagerStatus {
+    let stopped = ManagerStatus {
         stopped_by_operator: true,
         ..ManagerStatus::default()
     };
@@ -426,73 +450,85 @@ fn process_manager_problems_fail_staging() {
         drift: Some("the unit is masked".to_owned()),
         ..ManagerStatus::default()
     };
-    for (managed, running, expected) in [
-        (held, None, "the database was stopped through"),
+    for (status, running, expected) in [
+        (stopped, None, "the database was stopped through"),
         (masked, Some(old().digest), "the unit is masked"),
     ] {
-        let mut rig = Harness::new();
-        (rig.manager, rig.running) = (managed, running);
-        rig.run_for(1_000);
-        rig.apply_intent(stage(Some("https://origin/new")));
-        let answer = rig.finish();
+        let mut harness = Harness::new();
+        (harness.manager, harness.running) = (status, running);
+        harness.run_for(1_000);
+        harness.apply_intent(stage(Some("https://origin/new")));
+        let answer = harness.finish();
         assert!(
             matches!(&answer, IntentResult::Failed { detail, .. } if detail.contains(expected)),
             "{answer:?}"
         );
-        assert_eq!(rig.effects, Vec::<&str>::new());
+        assert_eq!(harness.effects, Vec::<&str>::new());
     }
 }
 
 /// A binary that an earlier plan staged must not be pruned while its node waits to be updated.
 #[test]
 fn staged_binary_is_not_pruned() {
-    let mut rig = Harness::new();
-    rig.apply_intent(stage(None));
-    assert_eq!(rig.finish(), IntentResult::Staged);
-    assert!(rig.host.ledger.needed_binaries().contains(&new().digest));
-    assert!(rig.host.ledger.needed_binaries().contains(&old().digest));
+    let mut harness = Harness::new();
+    harness.apply_intent(stage(None));
+    assert_eq!(harness.finish(), IntentResult::Staged);
+    assert!(
+        harness
+            .host
+            .ledger
+            .needed_binaries()
+            .contains(&new().digest)
+    );
+    assert!(
+        harness
+            .host
+            .ledger
+            .needed_binaries()
+            .contains(&old().digest)
+    );
 }
 
 #[test]
 fn unverified_binary_is_startable_but_not_good() {
-    let good = |rig: &Harness| rig.host.ledger.last_good.clone();
-    let startable = |rig: &Harness| rig.host.ledger.startable_binaries();
-    let mut rig = Harness::new();
-    assert_eq!(good(&rig), Some(old()));
-    assert_eq!(startable(&rig), [old().digest]);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Soaking) {
-        rig.run_for(250);
+    let good = |harness: &Harness| harness.host.ledger.last_good.clone();
+    let startable = |harness: &Harness| harness.host.ledger.startable_binaries();
+    let mut harness = Harness::new();
+    assert_eq!(good(&harness), Some(old()));
+    assert_eq!(startable(&harness), [old().digest]);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Soaking) {
+        harness.run_for(250);
     }
-    assert_eq!(good(&rig), Some(old()));
-    assert_eq!(startable(&rig), [old().digest, new().digest]);
-    assert!(matches!(rig.finish(), IntentResult::Updated { .. }));
-    rig.run_for(1_000);
-    assert_eq!(good(&rig), Some(new()));
+    assert_eq!(good(&harness), Some(old()));
+    assert_eq!(startable(&harness), [old().digest, new().digest]);
+    assert!(matches!(harness.finish(), IntentResult::Updated { .. }));
+    harness.run_for(1_000);
+    assert_eq!(good(&harness), Some(new()));
     // The new binary fails verification and becomes healthy a moment later.
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    rig.unhealthy.clear();
-    rig.run_for(5_000);
-    assert_eq!(good(&rig), Some(old()));
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.unhealthy.clear();
+    harness.run_for(5_000);
+    assert_eq!(good(&harness), Some(old()));
     // The update fails before the swap, and the new binary is then installed externally.
-    let mut rig = Harness::new();
-    rig.failures = vec![("drain", Failure::new(FailureKind::Permanent, "no"))];
-    rig.apply_intent(update());
-    assert!(matches!(rig.finish(), IntentResult::Failed { .. }));
-    (rig.running, rig.installed) = (Some(new().digest), new().digest);
-    rig.run_for(1_000);
-    assert_eq!(good(&rig), Some(new()));
+    let mut harness = Harness::new();
+    harness.failures = vec![("drain", Failure::new(FailureKind::Permanent, "no"))];
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    (harness.running, harness.installed) = (Some(new().digest), new().digest);
+    harness.run_for(1_000);
+    assert_eq!(good(&harness), Some(new()));
 }
 
 #[test]
 fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
     let failing_at = |effect: &'static str| {
-        let mut rig = Harness::new();
-        rig.failures = vec![(effect, Failure::new(FailureKind::Permanent, "no"))];
-        rig
+        let mut harness = Harness::new();
+        harness.failures = vec![(effect, Failure::new(FailureKind::Permanent, "no"))];
+        harness
     };
     for effect in ["drain", "flush"] {
         let mut unhealthy = failing_at(effect);
@@ -502,11 +538,11 @@ fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
             matches!(unhealthy.finish(), IntentResult::Updated { .. }),
             "{effect}"
         );
-        let mut back = failing_at(effect);
-        (back.running, back.installed) = (Some(new().digest), new().digest);
-        back.apply_intent(rollback(false));
+        let mut rolling_back = failing_at(effect);
+        (rolling_back.running, rolling_back.installed) = (Some(new().digest), new().digest);
+        rolling_back.apply_intent(rollback(false));
         assert!(
-            matches!(back.finish(), IntentResult::RolledBack { .. }),
+            matches!(rolling_back.finish(), IntentResult::RolledBack { .. }),
             "{effect}"
         );
     }
@@ -518,5 +554,5 @@ fn drain_failures_are_ignored_if_unhealthy_or_rolling_back() {
     let mut up = failing_at("stop");
     up.apply_intent(update());
     let class = Class::LauncherActivationFailed;
-    assert!(failed(Step::Restarting, class)(&up.finish()));
+    assert!(is_failure_at(Step::Restarting, class)(&up.finish()));
 }

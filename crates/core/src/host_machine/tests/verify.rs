@@ -19,40 +19,46 @@ use crate::host_machine::{Action, Effect, Failure, FailureKind, Input, advance};
 use crate::plans::progress::Step;
 
 /// Returns a host whose update has just entered `Soaking`.
-fn soaking() -> Harness {
-    let mut rig = Harness::new();
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Soaking) {
-        rig.run_for(250);
+fn soaking_host() -> Harness {
+    let mut harness = Harness::new();
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Soaking) {
+        harness.run_for(250);
     }
-    rig
+    harness
 }
 
 #[test]
 fn late_wrong_version_fails_as_version_mismatch() {
-    let mut rig = Harness::new();
-    rig.unhealthy.insert(new().digest);
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
     let mut target = new();
     target.version = "1.2.0".to_owned();
-    rig.apply_intent(Goal::Update {
+    harness.apply_intent(Goal::Update {
         target,
         rollback_target: old(),
         back_up_data: false,
         is_rollback_plan: false,
         irreversible: false,
     });
-    while rig.host.ledger.step() != Some(Step::Verifying) {
-        rig.run_for(250);
+    while harness.host.ledger.step() != Some(Step::Verifying) {
+        harness.run_for(250);
     }
     // The database becomes healthy just before the timeout, with a version that the plan does not
     // expect.
-    let since_ms = rig.host.ledger.work.as_ref().expect("active work").since_ms;
+    let since_ms = harness
+        .host
+        .ledger
+        .work
+        .as_ref()
+        .expect("active work")
+        .since_ms;
     let ends_ms = since_ms + Harness::deadlines().verify.0;
-    while rig.now.ms + 500 < ends_ms {
-        rig.run_for(250);
+    while harness.now.ms + 500 < ends_ms {
+        harness.run_for(250);
     }
-    rig.unhealthy.clear();
-    let answer = rig.finish();
+    harness.unhealthy.clear();
+    let answer = harness.finish();
     let class = Class::VersionMismatch;
     assert!(
         matches!(&answer, IntentResult::Failed { class: actual_class, .. } if *actual_class == class),
@@ -64,49 +70,49 @@ fn late_wrong_version_fails_as_version_mismatch() {
 /// time.
 #[test]
 fn extended_timeout_applies_to_running_update() {
-    for (longer, is_enough) in [(false, false), (true, true)] {
-        let mut rig = Harness::new();
-        rig.unhealthy.insert(new().digest);
-        rig.apply_intent(update());
-        while rig.host.ledger.step() != Some(Step::Verifying) {
-            rig.run_for(250);
+    for (extend_timeout, should_succeed) in [(false, false), (true, true)] {
+        let mut harness = Harness::new();
+        harness.unhealthy.insert(new().digest);
+        harness.apply_intent(update());
+        while harness.host.ledger.step() != Some(Step::Verifying) {
+            harness.run_for(250);
         }
-        if longer {
-            let intent = rig.applied.intent.as_mut().expect("an intent");
+        if extend_timeout {
+            let intent = harness.applied.intent.as_mut().expect("an intent");
             intent.deadlines.verify = Millis::seconds(60);
         }
-        rig.run_for(Harness::deadlines().verify.0 + 5_000);
-        rig.unhealthy.clear();
-        let updated = matches!(rig.finish(), IntentResult::Updated { .. });
-        assert_eq!(updated, is_enough);
+        harness.run_for(Harness::deadlines().verify.0 + 5_000);
+        harness.unhealthy.clear();
+        let updated = matches!(harness.finish(), IntentResult::Updated { .. });
+        assert_eq!(updated, should_succeed);
     }
 }
 
 #[test]
 fn failed_undrain_is_retried_until_rejoin_timeout() {
     for (times, fails) in [(3, false), (30, true)] {
-        let mut rig = Harness::new();
+        let mut harness = Harness::new();
         let failure = Failure::new(FailureKind::Transient, "no");
-        rig.failures = vec![("undrain", failure); times];
-        rig.apply_intent(update());
-        while !rig.effects.contains(&"undrain") {
-            rig.run_for(250);
+        harness.failures = vec![("undrain", failure); times];
+        harness.apply_intent(update());
+        while !harness.effects.contains(&"undrain") {
+            harness.run_for(250);
         }
-        let since_ms = rig.now.ms;
-        let answer = rig.finish();
+        let since_ms = harness.now.ms;
+        let answer = harness.finish();
         if !fails {
             assert!(matches!(answer, IntentResult::Updated { .. }), "{answer:?}");
             continue;
         }
         let (step, class) = (Step::Rejoining, Class::RejoinFailed);
         assert!(
-            matches!(&answer, IntentResult::Failed { step: at, class: actual_class, .. } if (*at, *actual_class) == (step, class)),
+            matches!(&answer, IntentResult::Failed { step: actual_step, class: actual_class, .. } if (*actual_step, *actual_class) == (step, class)),
             "{answer:?}"
         );
-        let waited_ms = rig.now.ms - since_ms;
+        let waited_ms = harness.now.ms - since_ms;
         let rejoin_ms = Harness::deadlines().rejoin.0;
         assert!((rejoin_ms - 1_000..rejoin_ms + 2_000).contains(&waited_ms));
-        assert!(!rig.ready);
+        assert!(!harness.ready);
     }
 }
 
@@ -116,11 +122,11 @@ fn failed_undrain_is_retried_until_rejoin_timeout() {
 fn host_check_fails_node_only_after_grace_period() {
     let grace_ms = Harness::deadlines().health_grace.0;
     let run_with_failures = |kind, times| {
-        let mut rig = soaking();
-        rig.failures = vec![("check", Failure::new(kind, "0.7, and 0.5 is the most")); times];
-        let since_ms = rig.now.ms;
-        let answer = rig.finish();
-        (answer, rig.now.ms - since_ms)
+        let mut harness = soaking_host();
+        harness.failures = vec![("check", Failure::new(kind, "0.7, and 0.5 is the most")); times];
+        let since_ms = harness.now.ms;
+        let answer = harness.finish();
+        (answer, harness.now.ms - since_ms)
     };
     // A check that fails briefly is tolerated.
     let (recovered, _) = run_with_failures(FailureKind::Permanent, 2);
@@ -129,11 +135,11 @@ fn host_check_fails_node_only_after_grace_period() {
         "{recovered:?}"
     );
     // A check that keeps failing fails the node after the grace period.
-    let (wrong, after_ms) = run_with_failures(FailureKind::Permanent, 10_000);
+    let (failed, after_ms) = run_with_failures(FailureKind::Permanent, 10_000);
     let class = Class::HealthGateFailed;
     assert!(
-        matches!(&wrong, IntentResult::Failed { step: Step::Soaking, class: actual_class, detail } if *actual_class == class && detail.contains("0.7")),
-        "{wrong:?}"
+        matches!(&failed, IntentResult::Failed { step: Step::Soaking, class: actual_class, detail } if *actual_class == class && detail.contains("0.7")),
+        "{failed:?}"
     );
     assert!(after_ms >= grace_ms, "{after_ms}");
     // A check without a result is retried, even beyond the grace period.
@@ -145,12 +151,13 @@ fn host_check_fails_node_only_after_grace_period() {
     assert!(after_ms > 2 * grace_ms, "{after_ms}");
 
     // Time without a result does not count towards an earlier failure's grace period.
-    let mut rig = soaking();
+    let mut harness = soaking_host();
     let failure = |kind| ("check", Failure::new(kind, "no"));
-    rig.failures = vec![failure(FailureKind::Permanent)];
-    rig.failures
+    harness.failures = vec![failure(FailureKind::Permanent)];
+    harness
+        .failures
         .extend(vec![failure(FailureKind::Transient); 40]);
-    let after_outage = rig.finish();
+    let after_outage = harness.finish();
     assert!(
         matches!(after_outage, IntentResult::Updated { .. }),
         "{after_outage:?}"
@@ -159,54 +166,54 @@ fn host_check_fails_node_only_after_grace_period() {
 
 #[test]
 fn unlisted_node_rejoins_on_its_own_health() {
-    let mut rig = Harness::new();
-    rig.peers = BTreeMap::from([("node-2".to_owned(), None)]);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Rejoining) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    harness.peers = BTreeMap::from([("node-2".to_owned(), None)]);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Rejoining) {
+        harness.run_for(250);
     }
     // The host waits 10 s for a peer to list it.
-    rig.run_for(9_000);
+    harness.run_for(9_000);
     assert!(
-        !rig.ready,
+        !harness.ready,
         "the node should still wait for a peer to list it"
     );
-    rig.run_for(2_000);
+    harness.run_for(2_000);
     assert!(
-        rig.ready,
+        harness.ready,
         "the node should stop waiting for peers that never list it"
     );
     let rejoin = Rejoin::SelfCheck;
-    assert_eq!(rig.finish(), IntentResult::Updated { rejoin });
+    assert_eq!(harness.finish(), IntentResult::Updated { rejoin });
 }
 
 #[test]
 fn rollback_does_not_soak() {
-    let mut rig = soaking();
-    rig.finish();
-    rig.reports.clear();
-    rig.apply_intent(rollback(false));
-    while !rig.entered_steps().contains(&Step::Soaking) {
-        rig.run_for(250);
+    let mut harness = soaking_host();
+    harness.finish();
+    harness.reports.clear();
+    harness.apply_intent(rollback(false));
+    while !harness.entered_steps().contains(&Step::Soaking) {
+        harness.run_for(250);
     }
-    let work = rig.host.ledger.work.as_ref().expect("active work");
+    let work = harness.host.ledger.work.as_ref().expect("active work");
     assert!(
         work.is_answered(),
         "a rollback should finish without soaking"
     );
     let rejoin = Rejoin::SelfCheck;
-    assert_eq!(rig.finish(), IntentResult::RolledBack { rejoin });
+    assert_eq!(harness.finish(), IntentResult::RolledBack { rejoin });
 }
 
 #[test]
 fn stale_probe_does_not_complete_soak() {
-    for (age_ms, ends) in [(HEALTH_AGE_MAX.0, true), (HEALTH_AGE_MAX.0 + 1, false)] {
-        let mut rig = soaking();
-        let probe = rig.host.memory.probe.as_ref().expect("a probe");
-        rig.now.ms = probe.at_ms + age_ms;
-        let actions = advance(&mut rig.host, Input::Tick, rig.now);
+    for (age_ms, should_end) in [(HEALTH_AGE_MAX.0, true), (HEALTH_AGE_MAX.0 + 1, false)] {
+        let mut harness = soaking_host();
+        let probe = harness.host.memory.probe.as_ref().expect("a probe");
+        harness.now.ms = probe.at_ms + age_ms;
+        let actions = advance(&mut harness.host, Input::Tick, harness.now);
         // The host check starts only when the soak is complete.
-        let checks = |action: &Action| {
+        let is_host_check = |action: &Action| {
             matches!(
                 action,
                 Action::Run {
@@ -215,10 +222,10 @@ fn stale_probe_does_not_complete_soak() {
                 }
             )
         };
-        let ended = actions.iter().any(checks);
+        let ended = actions.iter().any(is_host_check);
         assert_eq!(
             (ended, actions.contains(&Action::HealthProbe)),
-            (ends, !ends)
+            (should_end, !should_end)
         );
     }
 }
@@ -227,14 +234,14 @@ fn stale_probe_does_not_complete_soak() {
 fn node_fails_only_after_health_grace() {
     let grace_ms = Harness::deadlines().health_grace.0;
     for (unhealthy_ms, fails) in [(grace_ms, false), (grace_ms + 1, true)] {
-        let mut rig = soaking();
-        rig.unhealthy.insert(new().digest);
-        rig.run_for(250);
-        let since_ms = rig.host.memory.unhealthy_since_ms;
-        rig.now.ms = since_ms.expect("the database is unhealthy") + unhealthy_ms;
-        rig.send(Input::HealthProbe(rig.probe()));
+        let mut harness = soaking_host();
+        harness.unhealthy.insert(new().digest);
+        harness.run_for(250);
+        let since_ms = harness.host.memory.unhealthy_since_ms;
+        harness.now.ms = since_ms.expect("the database is unhealthy") + unhealthy_ms;
+        harness.send(Input::HealthProbe(harness.probe()));
         // Failed work has no current step.
-        let step = rig.host.ledger.step();
+        let step = harness.host.ledger.step();
         assert_eq!(step.is_none(), fails, "{unhealthy_ms}");
     }
 }
@@ -243,19 +250,20 @@ fn node_fails_only_after_health_grace() {
 /// peer sees it.
 #[test]
 fn standalone_database_serves_before_peers_see_it() {
-    let mut rig = Harness::new();
-    (rig.serves_alone, rig.unseen_by_peers) = (true, true);
-    rig.apply_intent(update());
-    while !rig.entered_steps().contains(&Step::Rejoining) {
-        rig.run_for(250);
+    let mut harness = Harness::new();
+    (harness.serves_alone, harness.unseen_by_peers) = (true, true);
+    harness.apply_intent(update());
+    while !harness.entered_steps().contains(&Step::Rejoining) {
+        harness.run_for(250);
     }
-    assert!(rig.ready && !rig.host.ledger.drained);
-    assert_eq!(rig.applied.result, None);
-    rig.unseen_by_peers = false;
+    assert!(harness.ready && !harness.host.ledger.drained);
+    assert_eq!(harness.applied.result, None);
+    harness.unseen_by_peers = false;
     let peers = Rejoin::Peers;
-    assert_eq!(rig.finish(), IntentResult::Updated { rejoin: peers });
+    assert_eq!(harness.finish(), IntentResult::Updated { rejoin: peers });
     assert_eq!(
-        rig.effects
+        harness
+            .effects
             .iter()
             .filter(|effect| **effect == "undrain")
             .count(),

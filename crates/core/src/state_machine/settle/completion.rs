@@ -26,24 +26,27 @@ pub(super) fn end_if_finished(
 ) -> Result<(), Refusal> {
     let id = plan.id;
     // Fast path: the node that just reported is usually still in progress.
-    let reported = host.and_then(|name| plan.nodes.get(name).zip(state.nodes.get(name)));
-    if reported.is_some_and(|(progress, node)| is_updating(progress, node)) {
+    let reporting_node = host.and_then(|name| plan.nodes.get(name).zip(state.nodes.get(name)));
+    if reporting_node.is_some_and(|(progress, node)| is_updating(progress, node)) {
         return Ok(());
     }
     // Keep going while work remains, unless a node needs an operator or the plan is being
     // cancelled. Always wait for the nodes in progress.
-    let broken = names_with_status(plan, |status| {
+    let nodes_needing_operator = names_with_status(plan, |status| {
         matches!(status, progress::Status::NeedsOperator { .. })
     });
-    let has_more = plan.status == Status::InProgress && !plan.nodes.values().rev().all(is_finished);
-    if (has_more && broken.is_empty() && !plan.cancelling)
+    let has_remaining_work =
+        plan.status == Status::InProgress && !plan.nodes.values().rev().all(is_finished);
+    if (has_remaining_work && nodes_needing_operator.is_empty() && !plan.cancelling)
         || node_in_progress(state, plan).is_some()
     {
         return Ok(());
     }
     // No host is working, so choose the final status.
-    if !broken.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
-        let why = state.stored_text().needs_operator(format_names(&broken));
+    if !nodes_needing_operator.is_empty() && !matches!(plan.status, Status::Paused { .. }) {
+        let why = state
+            .stored_text()
+            .needs_operator(format_names(&nodes_needing_operator));
         return transition_plan(state, context, id, |plan| {
             let cause = first_failure_suffix(plan).unwrap_or_default();
             plan.fail(format!("{why}{cause}"))
@@ -122,19 +125,23 @@ fn end_rollback(state: &mut State, context: &mut Context<'_>, plan: &Plan) -> Re
             || awaits_retry_on_new_binary(state, plan, name, node)
     };
     let is_left_on_new = plan.nodes.iter().filter(is_left_on_new);
-    let new: Vec<String> = is_left_on_new.map(|(name, _)| name.to_string()).collect();
-    if new.is_empty() {
+    let nodes_on_new_release: Vec<String> =
+        is_left_on_new.map(|(name, _)| name.to_string()).collect();
+    if nodes_on_new_release.is_empty() {
         return transition_plan(state, context, plan.id, Plan::rolled_back);
     }
     let text = state.stored_text();
     transition_plan(state, context, plan.id, |plan| {
         let why = plan.detail.take().map(|why| format!("{why}; "));
         let why = why.unwrap_or_default();
-        let what = match plan.kind {
+        let description = match plan.kind {
             Kind::Restart => text.still_on_new_settings(),
             Kind::Update | Kind::Drain | Kind::Rollback => "still on the new release".to_owned(),
         };
-        plan.fail(format!("{why}{what}: {}", format_names(&new)))
+        plan.fail(format!(
+            "{why}{description}: {}",
+            format_names(&nodes_on_new_release)
+        ))
     })
 }
 
@@ -159,15 +166,15 @@ pub fn needs_rollback(plan: &Plan, name: &NodeName, node: &Progress) -> bool {
 pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&'a NodeName> {
     let needs_operator =
         |node: &Progress| matches!(node.status, progress::Status::NeedsOperator { .. });
-    let broken = plan.nodes.values().any(needs_operator);
+    let any_needs_operator = plan.nodes.values().any(needs_operator);
     plan.nodes
         .join(&state.nodes)
         .find_map(|(name, progress, node)| {
             let is_abandoned = match progress.status {
                 progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
                 // A cancellation leaves a failed node as it is, so its host has no more work.
-                progress::Status::Failed { .. } => broken || plan.cancelling,
-                _ => broken && node.result.is_some(),
+                progress::Status::Failed { .. } => any_needs_operator || plan.cancelling,
+                _ => any_needs_operator && node.result.is_some(),
             };
             let is_working =
                 node.slot.as_ref().is_some_and(|slot| slot.plan == plan.id) && !is_abandoned;
@@ -181,10 +188,10 @@ const fn is_updating(progress: &Progress, node: &Node) -> bool {
     matches!(progress.status, progress::Status::Updating { .. }) && node.intent.is_some()
 }
 
-fn names_with_status(plan: &Plan, which: impl Fn(&progress::Status) -> bool) -> Vec<String> {
+fn names_with_status(plan: &Plan, predicate: impl Fn(&progress::Status) -> bool) -> Vec<String> {
     plan.nodes
         .iter()
-        .filter(|(_, node)| which(&node.status))
+        .filter(|(_, node)| predicate(&node.status))
         .map(|(name, _)| name.to_string())
         .collect()
 }

@@ -145,17 +145,20 @@ fn fail_diverged_nodes(
     state: &mut State,
     context: &mut Context<'_>,
     plan: &Plan,
-    only: Option<&NodeName>,
+    reporting_node: Option<&NodeName>,
 ) -> Result<(), Refusal> {
-    let affected = |(name, node, host): (&NodeName, &Progress, &Node)| {
-        if node.status != progress::Status::Updated {
+    let diverged = |(name, node_progress, node_state): (&NodeName, &Progress, &Node)| {
+        if node_progress.status != progress::Status::Updated {
             return None;
         }
-        let current_digest = host.database.digest.or(host.database.installed)?;
-        let node_target = node.target.as_ref().map(|target| target.digest);
-        let fail_diverged_nodes = current_digest
+        let current_digest = node_state
+            .database
+            .digest
+            .or(node_state.database.installed)?;
+        let node_target = node_progress.target.as_ref().map(|target| target.digest);
+        let has_diverged = current_digest
             != node_target.or(plan.release.as_ref().map(|release| release.sha256))?;
-        let rollback_target = node
+        let rollback_target = node_progress
             .rollback_target
             .as_ref()
             .map(|rollback_target| rollback_target.digest);
@@ -165,18 +168,18 @@ fn fail_diverged_nodes(
         } else {
             Class::VersionMismatch
         };
-        fail_diverged_nodes.then(|| (name.clone(), class, current_digest))
+        has_diverged.then(|| (name.clone(), class, current_digest))
     };
-    let affected: Vec<_> = match only {
+    let diverged: Vec<_> = match reporting_node {
         Some(name) => {
             let rows = plan.nodes.get(name).zip(state.nodes.get(name));
-            rows.and_then(|(node, host)| affected((name, node, host)))
+            rows.and_then(|(node_progress, node_state)| diverged((name, node_progress, node_state)))
                 .into_iter()
                 .collect()
         }
-        None => plan.nodes.join(&state.nodes).filter_map(affected).collect(),
+        None => plan.nodes.join(&state.nodes).filter_map(diverged).collect(),
     };
-    for (name, class, current_digest) in affected {
+    for (name, class, current_digest) in diverged {
         let detail = state.stored_text().binary_changed(current_digest.short());
         mark_failed(state, context, plan.id, &name, class, &detail)?;
     }
@@ -359,9 +362,9 @@ fn awaits_retry_on_new_binary(
         progress::Status::Pending | progress::Status::Staging | progress::Status::Staged
     );
     let current_digest = current_digest(state, name);
-    let new = plan.target_of(name).map(|target| target.digest);
-    let old = node.rollback_target.as_ref().map(|target| target.digest);
-    is_waiting && node.permitted && current_digest == new && new != old
+    let new_digest = plan.target_of(name).map(|target| target.digest);
+    let old_digest = node.rollback_target.as_ref().map(|target| target.digest);
+    is_waiting && node.permitted && current_digest == new_digest && new_digest != old_digest
 }
 
 /// Marks failed nodes that are still on their old binary as rolled back, which avoids an
@@ -380,18 +383,24 @@ fn mark_untouched_rolled_back(
     let untouched: Vec<NodeName> = plan
         .nodes
         .iter()
-        .filter(|(name, node)| {
-            let old = node.rollback_target.as_ref().map(|target| target.digest);
-            let host = state.nodes.get(*name);
-            let free = host.is_some_and(|host| {
+        .filter(|(name, node_progress)| {
+            let old_digest = node_progress
+                .rollback_target
+                .as_ref()
+                .map(|target| target.digest);
+            let node_state = state.nodes.get(*name);
+            let has_nothing_to_undo = node_state.is_some_and(|node_state| {
                 // Check the installed binary too, because it runs after the next start.
-                let digests = [host.database.digest, host.database.installed];
-                let is_unchanged = !node.permitted || digests == [old; 2];
-                old.is_none() || (host.slot.is_none() && is_unchanged)
+                let digests = [node_state.database.digest, node_state.database.installed];
+                let is_unchanged = !node_progress.permitted || digests == [old_digest; 2];
+                old_digest.is_none() || (node_state.slot.is_none() && is_unchanged)
             });
-            let failed = matches!(node.status, progress::Status::Failed { .. });
-            let healthy = host.is_some_and(|host| host.database.healthy);
-            failed && free && (healthy || old.is_none()) && plan.rolls_back(name)
+            let failed = matches!(node_progress.status, progress::Status::Failed { .. });
+            let healthy = node_state.is_some_and(|node_state| node_state.database.healthy);
+            failed
+                && has_nothing_to_undo
+                && (healthy || old_digest.is_none())
+                && plan.rolls_back(name)
         })
         .map(|(name, _)| name.clone())
         .collect();
@@ -417,9 +426,9 @@ fn pause_after_canaries(
     let canary_nodes = plan.nodes.iter();
     let canary_nodes = canary_nodes.filter(|(_, node)| node.permitted && is_updated(node));
     let canary_nodes: Vec<&str> = canary_nodes.map(|(name, _)| name.as_str()).collect();
-    let enough = canary_nodes.len() >= plan.strategy.canary as usize;
-    let is_last = plan.nodes.values().all(is_updated);
-    let is_due = plan.is_advancing() && enough && !is_last;
+    let has_enough_canaries = canary_nodes.len() >= plan.strategy.canary as usize;
+    let all_updated = plan.nodes.values().all(is_updated);
+    let is_due = plan.is_advancing() && has_enough_canaries && !all_updated;
     if !is_due || node_in_progress(state, plan).is_some() {
         return Ok(());
     }

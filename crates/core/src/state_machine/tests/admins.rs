@@ -25,14 +25,14 @@ use crate::state_machine::state::Reply;
 use crate::state_machine::submission::Position;
 use crate::state_machine::test_log::TestCluster;
 
-fn key(number: u8) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
+fn key(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
 }
 
 /// Returns a cluster with the administrators `old` and `new`, and three approvers. `old` also has
 /// an approval key.
 fn cluster() -> TestCluster {
-    let mut log = TestCluster::with_nodes(3);
+    let mut test_cluster = TestCluster::with_nodes(3);
     let people = [
         ("old", Role::Admin, Some(1)),
         ("new", Role::Admin, None),
@@ -49,9 +49,11 @@ fn cluster() -> TestCluster {
             ttl_ms: 1_000_000,
             key,
         };
-        log.apply_as_operator(Command::CreateToken(create)).unwrap();
+        test_cluster
+            .apply_as_operator(Command::CreateToken(create))
+            .unwrap();
     }
-    log
+    test_cluster
 }
 
 fn rotate(id: &str) -> Command {
@@ -63,35 +65,35 @@ fn rotate(id: &str) -> Command {
 }
 
 /// Signs the immediate replacement of `old` by `new` with the key of this seed.
-fn signed(log: &TestCluster, by: u8) -> Base64 {
-    signed_for(log, by, None)
+fn sign_replacement(test_cluster: &TestCluster, seed: u8) -> Base64 {
+    sign_replacement_at(test_cluster, seed, None)
 }
 
 /// Signs the replacement of `old` by `new`, to take effect at identity epoch `at_epoch`, or
 /// immediately if it is `None`.
-fn signed_for(log: &TestCluster, by: u8, at_epoch: Option<u64>) -> Base64 {
-    let cluster = log.state.head.cluster.as_ref().unwrap();
+fn sign_replacement_at(test_cluster: &TestCluster, seed: u8, at_epoch: Option<u64>) -> Base64 {
+    let cluster = test_cluster.state.head.cluster.as_ref().unwrap();
     let message = statement(
         &cluster.id,
         "old",
         "new",
-        log.state.head.admins_replaced,
+        test_cluster.state.head.admins_replaced,
         at_epoch,
     );
-    key(by).sign(message.as_bytes()).as_ref().to_vec().into()
+    key(seed).sign(message.as_bytes()).as_ref().to_vec().into()
 }
 
-fn replace(log: &mut TestCluster, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
-    replace_at(log, signatures, None)
+fn replace(test_cluster: &mut TestCluster, signatures: Vec<Base64>) -> Result<Reply, Refusal> {
+    replace_at(test_cluster, signatures, None)
 }
 
 fn replace_at(
-    log: &mut TestCluster,
+    test_cluster: &mut TestCluster,
     signatures: Vec<Base64>,
     at_epoch: Option<u64>,
 ) -> Result<Reply, Refusal> {
     let (old, new) = ("old".to_owned(), "new".to_owned());
-    log.apply_as_operator(Command::ReplaceAdmin(ReplaceAdmin {
+    test_cluster.apply_as_operator(Command::ReplaceAdmin(ReplaceAdmin {
         old,
         new,
         signatures,
@@ -101,15 +103,15 @@ fn replace_at(
 
 #[test]
 fn approver_majority_replaces_admin() {
-    let mut log = cluster();
-    let [outgoing, anna, ben] = [1, 2, 3].map(|number| signed(&log, number));
+    let mut test_cluster = cluster();
+    let [outgoing, anna, ben] = [1, 2, 3].map(|number| sign_replacement(&test_cluster, number));
     // Two of the three approvers must sign. A duplicate and `old`'s own signature do not count.
     for too_few in [
         vec![anna.clone()],
         vec![anna.clone(), anna.clone()],
         vec![outgoing, anna.clone()],
     ] {
-        let refused = replace(&mut log, too_few);
+        let refused = replace(&mut test_cluster, too_few);
         let expected = Err(Refusal::TooFewSignatures {
             old: "old".to_owned(),
             new: "new".to_owned(),
@@ -118,18 +120,22 @@ fn approver_majority_replaces_admin() {
         });
         assert_eq!(refused, expected);
     }
-    assert_eq!(replace(&mut log, vec![anna, ben]), Ok(Reply::Done));
-    assert!(log.state.tokens["old"].revoked && !log.state.tokens["new"].revoked);
+    assert_eq!(replace(&mut test_cluster, vec![anna, ben]), Ok(Reply::Done));
+    assert!(test_cluster.state.tokens["old"].revoked && !test_cluster.state.tokens["new"].revoked);
 }
 
 /// The old administrator learns of the replacement, and keeps full rights until it takes effect.
 #[test]
 fn replacement_undoes_old_admins_changes() {
-    let mut log = cluster();
-    let signatures = vec![signed(&log, 2), signed(&log, 3)];
-    let apply_as_admin = |log: &mut TestCluster, who: &str, command: Command| {
-        let (id, role) = (who.to_owned(), Role::Admin);
-        log.apply_as(Principal::Token { id, role }, command)
+    let mut test_cluster = cluster();
+    let signatures = vec![
+        sign_replacement(&test_cluster, 2),
+        sign_replacement(&test_cluster, 3),
+    ];
+    let apply_as_admin = |test_cluster: &mut TestCluster, admin_id: &str, command: Command| {
+        let (id, role) = (admin_id.to_owned(), Role::Admin);
+        test_cluster
+            .apply_as(Principal::Token { id, role }, command)
             .unwrap();
     };
     let revoke = |id: &str| Command::RevokeToken(RevokeToken { id: id.to_owned() });
@@ -145,32 +151,43 @@ fn replacement_undoes_old_admins_changes() {
     };
     // `old` tries to block the replacement: it revokes an approver, and adds an administrator who
     // revokes `new` and creates three more approvers.
-    apply_as_admin(&mut log, "old", revoke("ben"));
-    apply_as_admin(&mut log, "old", create("friend", Role::Admin, None));
-    apply_as_admin(&mut log, "friend", revoke("new"));
+    apply_as_admin(&mut test_cluster, "old", revoke("ben"));
+    apply_as_admin(
+        &mut test_cluster,
+        "old",
+        create("friend", Role::Admin, None),
+    );
+    apply_as_admin(&mut test_cluster, "friend", revoke("new"));
     for (name, number) in [("m1", 11), ("m2", 12), ("m3", 13)] {
         apply_as_admin(
-            &mut log,
+            &mut test_cluster,
             "friend",
             create(name, Role::Approver, Some(number)),
         );
     }
-    let from = log.state.head.identity_epoch;
+    let from = test_cluster.state.head.identity_epoch;
     apply_as_admin(
-        &mut log,
+        &mut test_cluster,
         "old",
         Command::AdvanceEpoch(AdvanceEpoch { from }),
     );
     // The replacement still succeeds, and undoes all of those changes.
-    assert_eq!(replace(&mut log, signatures.clone()), Ok(Reply::Done));
+    assert_eq!(
+        replace(&mut test_cluster, signatures.clone()),
+        Ok(Reply::Done)
+    );
     let id = "ben".to_owned();
-    assert!(log.facts.contains(&Fact::TokenRestored { id }));
-    let valid = log.state.tokens.values().filter(|token| !token.revoked);
+    assert!(test_cluster.facts.contains(&Fact::TokenRestored { id }));
+    let valid = test_cluster
+        .state
+        .tokens
+        .values()
+        .filter(|token| !token.revoked);
     let valid: Vec<&str> = valid.map(|token| token.id.as_str()).collect();
     assert_eq!(valid, ["anna", "ben", "carl", "new"]);
     // The signatures cannot be replayed.
-    apply_as_admin(&mut log, "new", create("old", Role::Admin, None));
-    let replayed = replace(&mut log, signatures);
+    apply_as_admin(&mut test_cluster, "new", create("old", Role::Admin, None));
+    let replayed = replace(&mut test_cluster, signatures);
     assert!(matches!(
         replayed,
         Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
@@ -179,48 +196,54 @@ fn replacement_undoes_old_admins_changes() {
 
 #[test]
 fn scheduled_replacement_waits_for_its_epoch() {
-    let mut log = cluster();
-    let from = log.state.head.identity_epoch;
-    let at = Some(from + 3);
-    let signatures = vec![signed_for(&log, 2, at), signed_for(&log, 3, at)];
+    let mut test_cluster = cluster();
+    let from = test_cluster.state.head.identity_epoch;
+    let target_epoch = Some(from + 3);
+    let signatures = vec![
+        sign_replacement_at(&test_cluster, 2, target_epoch),
+        sign_replacement_at(&test_cluster, 3, target_epoch),
+    ];
     // The signatures are valid only for the epoch that they name.
-    for other in [None, Some(from + 4)] {
-        let refused = replace_at(&mut log, signatures.clone(), other);
+    for wrong_epoch in [None, Some(from + 4)] {
+        let refused = replace_at(&mut test_cluster, signatures.clone(), wrong_epoch);
         assert!(matches!(
             refused,
             Err(Refusal::TooFewSignatures { by, .. }) if by.is_empty()
         ));
     }
-    replace_at(&mut log, signatures, at).unwrap();
+    replace_at(&mut test_cluster, signatures, target_epoch).unwrap();
     // While the replacement waits, `old` revokes its successor and the usual undo window passes.
     let (id, role) = ("old".to_owned(), Role::Admin);
     let revoke_successor = RevokeToken {
         id: "new".to_owned(),
     };
-    log.apply_as(Principal::Token { id, role }, revoke_successor.into())
+    test_cluster
+        .apply_as(Principal::Token { id, role }, revoke_successor.into())
         .unwrap();
-    log.state.head.clock.wall_ms += 2 * ADMIN_UNDO_WINDOW.0;
-    log.apply_as_operator(AdvanceEpoch { from: from + 1 }.into())
+    test_cluster.state.head.clock.wall_ms += 2 * ADMIN_UNDO_WINDOW.0;
+    test_cluster
+        .apply_as_operator(AdvanceEpoch { from: from + 1 }.into())
         .unwrap();
-    let revoked = |log: &TestCluster| ["old", "new"].map(|id| log.state.tokens[id].revoked);
-    assert_eq!(revoked(&log), [false, true]);
+    let revoked =
+        |test_cluster: &TestCluster| ["old", "new"].map(|id| test_cluster.state.tokens[id].revoked);
+    assert_eq!(revoked(&test_cluster), [false, true]);
 
     // A membership change reaches the scheduled epoch. `false` means not a joint configuration.
     let position = Position {
-        index: log.state.head.applied + 1,
-        term: log.state.head.term.number,
+        index: test_cluster.state.head.applied + 1,
+        term: test_cluster.state.head.term.number,
         leader: MemberId(1),
     };
-    let two = [MemberId(1), MemberId(2)];
-    apply_membership(&mut log.state, position, &two, &two, false);
-    assert_eq!(Some(log.state.head.identity_epoch), at);
-    assert_eq!(revoked(&log), [true, false]);
-    assert_eq!(log.state.head.replacements, []);
+    let voters = [MemberId(1), MemberId(2)];
+    apply_membership(&mut test_cluster.state, position, &voters, &voters, false);
+    assert_eq!(Some(test_cluster.state.head.identity_epoch), target_epoch);
+    assert_eq!(revoked(&test_cluster), [true, false]);
+    assert_eq!(test_cluster.state.head.replacements, []);
 }
 
 #[test]
 fn admin_cannot_take_over_approver_or_admin_tokens() {
-    let mut log = cluster();
+    let mut test_cluster = cluster();
     let old = || Principal::Token {
         id: "old".to_owned(),
         role: Role::Admin,
@@ -229,10 +252,10 @@ fn admin_cannot_take_over_approver_or_admin_tokens() {
     // `old` can neither rotate another person's token nor revoke it and reuse its ID.
     for id in ["new", "anna"] {
         let refused = Err(Refusal::TokenOfAnother { id: id.to_owned() });
-        assert_eq!(log.apply_as(old(), rotate(id)), refused);
+        assert_eq!(test_cluster.apply_as(old(), rotate(id)), refused);
         let id = id.to_owned();
         let revoke = RevokeToken { id: id.clone() };
-        log.apply_as(old(), revoke.into()).unwrap();
+        test_cluster.apply_as(old(), revoke.into()).unwrap();
         let (grants, key) = (Permission::Role(Role::Viewer), None);
         let create = CreateToken {
             id,
@@ -241,21 +264,25 @@ fn admin_cannot_take_over_approver_or_admin_tokens() {
             ttl_ms,
             key,
         };
-        assert_eq!(log.apply_as(old(), create.into()), refused);
+        assert_eq!(test_cluster.apply_as(old(), create.into()), refused);
     }
     // `old` may rotate its own token, and a cluster member may rotate an approver's.
-    log.apply_as(old(), rotate("old")).unwrap();
-    log.apply_as_member(1, rotate("ben")).unwrap();
-    let signatures = vec![signed(&log, 2), signed(&log, 3)];
-    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
-    let revoked = ["old", "new", "anna"].map(|id| log.state.tokens[&id.to_owned()].revoked);
+    test_cluster.apply_as(old(), rotate("old")).unwrap();
+    test_cluster.apply_as_member(1, rotate("ben")).unwrap();
+    let signatures = vec![
+        sign_replacement(&test_cluster, 2),
+        sign_replacement(&test_cluster, 3),
+    ];
+    assert_eq!(replace(&mut test_cluster, signatures), Ok(Reply::Done));
+    let revoked =
+        ["old", "new", "anna"].map(|id| test_cluster.state.tokens[&id.to_owned()].revoked);
     assert_eq!(revoked, [true, false, false]);
 }
 
 #[test]
 fn replacement_revokes_tokens_rotated_by_old_admin() {
-    let mut log = cluster();
-    let by = |id: &str| Principal::Token {
+    let mut test_cluster = cluster();
+    let principal = |id: &str| Principal::Token {
         id: id.to_owned(),
         role: Role::Admin,
     };
@@ -272,15 +299,22 @@ fn replacement_revokes_tokens_rotated_by_old_admin() {
             ttl_ms,
             key,
         };
-        log.apply_as_operator(create.into()).unwrap();
+        test_cluster.apply_as_operator(create.into()).unwrap();
     }
     // `old` learns the secret of `ci` by rotating it, and then uses that secret to rotate it again.
-    log.apply_as(by("old"), rotate("ci")).unwrap();
-    log.apply_as(by("ci"), rotate("ci")).unwrap();
-    let signatures = vec![signed(&log, 2), signed(&log, 3)];
-    assert_eq!(replace(&mut log, signatures), Ok(Reply::Done));
+    test_cluster
+        .apply_as(principal("old"), rotate("ci"))
+        .unwrap();
+    test_cluster
+        .apply_as(principal("ci"), rotate("ci"))
+        .unwrap();
+    let signatures = vec![
+        sign_replacement(&test_cluster, 2),
+        sign_replacement(&test_cluster, 3),
+    ];
+    assert_eq!(replace(&mut test_cluster, signatures), Ok(Reply::Done));
     for id in ["ci", "join"] {
         let refused = Err(Refusal::NotRotated { id: id.to_owned() });
-        assert_eq!(log.apply_as(by("new"), rotate(id)), refused);
+        assert_eq!(test_cluster.apply_as(principal("new"), rotate(id)), refused);
     }
 }

@@ -19,14 +19,14 @@ use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{PLAN, TestCluster, execute, name, release, spec};
 
-fn key(number: u8) -> Ed25519KeyPair {
-    Ed25519KeyPair::from_seed_unchecked(&[number; 32]).unwrap()
+fn key(seed: u8) -> Ed25519KeyPair {
+    Ed25519KeyPair::from_seed_unchecked(&[seed; 32]).unwrap()
 }
 
 /// Returns a cluster with a pending plan that needs two approvals. The approver tokens `anna` and
 /// `anna-again` share the key with seed 1, and `ben` has the key with seed 2.
-fn pending() -> TestCluster {
-    let mut log = TestCluster::with_nodes(3);
+fn cluster_with_pending_plan() -> TestCluster {
+    let mut cluster = TestCluster::with_nodes(3);
     for (name, number) in [("anna", 1), ("ben", 2), ("anna-again", 1)] {
         let create = CreateToken {
             id: name.to_owned(),
@@ -35,7 +35,9 @@ fn pending() -> TestCluster {
             ttl_ms: 10 * APPROVAL_TTL.0,
             key: Some(key(number).public_key().as_ref().to_vec().into()),
         };
-        log.apply_as_operator(Command::CreateToken(create)).unwrap();
+        cluster
+            .apply_as_operator(Command::CreateToken(create))
+            .unwrap();
     }
     let settings = |count| {
         Command::ChangeSettings(ChangeSettings {
@@ -44,27 +46,30 @@ fn pending() -> TestCluster {
         })
     };
     // Only two distinct keys exist, so three approvals cannot be required.
-    let too_many = log.apply_as_operator(settings(3));
+    let too_many = cluster.apply_as_operator(settings(3));
     assert!(matches!(
         too_many,
         Err(Refusal::TooFewApprovers { found: 2, .. })
     ));
-    log.apply_as_operator(settings(2)).unwrap();
+    cluster.apply_as_operator(settings(2)).unwrap();
     let create = || Command::CreatePlan(spec(Strategy::default()));
     // The plan's author must be identifiable, so that self-approval can be rejected.
-    assert_eq!(log.apply_as_member(1, create()), Err(Refusal::MakerUnknown));
-    log.apply_as_operator(create()).unwrap();
-    log
+    assert_eq!(
+        cluster.apply_as_member(1, create()),
+        Err(Refusal::MakerUnknown)
+    );
+    cluster.apply_as_operator(create()).unwrap();
+    cluster
 }
 
 /// Approves the plan as token `name`, signing for `cluster_id` with the key of this seed.
 fn approve_as(
-    log: &mut TestCluster,
+    cluster: &mut TestCluster,
     name: &str,
-    number: u8,
+    seed: u8,
     cluster_id: &str,
 ) -> Result<Reply, Refusal> {
-    let plan = log.state.plan(PLAN).unwrap();
+    let plan = cluster.state.plan(PLAN).unwrap();
     let text = statement(
         cluster_id,
         PLAN,
@@ -75,75 +80,75 @@ fn approve_as(
     let approve = ApprovePlan {
         plan: PLAN,
         revision: plan.revision,
-        signature: key(number).sign(text.as_bytes()).as_ref().to_vec().into(),
+        signature: key(seed).sign(text.as_bytes()).as_ref().to_vec().into(),
     };
     let actor = Principal::Token {
         id: name.to_owned(),
         role: Role::Approver,
     };
-    log.apply_as(actor, Command::ApprovePlan(approve))
+    cluster.apply_as(actor, Command::ApprovePlan(approve))
 }
 
-fn cluster_id(log: &TestCluster) -> String {
-    log.state.head.cluster.as_ref().unwrap().id.clone()
+fn cluster_id(cluster: &TestCluster) -> String {
+    cluster.state.head.cluster.as_ref().unwrap().id.clone()
 }
 
 #[test]
 fn execute_requires_two_distinct_approvals() {
-    let mut log = pending();
-    let this_cluster = cluster_id(&log);
-    let refused = log.apply_as_operator(execute());
+    let mut cluster = cluster_with_pending_plan();
+    let local_cluster_id = cluster_id(&cluster);
+    let refused = cluster.apply_as_operator(execute());
     assert!(matches!(
         refused,
         Err(Refusal::NotApproved { needed: 2, .. })
     ));
     assert_eq!(
-        approve_as(&mut log, "anna", 1, &this_cluster),
+        approve_as(&mut cluster, "anna", 1, &local_cluster_id),
         Ok(Reply::Done)
     );
     assert_eq!(
-        approve_as(&mut log, "anna", 1, &this_cluster),
+        approve_as(&mut cluster, "anna", 1, &local_cluster_id),
         Ok(Reply::Unchanged)
     );
     assert_eq!(
-        approve_as(&mut log, "anna-again", 1, &this_cluster),
+        approve_as(&mut cluster, "anna-again", 1, &local_cluster_id),
         Ok(Reply::Unchanged),
         "two tokens with the same key should count once"
     );
-    let refused = log.apply_as_operator(execute());
+    let refused = cluster.apply_as_operator(execute());
     assert!(
         matches!(&refused, Err(Refusal::NotApproved { by, .. }) if by == &["anna"]),
         "{refused:?}"
     );
     assert_eq!(
-        approve_as(&mut log, "ben", 2, &this_cluster),
+        approve_as(&mut cluster, "ben", 2, &local_cluster_id),
         Ok(Reply::Done)
     );
-    assert!(log.apply_as_operator(execute()).is_ok());
+    assert!(cluster.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
 fn forged_foreign_and_self_approvals_are_rejected() {
-    let mut log = pending();
-    let this_cluster = cluster_id(&log);
+    let mut cluster = cluster_with_pending_plan();
+    let local_cluster_id = cluster_id(&cluster);
     // `anna` signs with `ben`'s key.
-    let forged = approve_as(&mut log, "anna", 2, &this_cluster);
+    let forged = approve_as(&mut cluster, "anna", 2, &local_cluster_id);
     assert!(
         matches!(forged, Err(Refusal::NotAnApprover { .. })),
         "{forged:?}"
     );
-    let foreign = approve_as(&mut log, "anna", 1, "another");
+    let foreign = approve_as(&mut cluster, "anna", 1, "another");
     assert!(
         matches!(foreign, Err(Refusal::NotAnApprover { .. })),
         "{foreign:?}"
     );
-    let unknown = approve_as(&mut log, "nobody", 1, &this_cluster);
+    let unknown = approve_as(&mut cluster, "nobody", 1, &local_cluster_id);
     assert!(
         matches!(unknown, Err(Refusal::NotAnApprover { .. })),
         "{unknown:?}"
     );
-    log.state.plans.get_mut(&PLAN).unwrap().creator = "token anna".to_owned();
-    let by_author = approve_as(&mut log, "anna", 1, &this_cluster);
+    cluster.state.plans.get_mut(&PLAN).unwrap().creator = "token anna".to_owned();
+    let by_author = approve_as(&mut cluster, "anna", 1, &local_cluster_id);
     assert!(
         matches!(by_author, Err(Refusal::NotAnApprover { .. })),
         "{by_author:?}"
@@ -153,21 +158,22 @@ fn forged_foreign_and_self_approvals_are_rejected() {
 #[test]
 fn revocation_expiry_and_edit_invalidate_approval() {
     let invalidations: [fn(&mut TestCluster); 3] = [
-        |log| {
+        |cluster| {
             let id = "anna".to_owned();
-            log.apply_as_operator(Command::RevokeToken(RevokeToken { id }))
+            cluster
+                .apply_as_operator(Command::RevokeToken(RevokeToken { id }))
                 .unwrap();
         },
-        |log| log.wall_ms += APPROVAL_TTL.0,
-        |log| log.state.plans.get_mut(&PLAN).unwrap().revision += 1,
+        |cluster| cluster.wall_ms += APPROVAL_TTL.0,
+        |cluster| cluster.state.plans.get_mut(&PLAN).unwrap().revision += 1,
     ];
     for invalidate in invalidations {
-        let mut log = pending();
-        let this_cluster = cluster_id(&log);
-        approve_as(&mut log, "anna", 1, &this_cluster).unwrap();
-        approve_as(&mut log, "ben", 2, &this_cluster).unwrap();
-        invalidate(&mut log);
-        let refused = log.apply_as_operator(execute());
+        let mut cluster = cluster_with_pending_plan();
+        let local_cluster_id = cluster_id(&cluster);
+        approve_as(&mut cluster, "anna", 1, &local_cluster_id).unwrap();
+        approve_as(&mut cluster, "ben", 2, &local_cluster_id).unwrap();
+        invalidate(&mut cluster);
+        let refused = cluster.apply_as_operator(execute());
         assert!(
             matches!(refused, Err(Refusal::NotApproved { .. })),
             "{refused:?}"
@@ -179,14 +185,15 @@ fn revocation_expiry_and_edit_invalidate_approval() {
 /// other approver may.
 #[test]
 fn scope_requires_its_own_approvers() {
-    let mut log = pending();
-    let this_cluster = cluster_id(&log);
+    let mut cluster = cluster_with_pending_plan();
+    let local_cluster_id = cluster_id(&cluster);
     // Turn off the cluster-wide requirement, so that only the scope's applies.
     let settings = ChangeSettings {
         approvals: Some(0),
         ..ChangeSettings::default()
     };
-    log.apply_as_operator(Command::ChangeSettings(settings))
+    cluster
+        .apply_as_operator(Command::ChangeSettings(settings))
         .unwrap();
     let scope = |approver: &str, nodes: &[u64]| {
         Command::PutScope(PutScope {
@@ -198,41 +205,44 @@ fn scope_requires_its_own_approvers() {
             },
         })
     };
-    let unknown = log.apply_as_operator(scope("nobody", &[1]));
+    let unknown = cluster.apply_as_operator(scope("nobody", &[1]));
     assert!(matches!(unknown, Err(Refusal::NoApproverToken { .. })));
-    log.apply_as_operator(scope("anna", &[1, 2])).unwrap();
-    let refused = log.apply_as_operator(execute());
+    cluster.apply_as_operator(scope("anna", &[1, 2])).unwrap();
+    let refused = cluster.apply_as_operator(execute());
     assert!(
         matches!(&refused, Err(Refusal::NotApproved { missing, .. }) if missing == &["anna"]),
         "{refused:?}"
     );
-    let outsider = approve_as(&mut log, "ben", 2, &this_cluster);
+    let outsider = approve_as(&mut cluster, "ben", 2, &local_cluster_id);
     assert!(matches!(outsider, Err(Refusal::NotAnApprover { .. })));
     // A plan that does not affect the scope needs no approval.
-    log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = Some([name(3)].into());
-    assert!(log.fork().apply_as_operator(execute()).is_ok());
-    log.state.plans.get_mut(&PLAN).unwrap().requested_nodes = None;
+    cluster.state.plans.get_mut(&PLAN).unwrap().requested_nodes = Some([name(3)].into());
+    assert!(cluster.fork().apply_as_operator(execute()).is_ok());
+    cluster.state.plans.get_mut(&PLAN).unwrap().requested_nodes = None;
     assert_eq!(
-        approve_as(&mut log, "anna", 1, &this_cluster),
+        approve_as(&mut cluster, "anna", 1, &local_cluster_id),
         Ok(Reply::Done)
     );
-    assert!(log.apply_as_operator(execute()).is_ok());
+    assert!(cluster.apply_as_operator(execute()).is_ok());
 }
 
 #[test]
 fn editor_of_release_cannot_approve() {
-    let mut log = pending();
-    let this_cluster = cluster_id(&log);
-    approve_as(&mut log, "ben", 2, &this_cluster).unwrap();
-    let other = edit(&release().url, Digest::of(b"hers"));
-    assert_eq!(log.rejection(1, other.clone()), Some(Refusal::MakerUnknown));
+    let mut cluster = cluster_with_pending_plan();
+    let local_cluster_id = cluster_id(&cluster);
+    approve_as(&mut cluster, "ben", 2, &local_cluster_id).unwrap();
+    let edit_command = edit(&release().url, Digest::of(b"hers"));
+    assert_eq!(
+        cluster.rejection(1, edit_command.clone()),
+        Some(Refusal::MakerUnknown)
+    );
     let anna = Principal::Token {
         id: "anna".to_owned(),
         role: Role::Admin,
     };
-    log.apply_as(anna, other).unwrap();
-    let refused = approve_as(&mut log, "anna", 1, &this_cluster);
+    cluster.apply_as(anna, edit_command).unwrap();
+    let refused = approve_as(&mut cluster, "anna", 1, &local_cluster_id);
     assert!(matches!(refused, Err(Refusal::NotAnApprover { .. })));
-    let refused = log.apply_as_operator(execute());
+    let refused = cluster.apply_as_operator(execute());
     assert!(matches!(refused, Err(Refusal::NotApproved { by, .. }) if by.is_empty()));
 }

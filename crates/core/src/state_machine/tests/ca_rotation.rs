@@ -12,15 +12,15 @@ use crate::state_machine::commands::{AdvanceCaRotation, Command, StartCaRotation
 use crate::state_machine::state::Reply;
 use crate::state_machine::test_log::{TestCluster, name};
 
-fn start_rotation(new: &str) -> Command {
+fn start_rotation(ca_name: &str) -> Command {
     Command::StartCaRotation(StartCaRotation {
-        certificate_pem: new.to_owned(),
-        authority: Digest::of(new.as_bytes()),
+        certificate_pem: ca_name.to_owned(),
+        authority: Digest::of(ca_name.as_bytes()),
     })
 }
 
-fn step(new: &str, phase: Phase) -> Step {
-    let authority = Digest::of(new.as_bytes());
+fn step(ca_name: &str, phase: Phase) -> Step {
+    let authority = Digest::of(ca_name.as_bytes());
     Step {
         ca_digest: authority,
         phase,
@@ -33,45 +33,59 @@ fn advance(step: Step, ready: &[u64]) -> Command {
     Command::AdvanceCaRotation(AdvanceCaRotation { step, ready })
 }
 
-fn current_step(log: &TestCluster) -> Option<Step> {
-    log.state.head.ca_rotation.as_ref().map(|known| known.step)
+fn current_step(cluster: &TestCluster) -> Option<Step> {
+    cluster
+        .state
+        .head
+        .ca_rotation
+        .as_ref()
+        .map(|rotation| rotation.step)
 }
 
 #[test]
 fn phase_advances_only_when_all_members_are_ready() {
-    let mut log = TestCluster::with_nodes(3);
-    assert_eq!(log.apply_as_operator(start_rotation("a")), Ok(Reply::Done));
+    let mut cluster = TestCluster::with_nodes(3);
+    assert_eq!(
+        cluster.apply_as_operator(start_rotation("a")),
+        Ok(Reply::Done)
+    );
     for phase in [Phase::Trust, Phase::Present, Phase::DropOld] {
         let step = step("a", phase);
-        assert_eq!(current_step(&log), Some(step));
+        assert_eq!(current_step(&cluster), Some(step));
         // `n3` is missing, because it joined after the leader's check or was unreachable.
-        assert!(log.is_stale(advance(step, &[1, 2])));
-        log.apply_as_leader(advance(step, &[1, 2, 3]));
+        assert!(cluster.is_stale(advance(step, &[1, 2])));
+        cluster.apply_as_leader(advance(step, &[1, 2, 3]));
         assert!(
-            log.is_stale(advance(step, &[1, 2, 3])),
+            cluster.is_stale(advance(step, &[1, 2, 3])),
             "a phase should advance only once"
         );
     }
-    assert_eq!(current_step(&log), None);
-    assert_eq!(log.apply_as_operator(start_rotation("b")), Ok(Reply::Done));
+    assert_eq!(current_step(&cluster), None);
+    assert_eq!(
+        cluster.apply_as_operator(start_rotation("b")),
+        Ok(Reply::Done)
+    );
 }
 
 /// The new CA's key may be lost with the only host that held it, so it can be replaced at first.
 /// Once members present its certificates, it cannot.
 #[test]
 fn new_ca_is_replaceable_only_during_trust_phase() {
-    let mut log = TestCluster::with_nodes(3);
-    log.apply_as_operator(start_rotation("lost")).unwrap();
-    assert_eq!(log.apply_as_operator(start_rotation("a")), Ok(Reply::Done));
-    assert!(log.is_stale(advance(step("lost", Phase::Trust), &[1, 2, 3])));
+    let mut cluster = TestCluster::with_nodes(3);
+    cluster.apply_as_operator(start_rotation("lost")).unwrap();
     assert_eq!(
-        log.apply_as_operator(start_rotation("a")),
+        cluster.apply_as_operator(start_rotation("a")),
+        Ok(Reply::Done)
+    );
+    assert!(cluster.is_stale(advance(step("lost", Phase::Trust), &[1, 2, 3])));
+    assert_eq!(
+        cluster.apply_as_operator(start_rotation("a")),
         Ok(Reply::Unchanged)
     );
-    log.apply_as_leader(advance(step("a", Phase::Trust), &[1, 2, 3]));
+    cluster.apply_as_leader(advance(step("a", Phase::Trust), &[1, 2, 3]));
     assert_eq!(
-        log.apply_as_operator(start_rotation("b")),
+        cluster.apply_as_operator(start_rotation("b")),
         Ok(Reply::Unchanged)
     );
-    assert_eq!(current_step(&log), Some(step("a", Phase::Present)));
+    assert_eq!(current_step(&cluster), Some(step("a", Phase::Present)));
 }

@@ -17,67 +17,68 @@ use crate::state_machine::test_log::{PLAN, TestCluster, healthy, new_binary};
 
 /// Returns a plan that is paused after updating its canary, `n2`.
 fn paused_after_canary() -> TestCluster {
-    let mut log = TestCluster::rolling(
+    let mut cluster = TestCluster::rolling(
         3,
         Strategy {
             canary: 1,
             ..Strategy::default()
         },
     );
-    log.update(2);
-    assert!(matches!(log.status(), Status::Paused { .. }));
-    assert_eq!(log.plan().canary, Canary::AwaitingOperator);
-    assert!(log.is_stale(log.grant(3, Purpose::Update, &[])));
-    log
+    cluster.update(2);
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
+    assert_eq!(cluster.plan().canary, Canary::AwaitingOperator);
+    assert!(cluster.is_stale(cluster.grant(3, Purpose::Update, &[])));
+    cluster
 }
 
 #[test]
 fn resume_after_canary_does_not_pause_again() {
-    let mut log = paused_after_canary();
+    let mut cluster = paused_after_canary();
     let (plan, direction) = (PLAN, None);
-    log.apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
+    cluster
+        .apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
         .unwrap();
-    log.update(3);
-    assert_eq!(log.status(), Status::InProgress);
+    cluster.update(3);
+    assert_eq!(cluster.status(), Status::InProgress);
 }
 
 /// Makes `n2` unhealthy on the new release, and has the leader mark it as failed.
-fn fail_canary(log: &mut TestCluster) {
-    log.node(2).database = healthy(new_binary());
-    log.node(2).database.healthy = false;
-    let seen_run_ms = Some(log.progress(2).since_run_ms);
+fn fail_canary(cluster: &mut TestCluster) {
+    cluster.node(2).database = healthy(new_binary());
+    cluster.node(2).database.healthy = false;
+    let progress_run_ms = Some(cluster.progress(2).since_run_ms);
     let failed = FailNode {
         plan: PLAN,
         node: crate::state_machine::test_log::name(2),
-        expected_generation: log.generation(2),
+        expected_generation: cluster.generation(2),
         class: Class::HealthGateFailed,
         detail: "it answers 503".to_owned(),
-        last_progress_run_ms: seen_run_ms,
+        last_progress_run_ms: progress_run_ms,
     };
-    log.apply_as_leader(Command::FailNode(failed));
+    cluster.apply_as_leader(Command::FailNode(failed));
 }
 
 #[test]
 fn canary_failure_with_pause_strategy_is_reported() {
-    let mut log = paused_after_canary();
-    log.plan().strategy.on_node_failure = OnNodeFailure::Pause;
-    fail_canary(&mut log);
+    let mut cluster = paused_after_canary();
+    cluster.plan().strategy.on_node_failure = OnNodeFailure::Pause;
+    fail_canary(&mut cluster);
     assert_eq!(
-        log.plan().detail.as_deref(),
+        cluster.plan().detail.as_deref(),
         Some("n2 failed: it answers 503")
     );
 }
 
 #[test]
 fn canary_failure_rolls_back_automatically() {
-    let mut log = paused_after_canary();
-    fail_canary(&mut log);
-    assert_eq!(log.status(), Status::RollingBack);
+    let mut cluster = paused_after_canary();
+    fail_canary(&mut cluster);
+    assert_eq!(cluster.status(), Status::RollingBack);
 }
 
 #[test]
 fn canary_phase_limits_slots_below_budget() {
-    let mut log = TestCluster::rolling(
+    let mut cluster = TestCluster::rolling(
         5,
         Strategy {
             canary: 1,
@@ -85,10 +86,13 @@ fn canary_phase_limits_slots_below_budget() {
             ..Strategy::default()
         },
     );
-    log.start_update(2);
+    cluster.start_update(2);
     // `max_unavailable` allows a second node, but only after the canary has passed.
-    let second = log.grant(3, Purpose::Update, &[]);
-    assert_eq!(log.blocking_gate(second.clone()), Some(Gate::Slot));
-    log.plan().canary = Canary::Passed;
-    log.apply_as_leader(second);
+    let second_grant = cluster.grant(3, Purpose::Update, &[]);
+    assert_eq!(
+        cluster.blocking_gate(second_grant.clone()),
+        Some(Gate::Slot)
+    );
+    cluster.plan().canary = Canary::Passed;
+    cluster.apply_as_leader(second_grant);
 }

@@ -22,73 +22,75 @@ const HOUR: u64 = 3_600_000;
 
 /// Returns a cluster in which `n2` is drained.
 fn drained() -> TestCluster {
-    let mut log = TestCluster::with_nodes(3);
+    let mut cluster = TestCluster::with_nodes(3);
     let drain_spec = Spec {
         release: None,
         drain_ms: Some(HOUR),
         nodes: Some([name(2)].into()),
         ..spec(Strategy::default())
     };
-    log.apply_as_operator(Command::CreatePlan(drain_spec))
+    cluster
+        .apply_as_operator(Command::CreatePlan(drain_spec))
         .unwrap();
-    log.apply_as_operator(execute()).unwrap();
-    assert_eq!(log.plan().kind, Kind::Drain);
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    assert_eq!(log.node(2).intent.as_ref().unwrap().goal, Goal::Drain);
-    log.permit(2, PermitKind::Drain).unwrap();
-    log.report(2, Report::Entered(Step::Drained)).unwrap();
-    log
+    cluster.apply_as_operator(execute()).unwrap();
+    assert_eq!(cluster.plan().kind, Kind::Drain);
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    assert_eq!(cluster.node(2).intent.as_ref().unwrap().goal, Goal::Drain);
+    cluster.permit(2, PermitKind::Drain).unwrap();
+    cluster.report(2, Report::Entered(Step::Drained)).unwrap();
+    cluster
 }
 
 #[test]
 fn drain_lasts_until_host_reports_undrained() {
-    let mut log = drained();
+    let mut cluster = drained();
     // Advance the wall clock by the whole duration of the drain, one second at a time.
     for _ in 0..3_600 {
-        log.wall_ms += 1_000;
+        cluster.wall_ms += 1_000;
         let tick = Tick { previous_ms: 1 };
-        log.apply_as_leader(Command::Tick(tick));
+        cluster.apply_as_leader(Command::Tick(tick));
     }
     assert_eq!(
-        (log.status(), log.holds_slot(2)),
+        (cluster.status(), cluster.holds_slot(2)),
         (Status::InProgress, true)
     );
-    log.report_result(2, IntentResult::Undrained, false)
+    cluster
+        .report_result(2, IntentResult::Undrained, false)
         .unwrap();
     assert_eq!(
-        (log.status(), log.holds_slot(2)),
+        (cluster.status(), cluster.holds_slot(2)),
         (Status::Completed, false)
     );
 }
 
 #[test]
 fn undrain_ends_or_extends_drain() {
-    let mut log = drained();
+    let mut cluster = drained();
     let undrain = |number, after_ms| {
         let node = name(number);
         Command::UndrainNode(UndrainNode { node, after_ms })
     };
     let node = name(3);
     assert_eq!(
-        log.apply_as_operator(undrain(3, 0)),
+        cluster.apply_as_operator(undrain(3, 0)),
         Err(Refusal::NotDrained { node })
     );
     // A delay moves the expiry on both replicated clocks: run time and wall time.
-    log.apply_as_operator(undrain(2, 3_600_000)).unwrap();
-    let until = log.plan().drain_expiry.unwrap();
-    assert_eq!(until.run_ms, log.state.run_ms() + 3_600_000);
-    assert_eq!(until.wall_ms, log.state.head.clock.wall_ms + 3_600_000);
+    cluster.apply_as_operator(undrain(2, 3_600_000)).unwrap();
+    let expiry = cluster.plan().drain_expiry.unwrap();
+    assert_eq!(expiry.run_ms, cluster.state.run_ms() + 3_600_000);
+    assert_eq!(expiry.wall_ms, cluster.state.head.clock.wall_ms + 3_600_000);
     // Without a delay, the drain expires immediately.
-    log.apply_as_operator(undrain(2, 0)).unwrap();
-    assert_eq!(log.plan().drain_expiry.unwrap().run_ms, 0);
+    cluster.apply_as_operator(undrain(2, 0)).unwrap();
+    assert_eq!(cluster.plan().drain_expiry.unwrap().run_ms, 0);
 }
 
 /// A drain has nothing to roll back, and the host has already returned the node to rotation.
 #[test]
 fn failed_drain_fails_plan() {
-    let mut log = drained();
+    let mut cluster = drained();
     let (plan, nodes) = (PLAN, None);
-    let rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
+    let rollback = cluster.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
@@ -102,6 +104,9 @@ fn failed_drain_fails_plan() {
         class: Class::DrainFailed,
         detail: "no answer".to_owned(),
     };
-    log.report_result(2, failed, false).unwrap();
-    assert_eq!((log.status(), log.holds_slot(2)), (Status::Failed, false));
+    cluster.report_result(2, failed, false).unwrap();
+    assert_eq!(
+        (cluster.status(), cluster.holds_slot(2)),
+        (Status::Failed, false)
+    );
 }

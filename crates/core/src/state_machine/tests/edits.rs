@@ -34,48 +34,57 @@ pub fn edit(url: &str, sha256: Digest) -> Command {
 
 #[test]
 fn source_edit_restages_only_unfinished_hosts() {
-    let mut log = TestCluster::staging(3, Strategy::default());
+    let mut cluster = TestCluster::staging(3, Strategy::default());
     // `n1` has staged the release and `n2` is skipped, so only `n3` is still staging.
-    log.report_result(1, IntentResult::Staged, false).unwrap();
+    cluster
+        .report_result(1, IntentResult::Staged, false)
+        .unwrap();
     let (plan, node) = (PLAN, name(2));
-    log.apply_as_operator(SkipNode { plan, node }.into())
+    cluster
+        .apply_as_operator(SkipNode { plan, node }.into())
         .unwrap();
-    let before = [1, 2, 3].map(|number| log.generation(number));
+    let before = [1, 2, 3].map(|number| cluster.generation(number));
     let mirror = format!("{ALLOWED_URL}mirror");
-    log.apply_as_operator(edit(&mirror, release().sha256))
+    cluster
+        .apply_as_operator(edit(&mirror, release().sha256))
         .unwrap();
-    let after = [1, 2, 3].map(|number| log.generation(number));
+    let after = [1, 2, 3].map(|number| cluster.generation(number));
     assert_eq!(after, [before[0], before[1], before[2].next()]);
-    let goal = log.node(3).intent.clone().unwrap().goal;
+    let goal = cluster.node(3).intent.clone().unwrap().goal;
     assert!(matches!(goal, Goal::Stage { url: Some(url), .. } if url == mirror));
-    let repeated = log.apply_as_operator(edit(&mirror, release().sha256));
+    let repeated = cluster.apply_as_operator(edit(&mirror, release().sha256));
     assert_eq!(repeated, Ok(Reply::Unchanged));
 }
 
 #[test]
 fn started_plan_rejects_other_file_or_forbidden_url() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    let (known, other) = (release(), Digest::of(b"other"));
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    let (original, other_digest) = (release(), Digest::of(b"other"));
     // A different archive is rejected even with the same binary, because its other files may be
     // installed too.
-    let archive = with_archive_digest(&known.url, &other);
-    for command in [edit(&known.url, other), edit(&archive, known.sha256)] {
-        let refused = log.apply_as_operator(command);
+    let archive = with_archive_digest(&original.url, &other_digest);
+    for command in [
+        edit(&original.url, other_digest),
+        edit(&archive, original.sha256),
+    ] {
+        let refused = cluster.apply_as_operator(command);
         assert!(matches!(refused, Err(Refusal::BegunWithOtherFile { .. })));
     }
-    let refused = log.apply_as_operator(edit("https://evil.example/x", known.sha256));
+    let refused = cluster.apply_as_operator(edit("https://evil.example/x", original.sha256));
     assert!(matches!(refused, Err(Refusal::UrlNotAllowed { .. })));
-    assert_eq!(log.plan().release, Some(known));
+    assert_eq!(cluster.plan().release, Some(original));
 }
 
 #[test]
 fn edit_history_is_bounded_and_omits_query_strings() {
-    let mut log = TestCluster::staging(3, Strategy::default());
+    let mut cluster = TestCluster::staging(3, Strategy::default());
     for number in 0..=EDITS_KEPT {
         let url = format!("{ALLOWED_URL}{number}?signature=hush");
-        log.apply_as_operator(edit(&url, release().sha256)).unwrap();
+        cluster
+            .apply_as_operator(edit(&url, release().sha256))
+            .unwrap();
     }
-    let plan = log.plan();
+    let plan = cluster.plan();
     assert_eq!(plan.edits.len(), EDITS_KEPT);
     assert_eq!(plan.edits.last().unwrap().revision, plan.revision);
     assert!(!format!("{:?}", plan.edits).contains("hush"));

@@ -36,42 +36,43 @@ fn rolling(nodes: u64) -> TestCluster {
 
 #[test]
 fn grant_requires_leader_and_current_revision_and_generation() {
-    let mut log = rolling(3);
-    let Command::Grant(grant) = log.grant(2, UPDATE, &[]) else {
+    let mut cluster = rolling(3);
+    let Command::Grant(grant) = cluster.grant(2, UPDATE, &[]) else {
         panic!("expected a grant");
     };
-    let other = log.rejection(2, Command::Grant(grant.clone()));
-    assert_eq!(other, Some(Refusal::NotTheLeader));
+    let from_follower = cluster.rejection(2, Command::Grant(grant.clone()));
+    assert_eq!(from_follower, Some(Refusal::NotTheLeader));
     let revision = grant.revision + 1;
     let revised = Grant {
         revision,
         ..grant.clone()
     };
-    assert!(log.is_stale(Command::Grant(revised)));
-    let after = grant.expected_generation.next();
+    assert!(cluster.is_stale(Command::Grant(revised)));
+    let next_generation = grant.expected_generation.next();
     let later = Grant {
-        expected_generation: after,
+        expected_generation: next_generation,
         ..grant.clone()
     };
-    assert!(log.is_stale(Command::Grant(later)));
-    log.apply_as_leader(Command::Grant(grant));
-    assert!(log.holds_slot(2));
-    assert_eq!(log.node_status(2), "Granted");
+    assert!(cluster.is_stale(Command::Grant(later)));
+    cluster.apply_as_leader(Command::Grant(grant));
+    assert!(cluster.holds_slot(2));
+    assert_eq!(cluster.node_status(2), "Granted");
     // The slot records whether the node was healthy when it was granted.
-    let slot = |log: &mut TestCluster| log.node(2).slot.as_ref().map(|slot| slot.was_healthy);
-    assert_eq!(slot(&mut log), Some(true));
-    let mut log = rolling(3);
-    log.apply_as_leader(log.grant(2, UPDATE, &[2]));
-    assert_eq!(slot(&mut log), Some(false));
+    let slot =
+        |cluster: &mut TestCluster| cluster.node(2).slot.as_ref().map(|slot| slot.was_healthy);
+    assert_eq!(slot(&mut cluster), Some(true));
+    let mut cluster = rolling(3);
+    cluster.apply_as_leader(cluster.grant(2, UPDATE, &[2]));
+    assert_eq!(slot(&mut cluster), Some(false));
 }
 
 #[test]
 fn update_grant_requires_staged_node_and_running_plan() {
     let staging = TestCluster::staging(3, Strategy::default());
     assert!(staging.is_stale(staging.grant(2, UPDATE, &[])));
-    let mut one_stages = rolling(3);
-    one_stages.progress(3).status = Status::Staging;
-    assert!(one_stages.is_stale(one_stages.grant(2, UPDATE, &[])));
+    let mut still_staging = rolling(3);
+    still_staging.progress(3).status = Status::Staging;
+    assert!(still_staging.is_stale(still_staging.grant(2, UPDATE, &[])));
     let mut paused = rolling(3);
     paused
         .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
@@ -96,9 +97,9 @@ fn update_grant_requires_free_slot_and_full_evidence() {
     // A node's own slot does not block it, so a grant that never started can be repeated.
     assert_eq!(granted.rejection(1, granted.grant(2, UPDATE, &[])), None);
     // `Outsiders` blocks the grant if another node is unhealthy or has no health sample.
-    let log = rolling(5);
+    let cluster = rolling(5);
     assert_eq!(
-        log.blocking_gate(log.grant(2, UPDATE, &[5])),
+        cluster.blocking_gate(cluster.grant(2, UPDATE, &[5])),
         Some(Gate::Outsiders)
     );
     let without_last_sample = |mut grant: Command| {
@@ -107,12 +108,18 @@ fn update_grant_requires_free_slot_and_full_evidence() {
         }
         grant
     };
-    let grant = without_last_sample(log.grant(2, UPDATE, &[]));
-    assert_eq!(log.blocking_gate(grant), Some(Gate::Outsiders));
+    let grant = without_last_sample(cluster.grant(2, UPDATE, &[]));
+    assert_eq!(cluster.blocking_gate(grant), Some(Gate::Outsiders));
     // Unhealthy nodes of the plan do not block each other, but `min_available` still applies.
-    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2, 5])), None);
-    let too_few_healthy = log.grant(2, UPDATE, &[2, 4, 5]);
-    assert_eq!(log.blocking_gate(too_few_healthy), Some(Gate::Databases));
+    assert_eq!(
+        cluster.rejection(1, cluster.grant(2, UPDATE, &[2, 5])),
+        None
+    );
+    let too_few_healthy = cluster.grant(2, UPDATE, &[2, 4, 5]);
+    assert_eq!(
+        cluster.blocking_gate(too_few_healthy),
+        Some(Gate::Databases)
+    );
     // The health of a skipped node is ignored.
     let mut skipped = rolling(5);
     let reason = String::new();
@@ -124,37 +131,46 @@ fn update_grant_requires_free_slot_and_full_evidence() {
 
 #[test]
 fn leader_grant_requires_failed_handoff_or_single_voter() {
-    let mut log = rolling(3);
+    let mut cluster = rolling(3);
     assert_eq!(
-        log.blocking_gate(log.grant(1, UPDATE, &[])),
+        cluster.blocking_gate(cluster.grant(1, UPDATE, &[])),
         Some(Gate::Handoff)
     );
-    log.state.head.term.handoff_failed = true;
-    assert_eq!(log.rejection(1, log.grant(1, UPDATE, &[])), None);
-    let mut alone = rolling(3);
-    alone.state.head.membership.voters = [MemberId(1)].into();
-    assert_eq!(alone.rejection(1, alone.grant(1, UPDATE, &[])), None);
+    cluster.state.head.term.handoff_failed = true;
+    assert_eq!(cluster.rejection(1, cluster.grant(1, UPDATE, &[])), None);
+    let mut single_voter = rolling(3);
+    single_voter.state.head.membership.voters = [MemberId(1)].into();
+    assert_eq!(
+        single_voter.rejection(1, single_voter.grant(1, UPDATE, &[])),
+        None
+    );
 }
 
 #[test]
 fn rollback_grant_requires_node_in_rollback_scope() {
-    let mut log = rolling(3);
-    log.update(2);
-    log.update(3);
+    let mut cluster = rolling(3);
+    cluster.update(2);
+    cluster.update(3);
     assert!(
-        log.is_stale(log.grant(2, HEALTHY_ROLLBACK, &[])),
+        cluster.is_stale(cluster.grant(2, HEALTHY_ROLLBACK, &[])),
         "the plan is not rolling back"
     );
-    log.apply_as_operator(rollback()).unwrap();
-    assert_eq!(log.rejection(1, log.grant(2, HEALTHY_ROLLBACK, &[])), None);
+    cluster.apply_as_operator(rollback()).unwrap();
+    assert_eq!(
+        cluster.rejection(1, cluster.grant(2, HEALTHY_ROLLBACK, &[])),
+        None
+    );
     assert!(
-        log.is_stale(log.grant(1, HEALTHY_ROLLBACK, &[])),
+        cluster.is_stale(cluster.grant(1, HEALTHY_ROLLBACK, &[])),
         "n1 was never updated"
     );
-    let only = Scope::Nodes([name(3)].into());
-    log.plan().rollback.as_mut().unwrap().scope = only;
-    assert!(log.is_stale(log.grant(2, HEALTHY_ROLLBACK, &[])));
-    assert_eq!(log.rejection(1, log.grant(3, HEALTHY_ROLLBACK, &[])), None);
+    let only_n3 = Scope::Nodes([name(3)].into());
+    cluster.plan().rollback.as_mut().unwrap().scope = only_n3;
+    assert!(cluster.is_stale(cluster.grant(2, HEALTHY_ROLLBACK, &[])));
+    assert_eq!(
+        cluster.rejection(1, cluster.grant(3, HEALTHY_ROLLBACK, &[])),
+        None
+    );
 }
 
 fn rollback() -> Command {
@@ -167,89 +183,98 @@ fn rollback() -> Command {
 
 #[test]
 fn only_unhealthy_node_rolls_back_without_free_slot() {
-    let mut log = rolling(3);
-    log.update(2);
-    log.start_update(3);
-    log.apply_as_operator(rollback()).unwrap();
+    let mut cluster = rolling(3);
+    cluster.update(2);
+    cluster.start_update(3);
+    cluster.apply_as_operator(rollback()).unwrap();
     // `n3` holds the only slot. `n2` needs none only if both the purpose and the evidence show that
     // it is unhealthy.
     assert_eq!(
-        log.blocking_gate(log.grant(2, HEALTHY_ROLLBACK, &[])),
+        cluster.blocking_gate(cluster.grant(2, HEALTHY_ROLLBACK, &[])),
         Some(Gate::Slot)
     );
     assert_eq!(
-        log.blocking_gate(log.grant(2, HEALTHY_ROLLBACK, &[2])),
+        cluster.blocking_gate(cluster.grant(2, HEALTHY_ROLLBACK, &[2])),
         Some(Gate::Slot)
     );
     assert_eq!(
-        log.blocking_gate(log.grant(2, UNHEALTHY_ROLLBACK, &[])),
+        cluster.blocking_gate(cluster.grant(2, UNHEALTHY_ROLLBACK, &[])),
         Some(Gate::Slot)
     );
     assert_eq!(
-        log.rejection(1, log.grant(2, UNHEALTHY_ROLLBACK, &[2])),
+        cluster.rejection(1, cluster.grant(2, UNHEALTHY_ROLLBACK, &[2])),
         None
     );
-    assert_eq!(log.rejection(1, log.grant(3, HEALTHY_ROLLBACK, &[])), None);
+    assert_eq!(
+        cluster.rejection(1, cluster.grant(3, HEALTHY_ROLLBACK, &[])),
+        None
+    );
     // With a free slot, enough other databases must still be healthy.
-    let mut free = rolling(3);
-    free.update(2);
-    free.apply_as_operator(rollback()).unwrap();
-    let too_few_healthy = free.grant(2, HEALTHY_ROLLBACK, &[1, 3]);
-    assert_eq!(free.blocking_gate(too_few_healthy), Some(Gate::Databases));
+    let mut slot_free = rolling(3);
+    slot_free.update(2);
+    slot_free.apply_as_operator(rollback()).unwrap();
+    let too_few_healthy = slot_free.grant(2, HEALTHY_ROLLBACK, &[1, 3]);
+    assert_eq!(
+        slot_free.blocking_gate(too_few_healthy),
+        Some(Gate::Databases)
+    );
 }
 
 #[test]
 fn leader_reverts_only_before_commit_point() {
-    let revert = |log: &TestCluster| {
+    let revert = |cluster: &TestCluster| {
         Command::RevertNode(RevertNode {
             node: name(2),
-            expected_generation: log.generation(2),
+            expected_generation: cluster.generation(2),
         })
     };
-    let mut log = rolling(3);
+    let mut cluster = rolling(3);
     assert!(
-        log.is_stale(revert(&log)),
+        cluster.is_stale(revert(&cluster)),
         "a node without a grant has nothing to revert"
     );
-    log.apply_as_leader(log.grant(2, UPDATE, &[]));
-    assert_eq!(log.rejection(2, revert(&log)), Some(Refusal::NotTheLeader));
-    let after = log.generation(2).next();
+    cluster.apply_as_leader(cluster.grant(2, UPDATE, &[]));
+    assert_eq!(
+        cluster.rejection(2, revert(&cluster)),
+        Some(Refusal::NotTheLeader)
+    );
+    let next_generation = cluster.generation(2).next();
     let node = name(2);
-    assert!(log.is_stale(Command::RevertNode(RevertNode {
+    assert!(cluster.is_stale(Command::RevertNode(RevertNode {
         node,
-        expected_generation: after
+        expected_generation: next_generation
     })));
     // There is nothing to revert once the host has returned the grant.
-    let mut answered = log.fork();
+    let mut grant_returned = cluster.fork();
     let reason = "no permit".to_owned();
-    answered
+    grant_returned
         .report_result(2, IntentResult::GrantReturned { reason }, false)
         .unwrap();
-    assert!(answered.is_stale(revert(&answered)));
+    assert!(grant_returned.is_stale(revert(&grant_returned)));
     // A revert is allowed after the drain permit, but not after the restart permit.
-    log.permit(2, PermitKind::Drain).unwrap();
-    let mut in_progress = log.fork();
+    cluster.permit(2, PermitKind::Drain).unwrap();
+    let mut in_progress = cluster.fork();
     in_progress.permit(2, PermitKind::Restart).unwrap();
     assert!(in_progress.is_stale(revert(&in_progress)));
-    log.apply_as_leader(revert(&log));
-    let intent = log.node(2).intent.clone().unwrap();
+    cluster.apply_as_leader(revert(&cluster));
+    let intent = cluster.node(2).intent.clone().unwrap();
     assert_eq!((intent.goal, intent.grant), (Goal::Revert, None));
 }
 
 #[test]
 fn successful_answer_frees_slot() {
-    let mut log = rolling(3);
-    log.start_update(2);
-    log.node(2).database = healthy(new_binary());
-    log.report_result(2, updated(), true).unwrap();
-    assert_eq!(log.node_status(2), "Updated");
-    assert!(!log.holds_slot(2));
+    let mut cluster = rolling(3);
+    cluster.start_update(2);
+    cluster.node(2).database = healthy(new_binary());
+    cluster.report_result(2, updated(), true).unwrap();
+    assert_eq!(cluster.node_status(2), "Updated");
+    assert!(!cluster.holds_slot(2));
 }
 
 #[test]
 fn zone_order_applies_unless_node_is_unhealthy() {
     let order = Order::Zone;
-    let mut log = TestCluster::rolling(
+    let mut cluster = TestCluster::rolling(
         3,
         Strategy {
             order,
@@ -257,15 +282,18 @@ fn zone_order_applies_unless_node_is_unhealthy() {
         },
     );
     for (number, zone) in [(1, "a"), (2, "b"), (3, "a")] {
-        log.node(number).zone = Some(zone.to_owned());
+        cluster.node(number).zone = Some(zone.to_owned());
     }
     // Record a failed leadership transfer, so that the leader's node can be updated too.
-    log.state.head.term.handoff_failed = true;
-    log.update(3);
+    cluster.state.head.term.handoff_failed = true;
+    cluster.update(3);
     // Zone `b` waits for `n1`, the last node of zone `a`.
-    let wave = Some(Gate::PreviousWave);
-    assert_eq!(log.blocking_gate(log.grant(2, UPDATE, &[])), wave);
-    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[2])), None);
-    log.update(1);
-    assert_eq!(log.rejection(1, log.grant(2, UPDATE, &[])), None);
+    let previous_zone_gate = Some(Gate::PreviousWave);
+    assert_eq!(
+        cluster.blocking_gate(cluster.grant(2, UPDATE, &[])),
+        previous_zone_gate
+    );
+    assert_eq!(cluster.rejection(1, cluster.grant(2, UPDATE, &[2])), None);
+    cluster.update(1);
+    assert_eq!(cluster.rejection(1, cluster.grant(2, UPDATE, &[])), None);
 }

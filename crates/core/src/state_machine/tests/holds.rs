@@ -21,71 +21,75 @@ use crate::state_machine::test_log::{PLAN, TestCluster};
 const HOUR: u64 = 3_600_000;
 
 /// Returns a running plan that has updated `n2`, under an operator's one-hour hold.
-fn held() -> TestCluster {
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    log.update(2);
+fn cluster_with_hold() -> TestCluster {
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    cluster.update(2);
     let hold = Command::HoldRolls(HoldRolls { ttl_ms: HOUR });
-    log.apply_as_operator(hold).unwrap();
-    log
+    cluster.apply_as_operator(hold).unwrap();
+    cluster
 }
 
 #[test]
 fn hold_blocks_updates_until_it_expires() {
-    let mut log = held();
-    let grant = |log: &TestCluster| log.grant(3, Purpose::Update, &[]);
-    assert_eq!(log.blocking_gate(grant(&log)), Some(Gate::Hold));
-    log.wall_ms += HOUR;
-    assert_eq!(log.blocking_gate(grant(&log)), None);
+    let mut cluster = cluster_with_hold();
+    let grant = |cluster: &TestCluster| cluster.grant(3, Purpose::Update, &[]);
+    assert_eq!(cluster.blocking_gate(grant(&cluster)), Some(Gate::Hold));
+    cluster.wall_ms += HOUR;
+    assert_eq!(cluster.blocking_gate(grant(&cluster)), None);
 }
 
 #[test]
 fn hold_does_not_block_rollback() {
-    let mut log = held();
+    let mut cluster = cluster_with_hold();
     let (plan, nodes) = (PLAN, None);
-    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
-        plan,
-        nodes,
-        data: Default::default(),
-    }))
-    .unwrap();
-    log.apply_as_leader(log.grant(
+    cluster
+        .apply_as_operator(Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }))
+        .unwrap();
+    cluster.apply_as_leader(cluster.grant(
         2,
         Purpose::Rollback {
             is_unhealthy: false,
         },
         &[],
     ));
-    log.permit(2, PermitKind::Drain).unwrap();
+    cluster.permit(2, PermitKind::Drain).unwrap();
 }
 
 #[test]
 fn releasing_anothers_hold_requires_all_flag() {
-    let mut log = held();
+    let mut cluster = cluster_with_hold();
     let release = |all| Command::ReleaseHold(ReleaseHold { all, holder: None });
-    let other = log.apply_as_member(1, release(false));
+    let by_other_caller = cluster.apply_as_member(1, release(false));
     assert!(
-        matches!(other, Err(Refusal::HeldByOthers { .. })),
-        "{other:?}"
+        matches!(by_other_caller, Err(Refusal::HeldByOthers { .. })),
+        "{by_other_caller:?}"
     );
     assert_eq!(
-        log.fork().apply_as_member(1, release(true)),
+        cluster.fork().apply_as_member(1, release(true)),
         Ok(Reply::Done)
     );
-    assert_eq!(log.apply_as_operator(release(false)), Ok(Reply::Done));
-    assert_eq!(log.apply_as_operator(release(false)), Ok(Reply::Unchanged));
+    assert_eq!(cluster.apply_as_operator(release(false)), Ok(Reply::Done));
+    assert_eq!(
+        cluster.apply_as_operator(release(false)),
+        Ok(Reply::Unchanged)
+    );
 }
 
 /// The hold lasts longer than the plan's progress deadline, which is measured in `run_ms`, the
 /// replicated clock for timeouts.
 #[test]
 fn hold_suspends_progress_deadline() {
-    let mut log = held();
-    log.state.head.clock.run_ms += 2 * log.plan().strategy.progress_deadline.0;
+    let mut cluster = cluster_with_hold();
+    cluster.state.head.clock.run_ms += 2 * cluster.plan().strategy.progress_deadline.0;
     let tick = || Command::Tick(Tick { previous_ms: 1 });
-    log.apply_as_leader(tick());
-    assert_eq!(log.status(), Status::InProgress);
+    cluster.apply_as_leader(tick());
+    assert_eq!(cluster.status(), Status::InProgress);
     // The plan does not time out when the hold expires either.
-    log.wall_ms += HOUR;
-    log.apply_as_leader(tick());
-    assert_eq!(log.status(), Status::InProgress);
+    cluster.wall_ms += HOUR;
+    cluster.apply_as_leader(tick());
+    assert_eq!(cluster.status(), Status::InProgress);
 }

@@ -17,36 +17,38 @@ use crate::state_machine::test_log::{TestCluster, healthy, new_binary, old_binar
 
 #[test]
 fn each_update_stage_has_one_sentence() {
-    let mut log = TestCluster::staging(3, Strategy::default());
+    let mut cluster = TestCluster::staging(3, Strategy::default());
     let mut sentences = Vec::new();
     let mut collect_sentences =
-        |log: &TestCluster| sentences.extend(log.facts.iter().filter_map(Fact::sentence));
-    collect_sentences(&log);
+        |cluster: &TestCluster| sentences.extend(cluster.facts.iter().filter_map(Fact::sentence));
+    collect_sentences(&cluster);
     // Stage the release on every node. `n2` is last, so only its facts are collected.
     for number in [1, 3, 2] {
         let rollback_target = old_binary();
-        log.report(number, Report::Preflight { rollback_target })
+        cluster
+            .report(number, Report::Preflight { rollback_target })
             .unwrap();
-        log.report_result(number, IntentResult::Staged, false)
+        cluster
+            .report_result(number, IntentResult::Staged, false)
             .unwrap();
     }
-    collect_sentences(&log);
+    collect_sentences(&cluster);
     // Update `n2` step by step. Draining and swapping the binary each need the leader's permit.
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    collect_sentences(&log);
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    collect_sentences(&cluster);
     for step in Step::GRANTED_STEPS {
         match step {
-            Step::Draining => log.permit(2, PermitKind::Drain),
-            Step::Swapping => log.permit(2, PermitKind::Restart),
+            Step::Draining => cluster.permit(2, PermitKind::Drain),
+            Step::Swapping => cluster.permit(2, PermitKind::Restart),
             _ => Ok(Reply::Unchanged),
         }
         .unwrap();
-        log.report(2, Report::Entered(step)).unwrap();
-        collect_sentences(&log);
+        cluster.report(2, Report::Entered(step)).unwrap();
+        collect_sentences(&cluster);
     }
-    log.node(2).database = healthy(new_binary());
-    log.report_result(2, updated(), true).unwrap();
-    collect_sentences(&log);
+    cluster.node(2).database = healthy(new_binary());
+    cluster.report_result(2, updated(), true).unwrap();
+    collect_sentences(&cluster);
     let expected = [
         "plan p-1 started",
         "n2 is staged and ready",
@@ -62,7 +64,7 @@ fn each_update_stage_has_one_sentence() {
 
 #[test]
 fn actors_have_readable_names() {
-    let log = TestCluster::with_nodes(2);
+    let cluster = TestCluster::with_nodes(2);
     let member = MemberId(2);
     let token = Principal::Token {
         id: "alice".to_owned(),
@@ -80,7 +82,7 @@ fn actors_have_readable_names() {
         },
         Principal::Member { member },
     ];
-    let named = named.map(|actor| log.state.name_of(&actor));
+    let named = named.map(|actor| cluster.state.name_of(&actor));
     assert_eq!(
         named,
         ["token alice", "host n2", "person anna@n2", "member n2"]

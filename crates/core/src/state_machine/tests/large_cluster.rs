@@ -22,9 +22,9 @@ type Store = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// Writes the changed rows to `store` and returns the number of bytes written. Asserts that the
 /// store then holds exactly the state.
-fn write(log: &mut TestCluster, store: &mut Store) -> usize {
+fn persist_changes(cluster: &mut TestCluster, store: &mut Store) -> usize {
     let mut bytes = 0;
-    for (key, value) in persistence::take_changed_rows(&mut log.state).unwrap() {
+    for (key, value) in persistence::take_changed_rows(&mut cluster.state).unwrap() {
         bytes += value.as_ref().map_or(0, Vec::len);
         match value {
             Some(value) => store.insert(key, value),
@@ -35,76 +35,76 @@ fn write(log: &mut TestCluster, store: &mut Store) -> usize {
         store
             .clone()
             .into_iter()
-            .eq(persistence::all_rows(&log.state).unwrap())
+            .eq(persistence::all_rows(&cluster.state).unwrap())
     );
-    let read = persistence::restore(store.clone().into_iter().rev()).unwrap();
-    assert!(read == log.state);
-    log.state = read;
+    let restored = persistence::restore(store.clone().into_iter().rev()).unwrap();
+    assert!(restored == cluster.state);
+    cluster.state = restored;
     bytes
 }
 
 #[test]
 fn node_update_does_not_rewrite_other_nodes() {
-    let (mut log, mut store) = (TestCluster::rolling(60, Strategy::default()), Store::new());
-    write(&mut log, &mut store);
-    log.update(2);
+    let (mut cluster, mut store) = (TestCluster::rolling(60, Strategy::default()), Store::new());
+    persist_changes(&mut cluster, &mut store);
+    cluster.update(2);
     // Updating one of 60 nodes writes only that node's rows and the plan's header.
-    assert!(write(&mut log, &mut store) < 5_000);
+    assert!(persist_changes(&mut cluster, &mut store) < 5_000);
 
     // Older versions stored the plan as one row. That form must load, and be rewritten in parts.
-    let mut whole = store.clone();
-    whole.retain(|key, _| !key.starts_with(b"plan/"));
-    whole.insert(
+    let mut legacy_store = store.clone();
+    legacy_store.retain(|key, _| !key.starts_with(b"plan/"));
+    legacy_store.insert(
         format!("plan/{:020}", PLAN.0).into(),
-        encode(&log.state.plans[&PLAN]).unwrap(),
+        encode(&cluster.state.plans[&PLAN]).unwrap(),
     );
-    let mut earlier = log.fork();
-    earlier.state = persistence::restore(whole.clone().into_iter()).unwrap();
-    earlier.update(3);
-    write(&mut earlier, &mut whole);
-    earlier.state.plans.remove(&PLAN);
-    write(&mut earlier, &mut whole);
+    let mut legacy_cluster = cluster.fork();
+    legacy_cluster.state = persistence::restore(legacy_store.clone().into_iter()).unwrap();
+    legacy_cluster.update(3);
+    persist_changes(&mut legacy_cluster, &mut legacy_store);
+    legacy_cluster.state.plans.remove(&PLAN);
+    persist_changes(&mut legacy_cluster, &mut legacy_store);
 
     // Shrink the plan until it is stored as one row again.
     for number in 1..=50 {
-        log.plan().nodes.remove(&name(number));
-        write(&mut log, &mut store);
+        cluster.plan().nodes.remove(&name(number));
+        persist_changes(&mut cluster, &mut store);
     }
 }
 
 #[test]
 fn compact_evidence_is_as_strict_as_full_evidence() {
-    let mut log = TestCluster::rolling(20, Strategy::default());
+    let mut cluster = TestCluster::rolling(20, Strategy::default());
     // Builds a grant for `n2` in which one summary replaces the samples of the other healthy nodes.
     // `Gate::Outsiders` blocks it if another node is unhealthy or unreachable.
-    let compact_grant = |log: &TestCluster, unhealthy: &[u64], unreachable_node: u64| {
-        let Command::Grant(mut grant) = log.grant(2, Purpose::Update, unhealthy) else {
+    let compact_grant = |cluster: &TestCluster, unhealthy: &[u64], unreachable_node: u64| {
+        let Command::Grant(mut grant) = cluster.grant(2, Purpose::Update, unhealthy) else {
             unreachable!("expected a grant");
         };
         grant
             .evidence
-            .retain(|seen| seen.node != name(unreachable_node));
+            .retain(|sample| sample.node != name(unreachable_node));
         grant.others =
-            OthersHealthy::summarize(&mut grant.evidence, &grant.node, log.state.nodes.keys());
+            OthersHealthy::summarize(&mut grant.evidence, &grant.node, cluster.state.nodes.keys());
         assert_eq!(grant.evidence.len(), 1 + unhealthy.len());
         Command::Grant(grant)
     };
     // There is no node 0, so every node is reachable.
-    let all_healthy = compact_grant(&log, &[], 0);
-    assert_eq!(log.rejection(1, all_healthy.clone()), None);
+    let all_healthy = compact_grant(&cluster, &[], 0);
+    assert_eq!(cluster.rejection(1, all_healthy.clone()), None);
     assert_eq!(
-        log.blocking_gate(compact_grant(&log, &[7], 0)),
+        cluster.blocking_gate(compact_grant(&cluster, &[7], 0)),
         Some(Gate::Outsiders)
     );
     assert_eq!(
-        log.blocking_gate(compact_grant(&log, &[], 7)),
+        cluster.blocking_gate(compact_grant(&cluster, &[], 7)),
         Some(Gate::Outsiders)
     );
     // The node count is unchanged, but the evidence does not cover the new node.
-    let gone = log.state.nodes.remove(&name(20)).unwrap();
-    log.state.nodes.insert(Node {
+    let removed = cluster.state.nodes.remove(&name(20)).unwrap();
+    cluster.state.nodes.insert(Node {
         name: name(21),
-        ..gone
+        ..removed
     });
-    assert_eq!(log.blocking_gate(all_healthy), Some(Gate::Databases));
+    assert_eq!(cluster.blocking_gate(all_healthy), Some(Gate::Databases));
 }

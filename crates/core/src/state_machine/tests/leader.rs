@@ -37,11 +37,11 @@ fn rolling(strategy: Strategy) -> TestCluster {
 }
 
 /// Builds the leader's decision that this node has failed its health check.
-fn fail(log: &TestCluster, number: u64) -> Command {
+fn fail(cluster: &TestCluster, number: u64) -> Command {
     Command::FailNode(FailNode {
         plan: PLAN,
         node: name(number),
-        expected_generation: log.generation(number),
+        expected_generation: cluster.generation(number),
         class: Class::HealthGateFailed,
         detail: "it stayed unhealthy".to_owned(),
         last_progress_run_ms: None,
@@ -53,27 +53,27 @@ fn fail(log: &TestCluster, number: u64) -> Command {
 /// time no longer matches.
 #[test]
 fn failure_decision_is_stale_after_node_progresses() {
-    let mut log = rolling(Strategy::default());
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    let seen = log.progress(2).since_run_ms;
-    let mut late = fail(&log, 2);
-    for (moved_ms, stale) in [(1, true), (0, false)] {
+    let mut cluster = rolling(Strategy::default());
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    let progress_run_ms = cluster.progress(2).since_run_ms;
+    let mut decision = fail(&cluster, 2);
+    for (offset_ms, stale) in [(1, true), (0, false)] {
         if let Command::FailNode(FailNode {
-            last_progress_run_ms: seen_run_ms,
+            last_progress_run_ms: decision_run_ms,
             ..
-        }) = &mut late
+        }) = &mut decision
         {
-            *seen_run_ms = Some(seen + moved_ms);
+            *decision_run_ms = Some(progress_run_ms + offset_ms);
         }
-        assert_eq!(log.is_stale(late.clone()), stale);
+        assert_eq!(cluster.is_stale(decision.clone()), stale);
     }
 }
 
-fn handle_unreachable(log: &TestCluster, number: u64) -> Command {
+fn handle_unreachable(cluster: &TestCluster, number: u64) -> Command {
     Command::HandleUnreachable(HandleUnreachable {
         plan: PLAN,
         node: name(number),
-        expected_generation: log.generation(number),
+        expected_generation: cluster.generation(number),
     })
 }
 
@@ -85,14 +85,15 @@ fn lose_quorum() -> Command {
     })
 }
 
-fn roll_back(log: &mut TestCluster) {
+fn roll_back(cluster: &mut TestCluster) {
     let (plan, nodes) = (PLAN, None);
-    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
-        plan,
-        nodes,
-        data: Default::default(),
-    }))
-    .unwrap();
+    cluster
+        .apply_as_operator(Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }))
+        .unwrap();
 }
 
 fn on_failure(on_node_failure: OnNodeFailure) -> Strategy {
@@ -104,124 +105,137 @@ fn on_failure(on_node_failure: OnNodeFailure) -> Strategy {
 
 #[test]
 fn findings_require_leader_current_generation_and_active_plan() {
-    let mut log = rolling(Strategy::default());
-    log.update(2);
+    let mut cluster = rolling(Strategy::default());
+    cluster.update(2);
     let not_leader = Some(Refusal::NotTheLeader);
-    assert_eq!(log.rejection(2, fail(&log, 2)), not_leader);
-    assert_eq!(log.rejection(2, handle_unreachable(&log, 3)), not_leader);
-    assert_eq!(log.rejection(2, lose_quorum()), not_leader);
+    assert_eq!(cluster.rejection(2, fail(&cluster, 2)), not_leader);
+    assert_eq!(
+        cluster.rejection(2, handle_unreachable(&cluster, 3)),
+        not_leader
+    );
+    assert_eq!(cluster.rejection(2, lose_quorum()), not_leader);
     // A finding is stale if the node's generation (the version of its desired state) has changed.
-    let (for_two, for_three) = (fail(&log, 2), handle_unreachable(&log, 3));
-    let mut newer = log.fork();
+    let (fail_n2, unreachable_n3) = (fail(&cluster, 2), handle_unreachable(&cluster, 3));
+    let mut newer = cluster.fork();
     for number in [2, 3] {
         newer.node(number).generation = newer.generation(number).next();
     }
-    assert!(newer.is_stale(for_two.clone()) && newer.is_stale(for_three.clone()));
+    assert!(newer.is_stale(fail_n2.clone()) && newer.is_stale(unreachable_n3.clone()));
     // It is also stale if the plan has ended.
-    let mut cancelled = log.fork();
+    let mut cancelled = cluster.fork();
     cancelled
         .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
-    for command in [for_two, for_three, lose_quorum()] {
+    for command in [fail_n2, unreachable_n3, lose_quorum()] {
         assert!(cancelled.is_stale(command.clone()), "{command:?}");
     }
-    assert!(log.is_stale(fail(&log, 3)), "the node has no grant yet");
     assert!(
-        log.is_stale(handle_unreachable(&log, 2)),
+        cluster.is_stale(fail(&cluster, 3)),
+        "the node has no grant yet"
+    );
+    assert!(
+        cluster.is_stale(handle_unreachable(&cluster, 2)),
         "the node is already updated"
     );
 }
 
 #[test]
 fn unreachable_node_pauses_plan_or_is_skipped() {
-    let mut log = rolling(Strategy::default());
-    log.apply_as_leader(handle_unreachable(&log, 2));
+    let mut cluster = rolling(Strategy::default());
+    cluster.apply_as_leader(handle_unreachable(&cluster, 2));
     assert!(matches!(
-        log.status(),
+        cluster.status(),
         Status::Paused {
             quorum_lost: false,
             ..
         }
     ));
-    assert!(log.is_stale(handle_unreachable(&log, 2)));
+    assert!(cluster.is_stale(handle_unreachable(&cluster, 2)));
     let on_unreachable = OnUnreachable::Skip;
-    let mut log = rolling(Strategy {
+    let mut cluster = rolling(Strategy {
         on_unreachable,
         ..Strategy::default()
     });
-    log.apply_as_leader(handle_unreachable(&log, 2));
+    cluster.apply_as_leader(handle_unreachable(&cluster, 2));
     assert_eq!(
-        (log.node_status(2).as_str(), log.status()),
+        (cluster.node_status(2).as_str(), cluster.status()),
         ("Skipped", Status::InProgress)
     );
 }
 
 #[test]
 fn quorum_loss_gives_notice_once_or_pauses() {
-    let mut log = rolling(Strategy::default());
+    let mut cluster = rolling(Strategy::default());
     // By default, the first quorum loss starts the notice.
-    log.apply_as_leader(lose_quorum());
-    let until = log.plan().rollback_notice_until_run_ms;
-    assert_eq!(until, Some(log.plan().strategy.rollback_notice.0));
-    assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
-    assert!(log.is_stale(lose_quorum()));
-    log.apply_as_leader(Command::Tick(Tick {
+    cluster.apply_as_leader(lose_quorum());
+    let until = cluster.plan().rollback_notice_until_run_ms;
+    assert_eq!(until, Some(cluster.plan().strategy.rollback_notice.0));
+    assert!(matches!(cluster.facts[..], [Fact::QuorumLost { .. }]));
+    assert!(cluster.is_stale(lose_quorum()));
+    cluster.apply_as_leader(Command::Tick(Tick {
         previous_ms: 60_000,
     }));
     assert!(
-        log.facts.is_empty(),
+        cluster.facts.is_empty(),
         "the same quorum loss should not be recorded twice"
     );
     // With `OnQuorumLoss::Pause`, the plan pauses instead.
     let on_quorum_loss = OnQuorumLoss::Pause;
-    let mut log = rolling(Strategy {
+    let mut cluster = rolling(Strategy {
         on_quorum_loss,
         ..Strategy::default()
     });
-    log.apply_as_leader(lose_quorum());
+    cluster.apply_as_leader(lose_quorum());
     assert!(matches!(
-        log.status(),
+        cluster.status(),
         Status::Paused {
             quorum_lost: true,
             ..
         }
     ));
     // A plan that is already paused records the loss.
-    let mut log = rolling(Strategy::default());
-    log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
+    let mut cluster = rolling(Strategy::default());
+    cluster
+        .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
-    log.apply_as_leader(lose_quorum());
+    cluster.apply_as_leader(lose_quorum());
     assert!(matches!(
-        log.status(),
+        cluster.status(),
         Status::Paused {
             quorum_lost: true,
             ..
         }
     ));
-    assert!(matches!(log.facts[..], [Fact::QuorumLost { .. }]));
+    assert!(matches!(cluster.facts[..], [Fact::QuorumLost { .. }]));
     // A rollback continues.
-    let mut log = rolling(Strategy::default());
-    log.update(2);
-    roll_back(&mut log);
-    log.apply_as_leader(lose_quorum());
-    assert_eq!((log.status(), log.facts.len()), (Status::RollingBack, 0));
+    let mut cluster = rolling(Strategy::default());
+    cluster.update(2);
+    roll_back(&mut cluster);
+    cluster.apply_as_leader(lose_quorum());
+    assert_eq!(
+        (cluster.status(), cluster.facts.len()),
+        (Status::RollingBack, 0)
+    );
 }
 
 /// Returns a copy of the cluster after a tick at run time `after_ms`.
-fn ticked(log: &TestCluster, after_ms: u64) -> TestCluster {
-    let mut log = log.fork();
-    log.state.head.clock.run_ms = after_ms;
-    log.apply_as_leader(TICK);
-    log
+fn after_tick_at(cluster: &TestCluster, at_run_ms: u64) -> TestCluster {
+    let mut cluster = cluster.fork();
+    cluster.state.head.clock.run_ms = at_run_ms;
+    cluster.apply_as_leader(TICK);
+    cluster
 }
 
 #[test]
 fn progress_deadline_pauses_plan() {
-    let mut log = rolling(Strategy::default());
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    let deadline = log.plan().strategy.progress_deadline.0;
-    assert_eq!(ticked(&log, deadline).status(), Status::InProgress);
-    let paused = ticked(&log, deadline + 1).status();
+    let mut cluster = rolling(Strategy::default());
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    let deadline = cluster.plan().strategy.progress_deadline.0;
+    assert_eq!(
+        after_tick_at(&cluster, deadline).status(),
+        Status::InProgress
+    );
+    let paused = after_tick_at(&cluster, deadline + 1).status();
     assert!(matches!(
         paused,
         Status::Paused {
@@ -235,45 +249,61 @@ fn progress_deadline_pauses_plan() {
 /// getting further than before counts as progress.
 #[test]
 fn repeated_grant_and_return_is_not_progress() {
-    let mut log = rolling(Strategy::default());
-    let deadline = log.plan().strategy.progress_deadline.0;
+    let mut cluster = rolling(Strategy::default());
+    let deadline = cluster.plan().strategy.progress_deadline.0;
     for run_ms in [10, 20, deadline] {
-        log.state.head.clock.run_ms = run_ms;
-        log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
+        cluster.state.head.clock.run_ms = run_ms;
+        cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
         let reason = "a safety check failed".to_owned();
-        let back = IntentResult::GrantReturned { reason };
-        log.report_result(2, back, false).unwrap();
+        let returned = IntentResult::GrantReturned { reason };
+        cluster.report_result(2, returned, false).unwrap();
     }
     // The deadline counts from the first grant, at 10 ms.
-    assert_eq!(ticked(&log, 10 + deadline).status(), Status::InProgress);
-    let paused = ticked(&log, 11 + deadline).status();
+    assert_eq!(
+        after_tick_at(&cluster, 10 + deadline).status(),
+        Status::InProgress
+    );
+    let paused = after_tick_at(&cluster, 11 + deadline).status();
     assert!(matches!(paused, Status::Paused { .. }), "{paused:?}");
     // Real progress resets the deadline.
-    log.update(2);
-    assert_eq!(ticked(&log, 11 + deadline).status(), Status::InProgress);
+    cluster.update(2);
+    assert_eq!(
+        after_tick_at(&cluster, 11 + deadline).status(),
+        Status::InProgress
+    );
 }
 
 #[test]
 fn cancel_waits_for_host_until_rollback_deadline() {
-    let mut log = rolling(Strategy::default());
-    log.start_update(2);
-    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    let mut cluster = rolling(Strategy::default());
+    cluster.start_update(2);
+    cluster
+        .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
-    let deadline = log.plan().strategy.rollback_deadline.0;
-    assert_eq!(ticked(&log, deadline).status(), Status::InProgress);
-    assert_eq!(ticked(&log, deadline + 1).status(), Status::Cancelled);
+    let deadline = cluster.plan().strategy.rollback_deadline.0;
+    assert_eq!(
+        after_tick_at(&cluster, deadline).status(),
+        Status::InProgress
+    );
+    assert_eq!(
+        after_tick_at(&cluster, deadline + 1).status(),
+        Status::Cancelled
+    );
 }
 
 #[test]
 fn overdue_rollback_fails_and_names_remaining_nodes() {
-    let mut log = rolling(Strategy::default());
-    log.update(2);
-    log.update(3);
-    roll_back(&mut log);
-    log.progress(3).status = progress::Status::RolledBack;
-    let deadline = log.plan().strategy.rollback_deadline.0;
-    assert_eq!(ticked(&log, deadline).status(), Status::RollingBack);
-    let mut late = ticked(&log, deadline + 1);
+    let mut cluster = rolling(Strategy::default());
+    cluster.update(2);
+    cluster.update(3);
+    roll_back(&mut cluster);
+    cluster.progress(3).status = progress::Status::RolledBack;
+    let deadline = cluster.plan().strategy.rollback_deadline.0;
+    assert_eq!(
+        after_tick_at(&cluster, deadline).status(),
+        Status::RollingBack
+    );
+    let mut late = after_tick_at(&cluster, deadline + 1);
     assert_eq!(late.status(), Status::Failed);
     let detail = late.plan().detail.clone().unwrap();
     assert!(detail.ends_with("not rolled back: n2"), "{detail}");
@@ -281,46 +311,52 @@ fn overdue_rollback_fails_and_names_remaining_nodes() {
 
 #[test]
 fn handoff_fails_after_retries_or_without_candidate() {
-    let failed = |target| {
+    let handoff_failure = |target| {
         Command::RecordHandoffFailure(RecordHandoffFailure {
             target,
             reason: "it did not answer".to_owned(),
         })
     };
-    let mut log = rolling(Strategy::default());
-    assert_eq!(log.rejection(2, failed(None)), Some(Refusal::NotTheLeader));
+    let mut cluster = rolling(Strategy::default());
+    assert_eq!(
+        cluster.rejection(2, handoff_failure(None)),
+        Some(Refusal::NotTheLeader)
+    );
     for tries in 1..=HANDOFF_TRIES_MAX {
-        log.apply_as_leader(failed(Some(MemberId(2))));
-        let term = &log.state.head.term;
+        cluster.apply_as_leader(handoff_failure(Some(MemberId(2))));
+        let term = &cluster.state.head.term;
         assert_eq!(term.handoff_failed, tries == HANDOFF_TRIES_MAX);
     }
-    assert_eq!(log.status(), Status::InProgress);
+    assert_eq!(cluster.status(), Status::InProgress);
     let on_handoff_failure = OnHandoffFailure::Pause;
-    let mut log = rolling(Strategy {
+    let mut cluster = rolling(Strategy {
         on_handoff_failure,
         ..Strategy::default()
     });
-    log.apply_as_leader(failed(None));
-    assert!(log.state.head.term.handoff_failed);
-    assert!(matches!(log.status(), Status::Paused { .. }));
+    cluster.apply_as_leader(handoff_failure(None));
+    assert!(cluster.state.head.term.handoff_failed);
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
 }
 
 #[test]
 fn node_failure_follows_strategy() {
-    let after = |strategy| {
-        let mut log = rolling(on_failure(strategy));
-        log.update(2);
-        log.apply_as_leader(fail(&log, 2));
-        (log.status(), log.rollback_scope())
+    let outcome_with = |strategy| {
+        let mut cluster = rolling(on_failure(strategy));
+        cluster.update(2);
+        cluster.apply_as_leader(fail(&cluster, 2));
+        (cluster.status(), cluster.rollback_scope())
     };
-    let only = Scope::Nodes([name(2)].into());
-    let back = Status::RollingBack;
+    let only_n2 = Scope::Nodes([name(2)].into());
+    let rolling_back = Status::RollingBack;
     assert_eq!(
-        after(OnNodeFailure::RollbackNode),
-        (back.clone(), Some(only))
+        outcome_with(OnNodeFailure::RollbackNode),
+        (rolling_back.clone(), Some(only_n2))
     );
-    assert_eq!(after(OnNodeFailure::RollbackAll), (back, Some(Scope::All)));
-    let (paused, scope) = after(OnNodeFailure::Pause);
+    assert_eq!(
+        outcome_with(OnNodeFailure::RollbackAll),
+        (rolling_back, Some(Scope::All))
+    );
+    let (paused, scope) = outcome_with(OnNodeFailure::Pause);
     assert!(matches!(
         paused,
         Status::Paused {
@@ -333,9 +369,12 @@ fn node_failure_follows_strategy() {
 
 #[test]
 fn failure_ends_unstarted_plan_and_waits_if_paused() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    log.apply_as_leader(fail(&log, 2));
-    assert_eq!((log.status(), log.rollback_scope()), (Status::Failed, None));
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster.apply_as_leader(fail(&cluster, 2));
+    assert_eq!(
+        (cluster.status(), cluster.rollback_scope()),
+        (Status::Failed, None)
+    );
     // A granted node may already have started its update.
     let mut granted = rolling(Strategy::default());
     granted.apply_as_leader(granted.grant(2, Purpose::Update, &[]));
@@ -366,36 +405,37 @@ fn untouched_healthy_node_counts_as_rolled_back() {
         detail: "it does not drain".to_owned(),
     };
     // Fails `n2` while it drains, and returns the statuses of the node and the plan.
-    let after = |database: Database, permitted: bool| {
-        let mut log = rolling(Strategy::default());
-        log.update(3);
-        log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
+    let outcome_with = |database: Database, permitted: bool| {
+        let mut cluster = rolling(Strategy::default());
+        cluster.update(3);
+        cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
         if permitted {
-            log.permit(2, crate::fleet::intent::PermitKind::Drain)
+            cluster
+                .permit(2, crate::fleet::intent::PermitKind::Drain)
                 .unwrap();
         }
-        log.node(2).database = database;
-        log.report_result(2, failed.clone(), permitted).unwrap();
-        (log.node_status(2), log.status())
+        cluster.node(2).database = database;
+        cluster.report_result(2, failed.clone(), permitted).unwrap();
+        (cluster.node_status(2), cluster.status())
     };
     // The plan ends with another node on the new release.
-    let back = ("RolledBack".to_owned(), Status::Failed);
+    let rolled_back = ("RolledBack".to_owned(), Status::Failed);
     let old = healthy(old_binary());
-    let waits = |ended: (String, Status)| ended.1 == Status::RollingBack;
-    assert_eq!(after(old.clone(), true), back);
-    assert_eq!(after(old.clone(), false), back);
+    let needs_rollback = |statuses: (String, Status)| statuses.1 == Status::RollingBack;
+    assert_eq!(outcome_with(old.clone(), true), rolled_back);
+    assert_eq!(outcome_with(old.clone(), false), rolled_back);
     // A real rollback is needed if the new binary is installed or running, or the node is
     // unhealthy.
     let installed = Some(new_binary().digest);
-    assert!(waits(after(
+    assert!(needs_rollback(outcome_with(
         Database {
             installed,
             ..old.clone()
         },
         true
     )));
-    assert!(waits(after(healthy(new_binary()), true)));
-    assert!(waits(after(
+    assert!(needs_rollback(outcome_with(healthy(new_binary()), true)));
+    assert!(needs_rollback(outcome_with(
         Database {
             healthy: false,
             ..old
@@ -406,24 +446,24 @@ fn untouched_healthy_node_counts_as_rolled_back() {
 
 #[test]
 fn plan_ends_when_no_node_is_in_progress() {
-    let mut log = rolling(Strategy::default());
-    log.update(2);
-    log.update(3);
+    let mut cluster = rolling(Strategy::default());
+    cluster.update(2);
+    cluster.update(3);
     // The last node is updated but still drained, so the plan waits for it.
-    log.state.head.term.handoff_failed = true;
-    log.start_update(1);
-    log.node(1).database = Database {
+    cluster.state.head.term.handoff_failed = true;
+    cluster.start_update(1);
+    cluster.node(1).database = Database {
         drained: true,
         ..healthy(new_binary())
     };
-    log.report_result(1, updated(), true).unwrap();
+    cluster.report_result(1, updated(), true).unwrap();
     assert_eq!(
-        (log.node_status(1).as_str(), log.status()),
+        (cluster.node_status(1).as_str(), cluster.status()),
         ("Updated", Status::InProgress)
     );
-    log.node(1).database.drained = false;
-    log.report_result(1, updated(), true).unwrap();
-    assert_eq!(log.status(), Status::Completed);
+    cluster.node(1).database.drained = false;
+    cluster.report_result(1, updated(), true).unwrap();
+    assert_eq!(cluster.status(), Status::Completed);
     // The plan does not wait for a skipped node, although it still holds its slot.
     let mut skipped = rolling(Strategy::default());
     skipped.update(2);
@@ -446,14 +486,17 @@ fn plan_ends_when_no_node_is_in_progress() {
 
 #[test]
 fn hosts_stop_staging_when_plan_ends() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    log.report_result(3, IntentResult::Staged, false).unwrap();
-    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster
+        .report_result(3, IntentResult::Staged, false)
         .unwrap();
-    assert_eq!(log.status(), Status::Cancelled);
-    assert_eq!(log.node(2).intent, None);
+    cluster
+        .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+        .unwrap();
+    assert_eq!(cluster.status(), Status::Cancelled);
+    assert_eq!(cluster.node(2).intent, None);
     assert!(
-        log.node(3).intent.is_some(),
+        cluster.node(3).intent.is_some(),
         "a host that finished staging should keep its desired state"
     );
 }

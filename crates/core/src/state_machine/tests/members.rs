@@ -22,7 +22,7 @@ use crate::state_machine::test_log::{PLAN, START_WALL_MS, TestCluster, name};
 
 const TTL: u64 = 60_000;
 
-fn create(id: &str, grants: Permission) -> Command {
+fn create_token(id: &str, grants: Permission) -> Command {
     Command::CreateToken(CreateToken {
         id: id.to_owned(),
         hash: Digest::of(id.as_bytes()),
@@ -49,19 +49,23 @@ fn join(token: &str, number: u64, nonce: &str) -> Command {
 
 /// Returns three nodes with a join token and a viewer token.
 fn cluster_with_tokens() -> TestCluster {
-    let mut log = TestCluster::with_nodes(3);
-    log.state.head.next_member = 4;
-    log.apply_as_operator(create("join", Permission::Join))
+    let mut test_cluster = TestCluster::with_nodes(3);
+    test_cluster.state.head.next_member = 4;
+    test_cluster
+        .apply_as_operator(create_token("join", Permission::Join))
         .unwrap();
-    log.apply_as_operator(create("view", Permission::Role(Role::Viewer)))
+    test_cluster
+        .apply_as_operator(create_token("view", Permission::Role(Role::Viewer)))
         .unwrap();
-    log
+    test_cluster
 }
 
 #[test]
 fn join_token_admits_one_host_idempotently() {
-    let mut log = cluster_with_tokens();
-    let joined = log.apply_as_member(4, join("join", 4, "x")).unwrap();
+    let mut test_cluster = cluster_with_tokens();
+    let joined = test_cluster
+        .apply_as_member(4, join("join", 4, "x"))
+        .unwrap();
     assert!(matches!(
         joined,
         Reply::Joined {
@@ -69,31 +73,37 @@ fn join_token_admits_one_host_idempotently() {
             ..
         }
     ));
-    assert_eq!(log.apply_as_member(4, join("join", 4, "x")), Ok(joined));
+    assert_eq!(
+        test_cluster.apply_as_member(4, join("join", 4, "x")),
+        Ok(joined)
+    );
     for other in [join("join", 5, "x"), join("join", 4, "y")] {
-        assert_eq!(log.rejection(4, other), Some(Refusal::BadJoinToken));
+        assert_eq!(
+            test_cluster.rejection(4, other),
+            Some(Refusal::BadJoinToken)
+        );
     }
 }
 
 #[test]
 fn join_requires_valid_join_token() {
-    let log = cluster_with_tokens();
-    let bad = Some(Refusal::BadJoinToken);
-    assert_eq!(log.rejection(4, join("view", 4, "x")), bad);
-    assert_eq!(log.rejection(4, join("guess", 4, "x")), bad);
+    let test_cluster = cluster_with_tokens();
+    let bad_token = Some(Refusal::BadJoinToken);
+    assert_eq!(test_cluster.rejection(4, join("view", 4, "x")), bad_token);
+    assert_eq!(test_cluster.rejection(4, join("guess", 4, "x")), bad_token);
     let taken = Refusal::NameTaken { node: name(3) };
-    assert_eq!(log.rejection(4, join("join", 3, "x")), Some(taken));
-    let mut revoked = log.fork();
+    assert_eq!(test_cluster.rejection(4, join("join", 3, "x")), Some(taken));
+    let mut revoked = test_cluster.fork();
     let id = "join".to_owned();
     revoked
         .apply_as_operator(Command::RevokeToken(RevokeToken { id }))
         .unwrap();
-    assert_eq!(revoked.rejection(4, join("join", 4, "x")), bad);
-    let mut late = log.fork();
+    assert_eq!(revoked.rejection(4, join("join", 4, "x")), bad_token);
+    let mut late = test_cluster.fork();
     late.wall_ms = START_WALL_MS + TTL - 1;
     assert_eq!(late.rejection(4, join("join", 4, "x")), None);
     late.wall_ms += 1;
-    assert_eq!(late.rejection(4, join("join", 4, "x")), bad);
+    assert_eq!(late.rejection(4, join("join", 4, "x")), bad_token);
 }
 
 /// Builds the command that starts a membership change. `CloseMembership` ends it.
@@ -117,76 +127,88 @@ fn promote(number: u64) -> Change {
 
 #[test]
 fn only_one_membership_change_is_open() {
-    let mut log = TestCluster::with_nodes(3);
-    assert_eq!(log.apply_as_operator(open(demote(2))), Ok(Reply::Done));
+    let mut test_cluster = TestCluster::with_nodes(3);
+    assert_eq!(
+        test_cluster.apply_as_operator(open(demote(2))),
+        Ok(Reply::Done)
+    );
     let description = "demote n2".to_owned();
     assert_eq!(
-        log.facts,
+        test_cluster.facts,
         [Fact::MembershipOpened {
             change: description
         }]
     );
-    assert_eq!(log.apply_as_operator(open(demote(2))), Ok(Reply::Unchanged));
-    let changing = Err(Refusal::MembershipChanging);
-    assert_eq!(log.apply_as_operator(open(demote(3))), changing);
-    let close = Command::CloseMembership(CloseMembership { done: true });
-    log.apply_as_operator(close.clone()).unwrap();
     assert_eq!(
-        log.apply_as_operator(close),
+        test_cluster.apply_as_operator(open(demote(2))),
+        Ok(Reply::Unchanged)
+    );
+    let changing = Err(Refusal::MembershipChanging);
+    assert_eq!(test_cluster.apply_as_operator(open(demote(3))), changing);
+    let close = Command::CloseMembership(CloseMembership { done: true });
+    test_cluster.apply_as_operator(close.clone()).unwrap();
+    assert_eq!(
+        test_cluster.apply_as_operator(close),
         Err(Refusal::MembershipNotOpen)
     );
 }
 
 #[test]
 fn held_slot_blocks_changes_except_unreachable_removal() {
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    log.start_update(2);
+    let mut test_cluster = TestCluster::rolling(3, Strategy::default());
+    test_cluster.start_update(2);
     let held = Some(Refusal::SlotHeld { node: name(2) });
     for change in [demote(3), demote(2), remove(3, true)] {
-        assert_eq!(log.rejection(1, open(change)), held);
+        assert_eq!(test_cluster.rejection(1, open(change)), held);
     }
     // An unreachable member can be removed, for example if its host is gone or was restored from a
     // backup.
-    assert_eq!(log.rejection(1, open(remove(3, false))), None);
-    assert_eq!(log.rejection(1, open(remove(2, false))), None);
+    assert_eq!(test_cluster.rejection(1, open(remove(3, false))), None);
+    assert_eq!(test_cluster.rejection(1, open(remove(2, false))), None);
     let busy = Refusal::NodeBusy {
         node: name(2),
         plan: PLAN,
     };
-    assert_eq!(log.rejection(1, open(remove(2, true))), Some(busy));
+    assert_eq!(test_cluster.rejection(1, open(remove(2, true))), Some(busy));
     let idle = TestCluster::with_nodes(3);
     assert_eq!(idle.rejection(1, open(remove(2, true))), None);
     // The removal also takes the node out of the plan.
-    log.apply_as_operator(open(remove(2, false))).unwrap();
-    log.apply_as_operator(Command::CloseMembership(CloseMembership { done: true }))
+    test_cluster
+        .apply_as_operator(open(remove(2, false)))
         .unwrap();
-    assert!(!log.state.nodes.contains_key(&name(2)));
-    assert!(!log.plan().nodes.contains_key(&name(2)));
+    test_cluster
+        .apply_as_operator(Command::CloseMembership(CloseMembership { done: true }))
+        .unwrap();
+    assert!(!test_cluster.state.nodes.contains_key(&name(2)));
+    assert!(!test_cluster.plan().nodes.contains_key(&name(2)));
 }
 
 #[test]
 fn voter_count_stays_within_limits() {
-    let mut log = TestCluster::with_nodes(3);
-    let settings = |log: &mut TestCluster, voters_max| {
-        let cluster = log.state.head.cluster.as_mut().unwrap();
+    let mut test_cluster = TestCluster::with_nodes(3);
+    let set_voters_max = |test_cluster: &mut TestCluster, voters_max| {
+        let cluster = test_cluster.state.head.cluster.as_mut().unwrap();
         cluster.settings.voters_max = voters_max;
     };
-    settings(&mut log, 4);
-    assert_eq!(log.rejection(1, open(promote(2))), None);
-    settings(&mut log, 3);
+    set_voters_max(&mut test_cluster, 4);
+    assert_eq!(test_cluster.rejection(1, open(promote(2))), None);
+    set_voters_max(&mut test_cluster, 3);
     let full = Refusal::VotersFull { limit: 3 };
-    assert_eq!(log.rejection(1, open(promote(2))), Some(full));
+    assert_eq!(test_cluster.rejection(1, open(promote(2))), Some(full));
     // The last voter can be neither demoted nor removed.
-    let last = |log: &TestCluster, change| {
-        let refused = log.rejection(1, open(change));
+    let would_lose_quorum = |test_cluster: &TestCluster, change| {
+        let refused = test_cluster.rejection(1, open(change));
         matches!(refused, Some(Refusal::WouldLoseQuorum { .. }))
     };
     for voters in [2, 1] {
-        log.state.head.membership.voters = (1..=voters).map(MemberId).collect();
-        assert_eq!(last(&log, demote(1)), voters == 1);
-        assert_eq!(last(&log, remove(1, false)), voters == 1);
+        test_cluster.state.head.membership.voters = (1..=voters).map(MemberId).collect();
+        assert_eq!(would_lose_quorum(&test_cluster, demote(1)), voters == 1);
+        assert_eq!(
+            would_lose_quorum(&test_cluster, remove(1, false)),
+            voters == 1
+        );
         assert!(
-            !last(&log, demote(3)),
+            !would_lose_quorum(&test_cluster, demote(3)),
             "n3 is not a voter, so demoting it should be safe"
         );
     }
@@ -194,13 +216,14 @@ fn voter_count_stays_within_limits() {
 
 #[test]
 fn demotion_is_remembered_until_promotion_or_removal() {
-    let mut log = TestCluster::with_nodes(3);
+    let mut test_cluster = TestCluster::with_nodes(3);
     // Opens a change, closes it as completed or abandoned, and counts the demoted members.
     let mut change = |change, done| {
-        log.apply_as_operator(open(change)).unwrap();
-        log.apply_as_operator(Command::CloseMembership(CloseMembership { done }))
+        test_cluster.apply_as_operator(open(change)).unwrap();
+        test_cluster
+            .apply_as_operator(Command::CloseMembership(CloseMembership { done }))
             .unwrap();
-        log.state.head.membership.demoted.len()
+        test_cluster.state.head.membership.demoted.len()
     };
     assert_eq!(change(demote(2), false), 0);
     assert_eq!(change(demote(2), true), 1);

@@ -18,52 +18,52 @@ use crate::state_machine::test_log::{PLAN, TestCluster, name};
 
 /// Returns a running plan in which `n2` has a grant but no permit yet.
 fn granted() -> TestCluster {
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    log
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    cluster
 }
 
 #[test]
 fn permit_for_another_host_is_rejected() {
-    let log = granted();
+    let cluster = granted();
     let foreign = Refusal::ForeignReport { node: name(2) };
     assert_eq!(
-        log.rejection(3, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(3, cluster.permit_request(2, PermitKind::Drain)),
         Some(foreign)
     );
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Drain)),
         None
     );
 }
 
 #[test]
 fn drain_permit_requires_recent_grant_in_same_term() {
-    let mut log = granted();
+    let mut cluster = granted();
     // The grant's age is measured in `run_ms`, the replicated clock for timeouts.
-    log.state.head.clock.run_ms += GRANT_AGE_MAX.0;
+    cluster.state.head.clock.run_ms += GRANT_AGE_MAX.0;
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Drain)),
         None
     );
-    log.state.head.clock.run_ms += 1;
+    cluster.state.head.clock.run_ms += 1;
     let node = name(2);
     let too_old = Refusal::GrantTooOld { node };
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Drain)),
         Some(too_old)
     );
     // Start a new Raft term, once before and once after the drain permit.
-    let mut log = granted();
-    let mut permitted = log.fork();
+    let mut cluster = granted();
+    let mut permitted = cluster.fork();
     permitted.permit(2, PermitKind::Drain).unwrap();
-    for log in [&mut log, &mut permitted] {
-        log.term += 1;
-        log.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
+    for cluster in [&mut cluster, &mut permitted] {
+        cluster.term += 1;
+        cluster.apply_as_leader(Command::OpenTerm(OpenTerm { idle_ms: None }));
     }
     let of_old_term = Refusal::GrantOfOldTerm { node: name(2) };
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Drain)),
         Some(of_old_term)
     );
     // After the drain permit, the update continues under the next leader regardless of the grant's
@@ -77,27 +77,27 @@ fn drain_permit_requires_recent_grant_in_same_term() {
 
 #[test]
 fn permit_must_be_ordered_new_and_unpaused() {
-    let mut log = granted();
+    let mut cluster = granted();
     let node = || name(2);
     // The restart permit must follow the drain permit.
     let out_of_order = Refusal::PermitOutOfOrder { node: node() };
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Restart)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Restart)),
         Some(out_of_order)
     );
-    let mut paused = log.fork();
+    let mut paused = cluster.fork();
     paused
         .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
-    let stopped = Refusal::PlanNotInProgress { plan: PLAN };
+    let not_in_progress = Refusal::PlanNotInProgress { plan: PLAN };
     assert_eq!(
         paused.rejection(2, paused.permit_request(2, PermitKind::Drain)),
-        Some(stopped)
+        Some(not_in_progress)
     );
-    log.permit(2, PermitKind::Drain).unwrap();
+    cluster.permit(2, PermitKind::Drain).unwrap();
     let repeated = Refusal::PermitRepeated { node: node() };
     assert_eq!(
-        log.rejection(2, log.permit_request(2, PermitKind::Drain)),
+        cluster.rejection(2, cluster.permit_request(2, PermitKind::Drain)),
         Some(repeated)
     );
 }

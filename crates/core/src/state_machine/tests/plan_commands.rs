@@ -41,22 +41,22 @@ fn rolling() -> TestCluster {
 
 /// Returns a plan that updated `n2` and is now paused in this direction.
 fn paused(paused_direction: Direction, quorum_lost: bool) -> TestCluster {
-    let mut log = rolling();
-    log.update(2);
+    let mut cluster = rolling();
+    cluster.update(2);
     if paused_direction == Direction::Back {
-        log.apply_as_operator(rollback(None)).unwrap();
+        cluster.apply_as_operator(rollback(None)).unwrap();
     }
-    log.plan().status = Status::Paused {
+    cluster.plan().status = Status::Paused {
         direction: paused_direction,
         quorum_lost,
     };
-    log
+    cluster
 }
 
 #[test]
 fn edited_timeouts_reach_running_node_of_active_plan() {
-    let mut log = rolling();
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
+    let mut cluster = rolling();
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
     let deadlines = Deadlines {
         verify: Millis::seconds(600),
         ..Deadlines::default()
@@ -67,26 +67,29 @@ fn edited_timeouts_reach_running_node_of_active_plan() {
         source: None,
         revision: None,
     });
-    let revision = log.plan().revision + 1;
+    let revision = cluster.plan().revision + 1;
     assert_eq!(
-        log.apply_as_operator(edit.clone()),
+        cluster.apply_as_operator(edit.clone()),
         Ok(Reply::Plan { id: PLAN, revision })
     );
-    assert_eq!(log.apply_as_operator(edit.clone()), Ok(Reply::Unchanged));
-    let intent = log.state.nodes[&name(2)].intent.clone().unwrap();
+    assert_eq!(
+        cluster.apply_as_operator(edit.clone()),
+        Ok(Reply::Unchanged)
+    );
+    let intent = cluster.state.nodes[&name(2)].intent.clone().unwrap();
     assert_eq!(intent.deadlines, deadlines);
-    log.plan().status = Status::Completed;
+    cluster.plan().status = Status::Completed;
     assert!(matches!(
-        log.apply_as_operator(edit),
+        cluster.apply_as_operator(edit),
         Err(Refusal::WrongStatus { .. })
     ));
 }
 
 fn rollback(nodes: Option<&[u64]>) -> Command {
-    let named = |numbers: &[u64]| numbers.iter().map(|number| name(*number)).collect();
+    let to_names = |numbers: &[u64]| numbers.iter().map(|number| name(*number)).collect();
     Command::RollBackPlan(RollBackPlan {
         plan: PLAN,
-        nodes: nodes.map(named),
+        nodes: nodes.map(to_names),
         data: Default::default(),
     })
 }
@@ -104,15 +107,15 @@ fn is_wrong_status(result: Result<Reply, Refusal>) -> bool {
 
 #[test]
 fn operator_change_increments_revision() {
-    let mut log = rolling();
+    let mut cluster = rolling();
     let id = PLAN;
     assert_eq!(
-        log.apply_as_operator(PAUSE),
+        cluster.apply_as_operator(PAUSE),
         Ok(Reply::Plan { id, revision: 2 })
     );
-    assert_eq!(log.apply_as_operator(PAUSE), Ok(Reply::Unchanged));
+    assert_eq!(cluster.apply_as_operator(PAUSE), Ok(Reply::Unchanged));
     assert_eq!(
-        log.apply_as_operator(resume(None)),
+        cluster.apply_as_operator(resume(None)),
         Ok(Reply::Plan { id, revision: 3 })
     );
 }
@@ -120,33 +123,52 @@ fn operator_change_increments_revision() {
 #[test]
 fn resume_keeps_direction_or_starts_rollback() {
     // Resumes a plan that was paused in the first direction, and returns its new status.
-    let to = |paused_direction, lost, direction| {
-        let mut log = paused(paused_direction, lost);
-        log.apply_as_operator(resume(direction))
-            .map(|_| log.status())
+    let status_after_resume = |paused_direction, had_quorum_loss, direction| {
+        let mut cluster = paused(paused_direction, had_quorum_loss);
+        cluster
+            .apply_as_operator(resume(direction))
+            .map(|_| cluster.status())
     };
     let (forward, back) = (Direction::Forward, Direction::Back);
-    assert_eq!(to(forward, false, None), Ok(Status::InProgress));
-    assert_eq!(to(forward, false, Some(back)), Ok(Status::RollingBack));
-    assert_eq!(to(back, false, None), Ok(Status::RollingBack));
-    let refused = to(back, false, Some(forward));
+    assert_eq!(
+        status_after_resume(forward, false, None),
+        Ok(Status::InProgress)
+    );
+    assert_eq!(
+        status_after_resume(forward, false, Some(back)),
+        Ok(Status::RollingBack)
+    );
+    assert_eq!(
+        status_after_resume(back, false, None),
+        Ok(Status::RollingBack)
+    );
+    let refused = status_after_resume(back, false, Some(forward));
     assert!(matches!(refused, Err(Refusal::WrongStatus { .. })));
     // After a quorum loss, the operator must choose the direction.
     let needed = Refusal::DirectionNeeded { plan: PLAN };
-    assert_eq!(to(forward, true, None), Err(needed));
-    assert_eq!(to(forward, true, Some(forward)), Ok(Status::InProgress));
-    assert_eq!(to(forward, true, Some(back)), Ok(Status::RollingBack));
+    assert_eq!(status_after_resume(forward, true, None), Err(needed));
+    assert_eq!(
+        status_after_resume(forward, true, Some(forward)),
+        Ok(Status::InProgress)
+    );
+    assert_eq!(
+        status_after_resume(forward, true, Some(back)),
+        Ok(Status::RollingBack)
+    );
 }
 
 #[test]
 fn resume_of_unpaused_plan_changes_nothing() {
-    let mut log = rolling();
-    assert_eq!(log.apply_as_operator(resume(None)), Ok(Reply::Unchanged));
+    let mut cluster = rolling();
+    assert_eq!(
+        cluster.apply_as_operator(resume(None)),
+        Ok(Reply::Unchanged)
+    );
     assert!(is_wrong_status(
-        log.apply_as_operator(resume(Some(Direction::Back)))
+        cluster.apply_as_operator(resume(Some(Direction::Back)))
     ));
-    log.apply_as_operator(CANCEL).unwrap();
-    assert!(is_wrong_status(log.apply_as_operator(resume(None))));
+    cluster.apply_as_operator(CANCEL).unwrap();
+    assert!(is_wrong_status(cluster.apply_as_operator(resume(None))));
 }
 
 #[test]
@@ -197,109 +219,123 @@ fn cancel_is_allowed_unless_rolling_back() {
     // The downtime must include a node that is still out of rotation.
     assert!(unhealthy.plan().cost.longest_out_of_rotation_ms >= 90_000);
     // A running rollback cannot be cancelled.
-    let mut back = rolling();
-    back.update(2);
-    back.apply_as_operator(rollback(None)).unwrap();
-    assert!(is_wrong_status(back.apply_as_operator(CANCEL)));
+    let mut rolling_back = rolling();
+    rolling_back.update(2);
+    rolling_back.apply_as_operator(rollback(None)).unwrap();
+    assert!(is_wrong_status(rolling_back.apply_as_operator(CANCEL)));
 }
 
 #[test]
 fn rollback_of_active_plan_covers_all_nodes() {
-    let mut log = rolling();
-    log.update(2);
+    let mut cluster = rolling();
+    cluster.update(2);
     assert!(is_wrong_status(
-        log.fork().apply_as_operator(rollback(Some(&[2])))
+        cluster.fork().apply_as_operator(rollback(Some(&[2])))
     ));
-    log.apply_as_operator(rollback(None)).unwrap();
+    cluster.apply_as_operator(rollback(None)).unwrap();
     assert_eq!(
-        (log.status(), log.rollback_scope()),
+        (cluster.status(), cluster.rollback_scope()),
         (Status::RollingBack, Some(Scope::All))
     );
-    assert_eq!(log.apply_as_operator(rollback(None)), Ok(Reply::Unchanged));
+    assert_eq!(
+        cluster.apply_as_operator(rollback(None)),
+        Ok(Reply::Unchanged)
+    );
     // A rollback of one node is widened to all nodes, even if it is paused.
-    let mut one = log.fork();
-    one.plan().rollback.as_mut().unwrap().scope = Scope::Nodes([name(2)].into());
-    let mut stopped = one.fork();
-    one.apply_as_operator(rollback(None)).unwrap();
-    assert_eq!(one.rollback_scope(), Some(Scope::All));
-    stopped.apply_as_operator(PAUSE).unwrap();
-    stopped.apply_as_operator(rollback(None)).unwrap();
-    assert_eq!(stopped.status(), Status::RollingBack);
+    let mut single_node = cluster.fork();
+    single_node.plan().rollback.as_mut().unwrap().scope = Scope::Nodes([name(2)].into());
+    let mut paused_single_node = single_node.fork();
+    single_node.apply_as_operator(rollback(None)).unwrap();
+    assert_eq!(single_node.rollback_scope(), Some(Scope::All));
+    paused_single_node.apply_as_operator(PAUSE).unwrap();
+    paused_single_node
+        .apply_as_operator(rollback(None))
+        .unwrap();
+    assert_eq!(paused_single_node.status(), Status::RollingBack);
     // A paused rollback that already covers all nodes must be resumed instead.
-    log.apply_as_operator(PAUSE).unwrap();
-    assert!(is_wrong_status(log.apply_as_operator(rollback(None))));
+    cluster.apply_as_operator(PAUSE).unwrap();
+    assert!(is_wrong_status(cluster.apply_as_operator(rollback(None))));
 }
 
 /// Returns a plan that ended with every node updated except `n1`, which an operator skipped.
 fn ended() -> TestCluster {
-    let mut log = TestCluster::rolling(
+    let mut cluster = TestCluster::rolling(
         3,
         Strategy {
             min_available: Some(1),
             ..Strategy::default()
         },
     );
-    log.update(2);
-    log.update(3);
+    cluster.update(2);
+    cluster.update(3);
     let (plan, node) = (PLAN, name(1));
-    log.apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
+    cluster
+        .apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
         .unwrap();
-    assert_eq!(log.status(), Status::Failed);
-    log
+    assert_eq!(cluster.status(), Status::Failed);
+    cluster
 }
 
 /// The result must not list the node as still on a release that it never installed.
 #[test]
 fn node_skipped_before_commit_point_needs_no_rollback() {
-    let mut log = rolling();
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
+    let mut cluster = rolling();
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
     let (plan, node) = (PLAN, name(2));
-    log.apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
+    cluster
+        .apply_as_operator(Command::SkipNode(SkipNode { plan, node }))
         .unwrap();
-    log.apply_as_operator(rollback(None)).unwrap();
-    assert_eq!(log.status(), Status::RolledBack);
+    cluster.apply_as_operator(rollback(None)).unwrap();
+    assert_eq!(cluster.status(), Status::RolledBack);
 }
 
 #[test]
 fn rollback_of_ended_plan_creates_new_plan() {
-    let names = |log: &TestCluster, id: PlanId| -> Vec<NodeName> {
-        log.state.plans[&id].nodes.keys().cloned().collect()
+    let names = |cluster: &TestCluster, id: PlanId| -> Vec<NodeName> {
+        cluster.state.plans[&id].nodes.keys().cloned().collect()
     };
-    let mut log = ended();
+    let mut cluster = ended();
     // The selection must contain a node that the plan updated.
-    let empty = log.fork().apply_as_operator(rollback(Some(&[])));
+    let empty = cluster.fork().apply_as_operator(rollback(Some(&[])));
     assert_eq!(empty, Err(Refusal::EmptyNodes));
-    let other = log.fork().apply_as_operator(rollback(Some(&[2, 7])));
-    assert!(matches!(other, Err(Refusal::NotInPlan { node, .. }) if node == name(7)));
+    let unknown_node = cluster.fork().apply_as_operator(rollback(Some(&[2, 7])));
+    assert!(matches!(unknown_node, Err(Refusal::NotInPlan { node, .. }) if node == name(7)));
     let nothing = Err(Refusal::NothingToRollBack { plan: PLAN });
-    assert_eq!(log.fork().apply_as_operator(rollback(Some(&[1]))), nothing);
-    let mut part = log.fork();
-    part.apply_as_operator(rollback(Some(&[3]))).unwrap();
-    assert_eq!(names(&part, PlanId(2)), [name(3)]);
+    assert_eq!(
+        cluster.fork().apply_as_operator(rollback(Some(&[1]))),
+        nothing
+    );
+    let mut partial = cluster.fork();
+    partial.apply_as_operator(rollback(Some(&[3]))).unwrap();
+    assert_eq!(names(&partial, PlanId(2)), [name(3)]);
     // A node that no longer runs the release has nothing to roll back.
-    log.node(3).database = healthy(old_binary());
-    log.apply_as_operator(rollback(None)).unwrap();
-    assert_eq!(names(&log, PlanId(2)), [name(2)]);
-    let plan = log.state.plans[&PlanId(2)].clone();
+    cluster.node(3).database = healthy(old_binary());
+    cluster.apply_as_operator(rollback(None)).unwrap();
+    assert_eq!(names(&cluster, PlanId(2)), [name(2)]);
+    let plan = cluster.state.plans[&PlanId(2)].clone();
     assert_eq!((plan.kind, plan.rolls_back), (Kind::Rollback, Some(PLAN)));
     assert_eq!(plan.strategy.on_quorum_loss, OnQuorumLoss::Pause);
     assert!(plan.strategy.allow_downgrade);
     assert_eq!(plan.strategy.deadlines.soak.0, 0);
     // A rollback plan cannot itself be rolled back.
-    let of_rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
+    let nested_rollback = cluster.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan: PlanId(2),
         nodes: None,
         data: Default::default(),
     }));
-    assert!(is_wrong_status(of_rollback));
+    assert!(is_wrong_status(nested_rollback));
 }
 
 #[test]
 fn rollback_skips_node_that_already_ran_release() {
-    let mut log = ended();
-    log.progress(3).rollback_target = Some(new_binary());
-    log.apply_as_operator(rollback(None)).unwrap();
-    let names: BTreeSet<NodeName> = log.state.plans[&PlanId(2)].nodes.keys().cloned().collect();
+    let mut cluster = ended();
+    cluster.progress(3).rollback_target = Some(new_binary());
+    cluster.apply_as_operator(rollback(None)).unwrap();
+    let names: BTreeSet<NodeName> = cluster.state.plans[&PlanId(2)]
+        .nodes
+        .keys()
+        .cloned()
+        .collect();
     assert_eq!(names, [name(2)].into());
 }
 
@@ -313,15 +349,15 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         })
     };
     let node = || name(2);
-    let mut log = rolling();
+    let mut cluster = rolling();
     // The node must hold a slot, and its host must be unreachable.
-    let without_slot = log.fork().apply_as_operator(release(true, false));
+    let without_slot = cluster.fork().apply_as_operator(release(true, false));
     assert_eq!(without_slot, Err(Refusal::NoSlot { node: node() }));
-    log.apply_as_leader(log.grant(2, Purpose::Update, &[]));
-    let reachable = log.fork().apply_as_operator(release(true, true));
+    cluster.apply_as_leader(cluster.grant(2, Purpose::Update, &[]));
+    let reachable = cluster.fork().apply_as_operator(release(true, true));
     assert_eq!(reachable, Err(Refusal::HostHeard { node: node() }));
     // Without a permit, the host cannot have acted, so it need not be powered off.
-    let mut not_started = log.fork();
+    let mut not_started = cluster.fork();
     not_started
         .apply_as_operator(release(false, false))
         .unwrap();
@@ -332,23 +368,23 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
         "no permit was accepted"
     );
     // With a permit, the operator must confirm that the host is off.
-    log.permit(2, PermitKind::Drain).unwrap();
-    let open = log.fork().apply_as_operator(release(false, false));
-    assert_eq!(open, Err(Refusal::PermitOpen { node: node() }));
-    let mut drained = log.fork();
+    cluster.permit(2, PermitKind::Drain).unwrap();
+    let with_open_permit = cluster.fork().apply_as_operator(release(false, false));
+    assert_eq!(with_open_permit, Err(Refusal::PermitOpen { node: node() }));
+    let mut drained = cluster.fork();
     drained.apply_as_operator(release(true, false)).unwrap();
     assert_eq!(
         drained.node_status(2),
         "Staged",
         "the binary was not swapped"
     );
-    log.permit(2, PermitKind::Restart).unwrap();
+    cluster.permit(2, PermitKind::Restart).unwrap();
     // The node's generation (the version of its desired state) must advance past the old grant's.
-    let given = log.generation(2);
-    log.apply_as_operator(release(true, false)).unwrap();
-    assert!(!log.holds_slot(2) && log.generation(2) > given);
+    let granted_generation = cluster.generation(2);
+    cluster.apply_as_operator(release(true, false)).unwrap();
+    assert!(!cluster.holds_slot(2) && cluster.generation(2) > granted_generation);
     assert_eq!(
-        log.node_status(2),
+        cluster.node_status(2),
         "Granted",
         "past the commit point, the node may run either binary"
     );
@@ -370,25 +406,26 @@ fn release_slot_requires_unreachable_or_powered_off_host() {
 /// stage (download and verify) the release again before the next grant.
 #[test]
 fn retry_stages_again_despite_held_slot() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    log.apply_as_operator(PAUSE).unwrap();
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster.apply_as_operator(PAUSE).unwrap();
     let slot = Slot {
         plan: PLAN,
         was_healthy: true,
         initial_digest: None,
         since_run_ms: 0,
     };
-    log.node(2).slot = Some(slot);
-    let progress = log.progress(2);
+    cluster.node(2).slot = Some(slot);
+    let progress = cluster.progress(2);
     progress.rollback_target = Some(old_binary());
     progress.status = progress::Status::Failed {
         class: Class::StagingFailed,
         detail: "wrong digest".to_owned(),
     };
     let (plan, node) = (PLAN, name(2));
-    log.apply_as_operator(Command::RetryNode(RetryNode { plan, node }))
+    cluster
+        .apply_as_operator(Command::RetryNode(RetryNode { plan, node }))
         .unwrap();
-    let intent = log.node(2).intent.clone().unwrap();
+    let intent = cluster.node(2).intent.clone().unwrap();
     assert!(matches!(intent.goal, Goal::Stage { .. }), "{intent:?}");
-    assert_eq!(log.node_status(2), "Pending");
+    assert_eq!(cluster.node_status(2), "Pending");
 }

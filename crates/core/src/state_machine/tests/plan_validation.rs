@@ -25,8 +25,9 @@ use crate::state_machine::test_log::{
     ALLOWED_URL, PLAN, TestCluster, execute, healthy, new_binary, old_binary, release, spec,
 };
 
-fn create_rejection(log: &TestCluster, spec: Spec) -> Option<Refusal> {
-    log.fork()
+fn create_rejection(cluster: &TestCluster, spec: Spec) -> Option<Refusal> {
+    cluster
+        .fork()
         .apply_as_operator(Command::CreatePlan(spec))
         .err()
 }
@@ -37,78 +38,80 @@ fn spec_with(strategy: Strategy) -> Spec {
 
 #[test]
 fn pending_plan_limit_ignores_expired_plans() {
-    let mut log = TestCluster::with_nodes(3);
+    let mut cluster = TestCluster::with_nodes(3);
     let create = || Command::CreatePlan(spec(Strategy::default()));
     for _ in 0..PENDING_PLANS_MAX {
-        log.apply_as_operator(create()).unwrap();
+        cluster.apply_as_operator(create()).unwrap();
     }
     let limit = PENDING_PLANS_MAX;
     let full = Refusal::TooManyPending { limit };
-    assert_eq!(log.apply_as_operator(create()), Err(full.clone()));
+    assert_eq!(cluster.apply_as_operator(create()), Err(full.clone()));
     // At exactly `PENDING_EXPIRY`, the plans still count and can still be executed.
-    log.wall_ms += PENDING_EXPIRY.0;
-    assert_eq!(log.apply_as_operator(create()), Err(full));
-    assert_eq!(log.status(), Status::Pending);
-    let mut executed = log.fork();
+    cluster.wall_ms += PENDING_EXPIRY.0;
+    assert_eq!(cluster.apply_as_operator(create()), Err(full));
+    assert_eq!(cluster.status(), Status::Pending);
+    let mut executed = cluster.fork();
     executed.apply_as_operator(execute()).unwrap();
     // One millisecond later, they have expired.
-    log.wall_ms += 1;
+    cluster.wall_ms += 1;
     let expired = matches!(
-        log.apply_as_operator(execute()),
+        cluster.apply_as_operator(execute()),
         Err(Refusal::WrongStatus { .. })
     );
     assert!(expired);
-    log.apply_as_operator(create()).unwrap();
-    assert_eq!(log.status(), Status::Cancelled);
+    cluster.apply_as_operator(create()).unwrap();
+    assert_eq!(cluster.status(), Status::Cancelled);
     let newest = PlanId(PENDING_PLANS_MAX as u64 + 1);
-    assert_eq!(log.state.plans[&newest].status, Status::Pending);
+    assert_eq!(cluster.state.plans[&newest].status, Status::Pending);
 }
 
 #[test]
 fn execute_is_idempotent_and_exclusive() {
-    let mut log = TestCluster::with_nodes(3);
+    let mut cluster = TestCluster::with_nodes(3);
     for _ in 0..2 {
         let create = Command::CreatePlan(spec(Strategy::default()));
-        log.apply_as_operator(create).unwrap();
+        cluster.apply_as_operator(create).unwrap();
     }
     // The plan is at revision 1.
-    let given = Some(2);
-    let revised = log
+    let wrong_revision = Some(2);
+    let revised = cluster
         .fork()
         .apply_as_operator(Command::ExecutePlan(ExecutePlan {
             plan: PLAN,
-            revision: given,
+            revision: wrong_revision,
             preview_digest: None,
         }));
     assert!(matches!(revised, Err(Refusal::RevisionMismatch { .. })));
-    log.apply_as_operator(execute()).unwrap();
-    assert_eq!(log.apply_as_operator(execute()), Ok(Reply::Unchanged));
-    let second = log.apply_as_operator(Command::ExecutePlan(ExecutePlan {
+    cluster.apply_as_operator(execute()).unwrap();
+    assert_eq!(cluster.apply_as_operator(execute()), Ok(Reply::Unchanged));
+    let second = cluster.apply_as_operator(Command::ExecutePlan(ExecutePlan {
         plan: PlanId(2),
         revision: None,
         preview_digest: None,
     }));
     assert_eq!(second, Err(Refusal::PlanLive { plan: PLAN }));
-    log.apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
+    cluster
+        .apply_as_operator(Command::CancelPlan(CancelPlan { plan: PLAN }))
         .unwrap();
-    assert_eq!(log.status(), Status::Cancelled);
-    let repeated = log.apply_as_operator(execute());
+    assert_eq!(cluster.status(), Status::Cancelled);
+    let repeated = cluster.apply_as_operator(execute());
     assert!(matches!(repeated, Err(Refusal::WrongStatus { .. })));
 }
 
 #[test]
 fn membership_change_or_held_slot_blocks_execute() {
-    let mut log = TestCluster::with_nodes(3);
-    log.apply_as_operator(Command::CreatePlan(spec(Strategy::default())))
+    let mut cluster = TestCluster::with_nodes(3);
+    cluster
+        .apply_as_operator(Command::CreatePlan(spec(Strategy::default())))
         .unwrap();
     // Returns the safety checks (gates) that block the plan from starting.
-    let blocked = |log: &mut TestCluster| match log.apply_as_operator(execute()) {
+    let blocked = |cluster: &mut TestCluster| match cluster.apply_as_operator(execute()) {
         Err(Refusal::NotReady { blocked }) => blocked.iter().map(|blocked| blocked.gate).collect(),
         _ => Vec::new(),
     };
     let member = MemberId(9);
     let change = Change::Add { member };
-    let mut changing = log.fork();
+    let mut changing = cluster.fork();
     changing
         .apply_as_operator(Command::OpenMembership(OpenMembership { change }))
         .unwrap();
@@ -116,17 +119,17 @@ fn membership_change_or_held_slot_blocks_execute() {
     let mut rolling = TestCluster::rolling(3, Strategy::default());
     rolling.start_update(2);
     let slot = rolling.node(2).slot.clone();
-    log.node(2).slot = slot;
-    assert_eq!(blocked(&mut log), [Gate::Slot]);
+    cluster.node(2).slot = slot;
+    assert_eq!(blocked(&mut cluster), [Gate::Slot]);
 }
 
 #[test]
 fn release_url_must_be_allowed() {
-    let log = TestCluster::with_nodes(3);
+    let cluster = TestCluster::with_nodes(3);
     let url_rejection = |url: String| {
         let mut spec = spec(Strategy::default());
         spec.release = Some(Release { url, ..release() });
-        match create_rejection(&log, spec) {
+        match create_rejection(&cluster, spec) {
             Some(Refusal::UrlNotAllowed { why, .. }) => Some(why),
             other => {
                 assert_eq!(other, None);
@@ -153,16 +156,16 @@ fn release_url_must_be_allowed() {
 #[test]
 fn downgrade_and_drift_must_be_allowed_explicitly() {
     let cluster_running = |version: &str| {
-        let mut log = TestCluster::with_nodes(3);
-        log.node(2).database = Database {
+        let mut cluster = TestCluster::with_nodes(3);
+        cluster.node(2).database = Database {
             version: Some(version.to_owned()),
             ..healthy(old_binary())
         };
-        log
+        cluster
     };
-    let try_create = |log: &TestCluster, allow_downgrade| {
+    let try_create = |cluster: &TestCluster, allow_downgrade| {
         let refused = create_rejection(
-            log,
+            cluster,
             spec_with(Strategy {
                 allow_downgrade,
                 ..Strategy::default()
@@ -229,7 +232,7 @@ fn budget_must_preserve_quorum_and_min_available() {
     let mut large = TestCluster::with_nodes(12);
     let voters = &mut large.state.head.membership.voters;
     voters.retain(|member| member.0 <= 5);
-    let down = |max_unavailable| {
+    let rejection_for_budget = |max_unavailable| {
         let strategy = Strategy {
             max_unavailable,
             min_available: Some(1),
@@ -237,8 +240,8 @@ fn budget_must_preserve_quorum_and_min_available() {
         };
         create_rejection(&large, spec_with(strategy))
     };
-    assert_eq!(down(9), None);
-    assert!(is_unsafe(down(10)));
+    assert_eq!(rejection_for_budget(9), None);
+    assert!(is_unsafe(rejection_for_budget(10)));
     assert_eq!(try_create(2, 1, Some(1), false), None);
     assert_eq!(try_create(2, 2, Some(1), false), None);
     // A count that was probably meant as a percentage must not be reported as needing
@@ -256,22 +259,22 @@ fn budget_must_preserve_quorum_and_min_available() {
 
 #[test]
 fn allow_list_change_is_applied_and_journaled() {
-    let mut log = TestCluster::with_nodes(3);
+    let mut cluster = TestCluster::with_nodes(3);
     let mut elsewhere = spec(Strategy::default());
     let url = "https://new.example/database".to_owned();
     elsewhere.release = Some(Release { url, ..release() });
     let create = || Command::CreatePlan(elsewhere.clone());
-    let refused = log.apply_as_operator(create());
+    let refused = cluster.apply_as_operator(create());
     assert!(matches!(refused, Err(Refusal::UrlNotAllowed { .. })));
     let list = vec!["https://new.example/".to_owned()];
     let change = Command::ChangeSettings(ChangeSettings {
         url_allow: Some(list.clone()),
         ..ChangeSettings::default()
     });
-    assert_eq!(log.apply_as_operator(change), Ok(Reply::Done));
-    let last_fact = log.facts.last();
+    assert_eq!(cluster.apply_as_operator(change), Ok(Reply::Done));
+    let last_fact = cluster.facts.last();
     assert!(
         matches!(last_fact, Some(Fact::SettingsChanged { url_allow, .. }) if *url_allow == list)
     );
-    assert!(log.apply_as_operator(create()).is_ok());
+    assert!(cluster.apply_as_operator(create()).is_ok());
 }

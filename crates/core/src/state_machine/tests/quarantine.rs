@@ -30,7 +30,7 @@ use crate::state_machine::test_log::{
     ALLOWED_URL, PLAN, TestCluster, execute, healthy, new_binary, old_binary, spec,
 };
 
-fn create() -> Command {
+fn create_plan() -> Command {
     Command::CreatePlan(spec(Strategy::default()))
 }
 
@@ -41,25 +41,26 @@ fn lift() -> Command {
 
 /// Returns a plan that ended after `n3` failed with `class` and rolled back. `n2` stays on the
 /// release.
-fn ended_for(class: Class) -> TestCluster {
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    log.update(2);
-    fail_node(&mut log, class);
-    log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
-    log.permit(3, PermitKind::Drain).unwrap();
-    log.permit(3, PermitKind::Restart).unwrap();
-    log.node(3).database = healthy(old_binary());
+fn plan_failed_with(class: Class) -> TestCluster {
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    cluster.update(2);
+    fail_node(&mut cluster, class);
+    cluster.apply_as_leader(cluster.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
+    cluster.permit(3, PermitKind::Drain).unwrap();
+    cluster.permit(3, PermitKind::Restart).unwrap();
+    cluster.node(3).database = healthy(old_binary());
     let rejoin = Rejoin::Peers;
-    log.report_result(3, IntentResult::RolledBack { rejoin }, true)
+    cluster
+        .report_result(3, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
-    assert_eq!(log.status(), Status::Failed);
-    log
+    assert_eq!(cluster.status(), Status::Failed);
+    cluster
 }
 
 /// Updates `n3` and reports that its verification failed with `class`.
-pub fn fail_node(log: &mut TestCluster, class: Class) {
-    log.start_update(3);
-    let database = &mut log.node(3).database;
+pub fn fail_node(cluster: &mut TestCluster, class: Class) {
+    cluster.start_update(3);
+    let database = &mut cluster.node(3).database;
     *database = healthy(new_binary());
     database.healthy = false;
     let failed = IntentResult::Failed {
@@ -67,11 +68,11 @@ pub fn fail_node(log: &mut TestCluster, class: Class) {
         class,
         detail: "it answered 503".to_owned(),
     };
-    log.report_result(3, failed, true).unwrap();
+    cluster.report_result(3, failed, true).unwrap();
 }
 
 /// Inserts a trusted repository directly, as if it had been added before the plan.
-pub fn trust_repository(log: &mut TestCluster) -> Repository {
+pub fn trust_repository(cluster: &mut TestCluster) -> Repository {
     let repository = Repository {
         url: format!("{ALLOWED_URL}releases"),
         product: "aegis-server".to_owned(),
@@ -80,12 +81,12 @@ pub fn trust_repository(log: &mut TestCluster) -> Repository {
         window: None,
         cohorts: BTreeSet::new(),
     };
-    log.state.repositories.insert(repository.clone());
+    cluster.state.repositories.insert(repository.clone());
     repository
 }
 
 /// Applies repository metadata of this version that revokes the new release.
-pub fn revoke(log: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
+pub fn revoke(cluster: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
     let revocation = Revocation {
         version: "1.1.0".to_owned(),
         reason: "it loses writes".to_owned(),
@@ -103,44 +104,45 @@ pub fn revoke(log: &mut TestCluster, version: u64) -> Result<Reply, Refusal> {
         offers: Vec::new(),
         advice: BTreeMap::new(),
     };
-    log.apply_as_member(1, Command::UpdateMetadata(UpdateMetadata { metadata }))
+    cluster.apply_as_member(1, Command::UpdateMetadata(UpdateMetadata { metadata }))
 }
 
 #[test]
 fn unhealthy_release_is_quarantined_until_lifted() {
-    let mut log = ended_for(Class::HealthGateFailed);
-    let refused = log.apply_as_operator(create());
+    let mut cluster = plan_failed_with(Class::HealthGateFailed);
+    let refused = cluster.apply_as_operator(create_plan());
     assert!(
         matches!(&refused, Err(Refusal::Quarantined { why, .. }) if why.contains("503")),
         "{refused:?}"
     );
-    assert_eq!(log.apply_as_operator(lift()), Ok(Reply::Done));
-    assert!(log.apply_as_operator(create()).is_ok());
-    let repeated = log.apply_as_operator(lift());
+    assert_eq!(cluster.apply_as_operator(lift()), Ok(Reply::Done));
+    assert!(cluster.apply_as_operator(create_plan()).is_ok());
+    let repeated = cluster.apply_as_operator(lift());
     assert!(matches!(repeated, Err(Refusal::NotQuarantined { .. })));
     // A version mismatch does not quarantine the release, so the operator can correct the version
     // immediately.
-    let mut log = ended_for(Class::VersionMismatch);
-    assert!(log.apply_as_operator(create()).is_ok());
+    let mut cluster = plan_failed_with(Class::VersionMismatch);
+    assert!(cluster.apply_as_operator(create_plan()).is_ok());
 }
 
 #[test]
 fn rollback_target_is_never_quarantined() {
-    for (before, is_quarantined) in [(old_binary(), true), (new_binary(), false)] {
-        let mut log = TestCluster::rolling(3, Strategy::default());
+    for (previous_binary, is_quarantined) in [(old_binary(), true), (new_binary(), false)] {
+        let mut cluster = TestCluster::rolling(3, Strategy::default());
         // If `n1` ran the new release before the plan, it would roll back to that release.
-        log.progress(1).rollback_target = Some(before);
-        fail_node(&mut log, Class::HealthGateFailed);
-        log.node(3).database = healthy(old_binary());
-        log.apply_as_leader(log.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
-        log.permit(3, PermitKind::Drain).unwrap();
-        log.permit(3, PermitKind::Restart).unwrap();
+        cluster.progress(1).rollback_target = Some(previous_binary);
+        fail_node(&mut cluster, Class::HealthGateFailed);
+        cluster.node(3).database = healthy(old_binary());
+        cluster.apply_as_leader(cluster.grant(3, Purpose::Rollback { is_unhealthy: true }, &[3]));
+        cluster.permit(3, PermitKind::Drain).unwrap();
+        cluster.permit(3, PermitKind::Restart).unwrap();
         let rejoin = Rejoin::Peers;
-        log.report_result(3, IntentResult::RolledBack { rejoin }, true)
+        cluster
+            .report_result(3, IntentResult::RolledBack { rejoin }, true)
             .unwrap();
-        assert_eq!(log.status(), Status::RolledBack);
+        assert_eq!(cluster.status(), Status::RolledBack);
         assert_eq!(
-            log.state.quarantine.contains_key(&new_binary().digest),
+            cluster.state.quarantine.contains_key(&new_binary().digest),
             is_quarantined
         );
     }
@@ -148,83 +150,89 @@ fn rollback_target_is_never_quarantined() {
 
 #[test]
 fn revocation_during_staging_fails_plan() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    trust_repository(&mut log);
-    assert_eq!(revoke(&mut log, 1), Ok(Reply::Done));
-    assert_eq!(log.status(), Status::Failed);
-    assert!(log.node(2).intent.is_none(), "the host should stop staging");
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    trust_repository(&mut cluster);
+    assert_eq!(revoke(&mut cluster, 1), Ok(Reply::Done));
+    assert_eq!(cluster.status(), Status::Failed);
+    assert!(
+        cluster.node(2).intent.is_none(),
+        "the host should stop staging"
+    );
     assert!(matches!(
-        log.apply_as_operator(create()),
+        cluster.apply_as_operator(create_plan()),
         Err(Refusal::Revoked { .. })
     ));
     assert!(matches!(
-        log.apply_as_operator(lift()),
+        cluster.apply_as_operator(lift()),
         Err(Refusal::Revoked { .. })
     ));
 }
 
 #[test]
 fn revocation_during_update_rolls_back_and_blocks_permits() {
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    trust_repository(&mut log);
-    log.update(2);
-    log.apply_as_leader(log.grant(3, Purpose::Update, &[]));
-    log.permit(3, PermitKind::Drain).unwrap();
-    revoke(&mut log, 1).unwrap();
-    assert_eq!(log.status(), Status::RollingBack);
-    let class = log.plan().rollback.as_ref().map(|cause| cause.class);
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    trust_repository(&mut cluster);
+    cluster.update(2);
+    cluster.apply_as_leader(cluster.grant(3, Purpose::Update, &[]));
+    cluster.permit(3, PermitKind::Drain).unwrap();
+    revoke(&mut cluster, 1).unwrap();
+    assert_eq!(cluster.status(), Status::RollingBack);
+    let class = cluster.plan().rollback.as_ref().map(|cause| cause.class);
     assert_eq!(class, Some(Class::ReleaseRevoked));
-    assert!(log.permit(3, PermitKind::Restart).is_err());
+    assert!(cluster.permit(3, PermitKind::Restart).is_err());
 }
 
 #[test]
 fn paused_plan_with_revoked_release_resumes_as_rollback() {
     use crate::state_machine::commands::{PausePlan, ResumePlan};
-    let mut log = TestCluster::rolling(3, Strategy::default());
-    trust_repository(&mut log);
-    log.update(2);
-    log.apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
+    let mut cluster = TestCluster::rolling(3, Strategy::default());
+    trust_repository(&mut cluster);
+    cluster.update(2);
+    cluster
+        .apply_as_operator(Command::PausePlan(PausePlan { plan: PLAN }))
         .unwrap();
-    revoke(&mut log, 1).unwrap();
-    assert!(matches!(log.status(), Status::Paused { .. }));
+    revoke(&mut cluster, 1).unwrap();
+    assert!(matches!(cluster.status(), Status::Paused { .. }));
     let (plan, direction) = (PLAN, None);
-    log.apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
+    cluster
+        .apply_as_operator(Command::ResumePlan(ResumePlan { plan, direction }))
         .unwrap();
-    assert_eq!(log.status(), Status::RollingBack);
+    assert_eq!(cluster.status(), Status::RollingBack);
 }
 
 #[test]
 fn revocation_survives_older_metadata_and_manual_quarantine() {
-    let mut log = TestCluster::with_nodes(3);
-    let missing = revoke(&mut log, 1);
+    let mut cluster = TestCluster::with_nodes(3);
+    let missing = revoke(&mut cluster, 1);
     assert_eq!(missing, Err(Refusal::NoRepository));
-    trust_repository(&mut log);
+    trust_repository(&mut cluster);
     let manual_quarantine = Command::QuarantineRelease(QuarantineRelease {
         sha256: new_binary().digest,
         version: "1.1.0".to_owned(),
     });
     assert_eq!(
-        log.apply_as_operator(manual_quarantine.clone()),
+        cluster.apply_as_operator(manual_quarantine.clone()),
         Ok(Reply::Done)
     );
     assert_eq!(
-        log.apply_as_operator(manual_quarantine.clone()),
+        cluster.apply_as_operator(manual_quarantine.clone()),
         Ok(Reply::Unchanged)
     );
     // A revocation replaces the manual quarantine. Neither a repeated quarantine nor older metadata
     // undoes it.
-    revoke(&mut log, 5).unwrap();
-    let cause = |log: &TestCluster| log.state.quarantine[&new_binary().digest].cause.clone();
-    assert_eq!(cause(&log), Cause::Revoked);
+    revoke(&mut cluster, 5).unwrap();
+    let cause =
+        |cluster: &TestCluster| cluster.state.quarantine[&new_binary().digest].cause.clone();
+    assert_eq!(cause(&cluster), Cause::Revoked);
     assert_eq!(
-        log.apply_as_operator(manual_quarantine),
+        cluster.apply_as_operator(manual_quarantine),
         Ok(Reply::Unchanged)
     );
-    assert_eq!(revoke(&mut log, 4), Ok(Reply::Unchanged));
-    let stored = log.state.repositories[&()].metadata.versions;
-    assert_eq!((stored.timestamp, cause(&log)), (5, Cause::Revoked));
+    assert_eq!(revoke(&mut cluster, 4), Ok(Reply::Unchanged));
+    let stored = cluster.state.repositories[&()].metadata.versions;
+    assert_eq!((stored.timestamp, cause(&cluster)), (5, Cause::Revoked));
     assert!(matches!(
-        log.apply_as_operator(execute()),
+        cluster.apply_as_operator(execute()),
         Err(Refusal::UnknownPlan { .. })
     ));
 }
@@ -232,8 +240,8 @@ fn revocation_survives_older_metadata_and_manual_quarantine() {
 /// The active plan's release was checked against the previous repository, or against none.
 #[test]
 fn repository_change_needs_idle_cluster_and_keeps_window() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    let repository = trust_repository(&mut log);
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    let repository = trust_repository(&mut cluster);
     let trust = |url: &str| {
         let url = format!("{ALLOWED_URL}{url}");
         let repository = Repository {
@@ -243,20 +251,21 @@ fn repository_change_needs_idle_cluster_and_keeps_window() {
         Command::TrustRepository(TrustRepository { repository })
     };
     assert_eq!(
-        log.apply_as_operator(trust("other")),
+        cluster.apply_as_operator(trust("other")),
         Err(Refusal::PlanLive { plan: PLAN })
     );
     // The revocation ends the plan, so the repository can now be changed.
-    revoke(&mut log, 1).unwrap();
+    revoke(&mut cluster, 1).unwrap();
     let window: Option<Window> = "sun 02:00-04:00".parse().ok();
     let schedule = ScheduleRolls {
         window: window.clone(),
         cohorts: BTreeSet::new(),
     };
-    log.apply_as_operator(Command::ScheduleRolls(schedule))
+    cluster
+        .apply_as_operator(Command::ScheduleRolls(schedule))
         .unwrap();
-    assert_eq!(log.apply_as_operator(trust("other")), Ok(Reply::Done));
-    assert_eq!(log.state.repositories[&()].window, window);
+    assert_eq!(cluster.apply_as_operator(trust("other")), Ok(Reply::Done));
+    assert_eq!(cluster.state.repositories[&()].window, window);
     // Trusting a new repository clears the old one's revocations.
-    assert!(log.state.quarantine.is_empty());
+    assert!(cluster.state.quarantine.is_empty());
 }

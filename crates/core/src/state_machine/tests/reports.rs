@@ -31,31 +31,32 @@ fn pausing() -> Strategy {
 
 /// Returns a plan in which `n2` is being updated and may restart its database.
 fn granted() -> TestCluster {
-    let mut log = TestCluster::rolling(3, pausing());
-    log.start_update(2);
-    log
+    let mut cluster = TestCluster::rolling(3, pausing());
+    cluster.start_update(2);
+    cluster
 }
 
 /// Returns a plan in which `n2` was updated and has been told to roll back.
 fn rolling_back() -> TestCluster {
-    let mut log = TestCluster::rolling(3, pausing());
-    log.update(2);
+    let mut cluster = TestCluster::rolling(3, pausing());
+    cluster.update(2);
     let (plan, nodes) = (PLAN, None);
-    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
-        plan,
-        nodes,
-        data: Default::default(),
-    }))
-    .unwrap();
+    cluster
+        .apply_as_operator(Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }))
+        .unwrap();
     let marked = false;
-    log.apply_as_leader(log.grant(
+    cluster.apply_as_leader(cluster.grant(
         2,
         Purpose::Rollback {
             is_unhealthy: marked,
         },
         &[],
     ));
-    log
+    cluster
 }
 
 /// The result with which a host gives up an update that it has not started.
@@ -66,8 +67,8 @@ fn returned() -> IntentResult {
 
 #[test]
 fn foreign_and_stale_reports_are_rejected() {
-    let mut log = granted();
-    let node = log.node(2).clone();
+    let mut cluster = granted();
+    let node = cluster.node(2).clone();
     let observe = |sequence, generation, report| {
         Command::Observe(Observation {
             node: name(2),
@@ -86,14 +87,14 @@ fn foreign_and_stale_reports_are_rejected() {
     };
     let foreign = Refusal::ForeignReport { node: name(2) };
     assert_eq!(
-        log.rejection(3, observe(next, newest, entered())),
+        cluster.rejection(3, observe(next, newest, entered())),
         Some(foreign)
     );
     let stale = Refusal::StaleReport { node: name(2) };
-    let repeated = log.rejection(2, observe(node.sequence, newest, entered()));
+    let repeated = cluster.rejection(2, observe(node.sequence, newest, entered()));
     assert_eq!(repeated, Some(stale));
     let is_stale_generation = |generation, report| {
-        let refused = log.rejection(2, observe(next, generation, report));
+        let refused = cluster.rejection(2, observe(next, generation, report));
         matches!(refused, Some(Refusal::StaleGeneration { .. }))
     };
     // No report may come from a future generation. Only a notice may come from an older one.
@@ -107,53 +108,59 @@ fn foreign_and_stale_reports_are_rejected() {
 
 #[test]
 fn step_report_must_match_intent() {
-    let mut log = TestCluster::staging(3, Strategy::default());
-    log.report(2, Report::Entered(Step::Draining)).unwrap();
-    assert_eq!(log.node_status(2), "Pending");
-    assert!(matches!(log.facts[..], [Fact::StepEntered { .. }]));
-    log.report(2, Report::Entered(Step::Staging)).unwrap();
-    assert_eq!(log.node_status(2), "Staging");
+    let mut cluster = TestCluster::staging(3, Strategy::default());
+    cluster.report(2, Report::Entered(Step::Draining)).unwrap();
+    assert_eq!(cluster.node_status(2), "Pending");
+    assert!(matches!(cluster.facts[..], [Fact::StepEntered { .. }]));
+    cluster.report(2, Report::Entered(Step::Staging)).unwrap();
+    assert_eq!(cluster.node_status(2), "Staging");
     // A step that is reported after the result is ignored.
-    let mut answered = granted();
-    answered.report_result(2, returned(), false).unwrap();
-    answered.report(2, Report::Entered(Step::Draining)).unwrap();
+    let mut finished = granted();
+    finished.report_result(2, returned(), false).unwrap();
+    finished.report(2, Report::Entered(Step::Draining)).unwrap();
     assert_eq!(
-        (answered.node_status(2).as_str(), answered.facts.len()),
+        (finished.node_status(2).as_str(), finished.facts.len()),
         ("Staged", 0)
     );
 }
 
 #[test]
 fn answer_for_wrong_goal_fails_node() {
-    let other = Class::VersionMismatch;
+    let mismatch = Class::VersionMismatch;
     let rejoin = Rejoin::SelfCheck;
-    let back = || IntentResult::RolledBack { rejoin };
-    let status_after = |mut log: TestCluster, answer| {
-        log.report_result(2, answer, true).unwrap();
-        log.node_status(2)
+    let rolled_back = || IntentResult::RolledBack { rejoin };
+    let status_after = |mut cluster: TestCluster, intent_result| {
+        cluster.report_result(2, intent_result, true).unwrap();
+        cluster.node_status(2)
     };
     let staging = || TestCluster::staging(3, pausing());
     // Results during an update.
     assert_eq!(
         status_after(granted(), IntentResult::Staged),
-        format!("Failed {other}")
+        format!("Failed {mismatch}")
     );
-    assert_eq!(status_after(granted(), back()), format!("Failed {other}"));
+    assert_eq!(
+        status_after(granted(), rolled_back()),
+        format!("Failed {mismatch}")
+    );
     assert_eq!(status_after(granted(), returned()), "Staged");
     assert_eq!(status_after(granted(), IntentResult::Reverted), "Staged");
     // A result during staging.
-    let mut log = staging();
-    log.report_result(2, returned(), false).unwrap();
+    let mut cluster = staging();
+    cluster.report_result(2, returned(), false).unwrap();
     assert_eq!(
-        log.status().name(),
+        cluster.status().name(),
         "Failed",
         "the plan should fail because no node has started its update"
     );
-    assert_eq!(log.node_status(2), format!("Failed {other}"));
+    assert_eq!(cluster.node_status(2), format!("Failed {mismatch}"));
     // Results during a rollback.
-    let needs = format!("NeedsOperator {other}");
-    assert_eq!(status_after(rolling_back(), updated()), needs);
-    assert_eq!(status_after(rolling_back(), IntentResult::Staged), needs);
+    let needs_operator = format!("NeedsOperator {mismatch}");
+    assert_eq!(status_after(rolling_back(), updated()), needs_operator);
+    assert_eq!(
+        status_after(rolling_back(), IntentResult::Staged),
+        needs_operator
+    );
     assert_eq!(status_after(rolling_back(), returned()), "RollingBack");
     assert_eq!(
         status_after(rolling_back(), IntentResult::Reverted),
@@ -167,10 +174,10 @@ fn answer_for_wrong_goal_fails_node() {
 
 #[test]
 fn answer_detail_is_journaled() {
-    let journaled_detail = |answer| {
-        let mut log = granted();
-        log.report_result(2, answer, true).unwrap();
-        let recorded = log.facts.into_iter().find_map(|fact| match fact {
+    let journaled_detail = |intent_result| {
+        let mut cluster = granted();
+        cluster.report_result(2, intent_result, true).unwrap();
+        let recorded = cluster.facts.into_iter().find_map(|fact| match fact {
             Fact::Answered { detail, .. } => Some(detail),
             _ => None,
         });
@@ -206,17 +213,17 @@ fn success_requires_healthy_target_digest_and_version() {
         },
     ];
     let status_after = |database| {
-        let mut log = granted();
-        log.node(2).database = database;
-        log.report_result(2, updated(), true).unwrap();
-        log.node_status(2)
+        let mut cluster = granted();
+        cluster.node(2).database = database;
+        cluster.report_result(2, updated(), true).unwrap();
+        cluster.node_status(2)
     };
-    let with_v = Database {
+    let with_version_prefix = Database {
         version: Some("v1.1.0+build5".to_owned()),
         ..new.clone()
     };
     assert_eq!(
-        (status_after(new), status_after(with_v)),
+        (status_after(new), status_after(with_version_prefix)),
         ("Updated".into(), "Updated".into())
     );
     for database in invalid {
@@ -225,18 +232,20 @@ fn success_requires_healthy_target_digest_and_version() {
     }
     // A rollback succeeds only if the old binary is running.
     let rejoin = Rejoin::SelfCheck;
-    let mut back = rolling_back();
-    back.report_result(2, IntentResult::RolledBack { rejoin }, true)
+    let mut rollback = rolling_back();
+    rollback
+        .report_result(2, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
     assert_eq!(
-        back.node_status(2),
+        rollback.node_status(2),
         format!("NeedsOperator {}", Class::HealthGateFailed)
     );
-    let mut back = rolling_back();
-    back.node(2).database = healthy(old_binary());
-    back.report_result(2, IntentResult::RolledBack { rejoin }, true)
+    let mut rollback = rolling_back();
+    rollback.node(2).database = healthy(old_binary());
+    rollback
+        .report_result(2, IntentResult::RolledBack { rejoin }, true)
         .unwrap();
-    assert_eq!(back.node_status(2), "RolledBack");
+    assert_eq!(rollback.node_status(2), "RolledBack");
 }
 
 #[test]
@@ -286,14 +295,14 @@ fn slot_is_freed_if_serving_or_untouched() {
         ),
     ];
     for (database, acted, held) in cases {
-        let mut log = granted();
-        log.node(2).database = database.clone();
-        log.report_result(2, returned(), acted).unwrap();
-        assert_eq!(log.holds_slot(2), held, "{database:?}, acted: {acted}");
+        let mut cluster = granted();
+        cluster.node(2).database = database.clone();
+        cluster.report_result(2, returned(), acted).unwrap();
+        assert_eq!(cluster.holds_slot(2), held, "{database:?}, acted: {acted}");
         // A later report for the same generation can still free the slot.
-        log.node(2).database = old.clone();
-        log.report_result(2, returned(), acted).unwrap();
-        assert!(!log.holds_slot(2));
+        cluster.node(2).database = old.clone();
+        cluster.report_result(2, returned(), acted).unwrap();
+        assert!(!cluster.holds_slot(2));
     }
 }
 
@@ -301,33 +310,33 @@ fn slot_is_freed_if_serving_or_untouched() {
 fn external_change_pauses_plan_once() {
     let detail = || "another file".to_owned();
     let notice = || Report::Noticed(Notice::ExternalChange { detail: detail() });
-    let mut log = granted();
-    log.report(3, notice()).unwrap();
-    assert_eq!(log.node(3).drift, Some(detail()));
+    let mut cluster = granted();
+    cluster.report(3, notice()).unwrap();
+    assert_eq!(cluster.node(3).drift, Some(detail()));
     assert!(matches!(
-        log.status(),
+        cluster.status(),
         PlanStatus::Paused {
             quorum_lost: false,
             ..
         }
     ));
-    log.report(2, notice()).unwrap();
-    assert_eq!(log.node(2).drift, Some(detail()));
+    cluster.report(2, notice()).unwrap();
+    assert_eq!(cluster.node(2).drift, Some(detail()));
     // If a quorum loss has scheduled a rollback, the pause remembers that loss.
-    let mut noticed = TestCluster::rolling(3, pausing());
-    noticed.plan().rollback_notice_until_run_ms = Some(9_000);
-    noticed.report(3, notice()).unwrap();
+    let mut rollback_scheduled = TestCluster::rolling(3, pausing());
+    rollback_scheduled.plan().rollback_notice_until_run_ms = Some(9_000);
+    rollback_scheduled.report(3, notice()).unwrap();
     assert!(matches!(
-        noticed.status(),
+        rollback_scheduled.status(),
         PlanStatus::Paused {
             quorum_lost: true,
             ..
         }
     ));
     // A host that acted on its own without a quorum is journaled, but does not pause the plan.
-    let mut log = granted();
+    let mut cluster = granted();
     let acted = Notice::ActedIsolated { detail: detail() };
-    log.report(3, Report::Noticed(acted)).unwrap();
-    assert!(matches!(log.facts[..], [Fact::ActedIsolated { .. }]));
-    assert_eq!(log.status(), PlanStatus::InProgress);
+    cluster.report(3, Report::Noticed(acted)).unwrap();
+    assert!(matches!(cluster.facts[..], [Fact::ActedIsolated { .. }]));
+    assert_eq!(cluster.status(), PlanStatus::InProgress);
 }

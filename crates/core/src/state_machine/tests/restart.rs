@@ -24,39 +24,43 @@ fn create_restart_plan() -> Command {
 
 #[test]
 fn restart_targets_each_nodes_running_binary() {
-    let mut log = TestCluster::with_nodes(3);
-    let other = Binary {
+    let mut cluster = TestCluster::with_nodes(3);
+    let other_binary = Binary {
         version: "1.0.1".to_owned(),
         digest: Digest::of(b"other"),
     };
-    log.node(3).database = healthy(other.clone());
-    log.apply_as_operator(create_restart_plan()).unwrap();
-    log.apply_as_operator(execute()).unwrap();
-    assert_eq!(log.plan().kind, Kind::Restart);
+    cluster.node(3).database = healthy(other_binary.clone());
+    cluster.apply_as_operator(create_restart_plan()).unwrap();
+    cluster.apply_as_operator(execute()).unwrap();
+    assert_eq!(cluster.plan().kind, Kind::Restart);
     // Each node stages (prepares) its own running binary.
     for number in 1..=3 {
         let rollback_target = if number == 3 {
-            other.clone()
+            other_binary.clone()
         } else {
             old_binary()
         };
-        assert_eq!(log.progress(number).target, Some(rollback_target.clone()));
+        assert_eq!(
+            cluster.progress(number).target,
+            Some(rollback_target.clone())
+        );
         let report = Report::Preflight { rollback_target };
-        log.report(number, report).unwrap();
-        log.report_result(number, IntentResult::Staged, false)
+        cluster.report(number, report).unwrap();
+        cluster
+            .report_result(number, IntentResult::Staged, false)
             .unwrap();
     }
     // Record a failed leadership transfer, so that the leader's node can be restarted too.
-    log.state.head.term.handoff_failed = true;
+    cluster.state.head.term.handoff_failed = true;
     for number in [2, 3, 1] {
-        log.start_update(number);
-        assert!(log.node(number).intent.as_ref().unwrap().restart);
-        log.report_result(number, updated(), true).unwrap();
+        cluster.start_update(number);
+        assert!(cluster.node(number).intent.as_ref().unwrap().restart);
+        cluster.report_result(number, updated(), true).unwrap();
     }
-    assert_eq!(log.status(), Status::Completed);
+    assert_eq!(cluster.status(), Status::Completed);
     // No binary changed, so there is nothing to roll back.
     let (plan, nodes) = (PLAN, None);
-    let rollback = log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
+    let rollback = cluster.apply_as_operator(Command::RollBackPlan(RollBackPlan {
         plan,
         nodes,
         data: Default::default(),
@@ -66,39 +70,40 @@ fn restart_targets_each_nodes_running_binary() {
 
 #[test]
 fn restart_rejects_node_with_unknown_version() {
-    let mut log = TestCluster::with_nodes(3);
+    let mut cluster = TestCluster::with_nodes(3);
     let unknown_version = Database {
         version: None,
         healthy: false,
         ..healthy(release().binary())
     };
-    log.node(2).database = unknown_version;
-    log.apply_as_operator(create_restart_plan()).unwrap();
-    let refused = log.apply_as_operator(execute());
-    let is_named = |refusal: &Refusal| match refusal {
+    cluster.node(2).database = unknown_version;
+    cluster.apply_as_operator(create_restart_plan()).unwrap();
+    let refused = cluster.apply_as_operator(execute());
+    let names_n2 = |refusal: &Refusal| match refusal {
         Refusal::NotReady { blocked } => blocked[0].detail.contains(name(2).as_str()),
         _ => false,
     };
-    assert!(refused.as_ref().is_err_and(is_named), "{refused:?}");
-    assert_eq!(log.status(), Status::Pending);
+    assert!(refused.as_ref().is_err_and(names_n2), "{refused:?}");
+    assert_eq!(cluster.status(), Status::Pending);
 }
 
 /// An operator's hold blocks all disruption, even without a new release. The grant is the leader's
 /// decision to restart the node, and `Gate::Hold` is the check that blocks it.
 #[test]
 fn hold_blocks_restart() {
-    let mut log = TestCluster::with_nodes(3);
-    log.apply_as_operator(create_restart_plan()).unwrap();
-    log.apply_as_operator(execute()).unwrap();
+    let mut cluster = TestCluster::with_nodes(3);
+    cluster.apply_as_operator(create_restart_plan()).unwrap();
+    cluster.apply_as_operator(execute()).unwrap();
     for number in 1..=3 {
         let rollback_target = old_binary();
         let report = Report::Preflight { rollback_target };
-        log.report(number, report).unwrap();
-        log.report_result(number, IntentResult::Staged, false)
+        cluster.report(number, report).unwrap();
+        cluster
+            .report_result(number, IntentResult::Staged, false)
             .unwrap();
     }
     let hold = HoldRolls { ttl_ms: 60_000 };
-    log.apply_as_operator(Command::HoldRolls(hold)).unwrap();
-    let grant = log.grant(2, Purpose::Update, &[]);
-    assert_eq!(log.blocking_gate(grant), Some(Gate::Hold));
+    cluster.apply_as_operator(Command::HoldRolls(hold)).unwrap();
+    let grant = cluster.grant(2, Purpose::Update, &[]);
+    assert_eq!(cluster.blocking_gate(grant), Some(Gate::Hold));
 }

@@ -26,17 +26,17 @@ fn nightly() -> Strategy {
 }
 
 /// Returns a plan with the nightly window, at this time after midnight on Monday.
-fn rolling_at(ms: u64) -> TestCluster {
-    let mut log = TestCluster::rolling(3, nightly());
-    log.wall_ms = MONDAY + ms;
-    log.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
-    log
+fn rolling_at(time_of_day_ms: u64) -> TestCluster {
+    let mut cluster = TestCluster::rolling(3, nightly());
+    cluster.wall_ms = MONDAY + time_of_day_ms;
+    cluster.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
+    cluster
 }
 
 /// Returns the check, if any, that would block the leader from starting this node's update.
-fn blocking_gate(log: &mut TestCluster, number: u64) -> Option<Gate> {
-    let grant = log.grant(number, Purpose::Update, &[]);
-    log.blocking_gate(grant)
+fn blocking_gate(cluster: &mut TestCluster, number: u64) -> Option<Gate> {
+    let grant = cluster.grant(number, Purpose::Update, &[]);
+    cluster.blocking_gate(grant)
 }
 
 #[test]
@@ -46,35 +46,36 @@ fn update_must_fit_inside_window() {
     // Each node needs 47 seconds, so the plan's three do not fit into the last two minutes.
     let late = 4 * HOUR - 2 * MINUTE;
     assert_eq!(blocking_gate(&mut rolling_at(late), 2), Some(Gate::Window));
-    let mut log = rolling_at(2 * HOUR);
-    log.update(2);
-    log.wall_ms = MONDAY + late;
+    let mut cluster = rolling_at(2 * HOUR);
+    cluster.update(2);
+    cluster.wall_ms = MONDAY + late;
     assert_eq!(
-        blocking_gate(&mut log, 3),
+        blocking_gate(&mut cluster, 3),
         None,
         "a started plan only needs time for the next node"
     );
-    log.wall_ms = MONDAY + 4 * HOUR - MINUTE / 2;
-    assert_eq!(blocking_gate(&mut log, 3), Some(Gate::Window));
+    cluster.wall_ms = MONDAY + 4 * HOUR - MINUTE / 2;
+    assert_eq!(blocking_gate(&mut cluster, 3), Some(Gate::Window));
 }
 
 #[test]
 fn closed_window_suspends_deadline_and_allows_rollback() {
-    let mut log = rolling_at(2 * HOUR);
-    log.update(2);
+    let mut cluster = rolling_at(2 * HOUR);
+    cluster.update(2);
     // Move past the window and past the progress deadline, which is measured in `run_ms`.
-    log.wall_ms = MONDAY + 5 * HOUR;
-    log.state.head.clock.run_ms += 2 * log.plan().strategy.progress_deadline.0;
-    log.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
-    assert_eq!(log.status(), Status::InProgress);
+    cluster.wall_ms = MONDAY + 5 * HOUR;
+    cluster.state.head.clock.run_ms += 2 * cluster.plan().strategy.progress_deadline.0;
+    cluster.apply_as_leader(Command::Tick(Tick { previous_ms: 1 }));
+    assert_eq!(cluster.status(), Status::InProgress);
     let (plan, nodes) = (PLAN, None);
-    log.apply_as_operator(Command::RollBackPlan(RollBackPlan {
-        plan,
-        nodes,
-        data: Default::default(),
-    }))
-    .unwrap();
-    log.apply_as_leader(log.grant(
+    cluster
+        .apply_as_operator(Command::RollBackPlan(RollBackPlan {
+            plan,
+            nodes,
+            data: Default::default(),
+        }))
+        .unwrap();
+    cluster.apply_as_leader(cluster.grant(
         2,
         Purpose::Rollback {
             is_unhealthy: false,
@@ -85,7 +86,7 @@ fn closed_window_suspends_deadline_and_allows_rollback() {
 
 #[test]
 fn window_can_be_overridden_but_databases_gate_cannot() {
-    let mut log = rolling_at(HOUR);
+    let mut cluster = rolling_at(HOUR);
     let override_gate = |gate, withdrawn| {
         let plan = PLAN;
         Command::OverrideGate(OverrideGate {
@@ -95,41 +96,42 @@ fn window_can_be_overridden_but_databases_gate_cannot() {
         })
     };
     let enable_override = |gate| override_gate(gate, false);
-    log.apply_as_operator(enable_override(Gate::Window))
+    cluster
+        .apply_as_operator(enable_override(Gate::Window))
         .unwrap();
     assert_eq!(
-        log.apply_as_operator(enable_override(Gate::Window)),
+        cluster.apply_as_operator(enable_override(Gate::Window)),
         Ok(Reply::Unchanged)
     );
-    assert_eq!(blocking_gate(&mut log, 2), None);
+    assert_eq!(blocking_gate(&mut cluster, 2), None);
     let withdraw = || override_gate(Gate::Window, true);
-    log.apply_as_operator(withdraw()).unwrap();
-    assert_eq!(log.apply_as_operator(withdraw()), Ok(Reply::Unchanged));
-    assert_eq!(blocking_gate(&mut log, 2), Some(Gate::Window));
+    cluster.apply_as_operator(withdraw()).unwrap();
+    assert_eq!(cluster.apply_as_operator(withdraw()), Ok(Reply::Unchanged));
+    assert_eq!(blocking_gate(&mut cluster, 2), Some(Gate::Window));
     // The check that enough databases are healthy cannot be overridden.
     let gate = Gate::Databases;
     assert_eq!(
-        log.apply_as_operator(enable_override(gate)),
+        cluster.apply_as_operator(enable_override(gate)),
         Err(Refusal::GateNeeded { gate })
     );
 }
 
 #[test]
 fn window_too_short_for_one_node_is_rejected() {
-    let log = TestCluster::with_nodes(3);
+    let cluster = TestCluster::with_nodes(3);
     let strategy = Strategy {
         window: Some("daily 02:00-02:00".parse().unwrap()),
         ..Strategy::default()
     };
     let create = |strategy| Command::CreatePlan(spec(strategy));
     assert!(
-        log.fork().apply_as_operator(create(strategy)).is_ok(),
+        cluster.fork().apply_as_operator(create(strategy)).is_ok(),
         "equal start and end times should mean the whole day"
     );
     let mut short = nightly();
     // The soak, the observation period after each update, is longer than the two-hour window.
     short.deadlines.soak.0 = 3 * HOUR;
-    let refused = log.fork().apply_as_operator(create(short)).err();
+    let refused = cluster.fork().apply_as_operator(create(short)).err();
     assert!(
         matches!(refused, Some(Refusal::WindowTooShort { .. })),
         "{refused:?}"

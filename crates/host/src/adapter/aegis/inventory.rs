@@ -23,7 +23,7 @@ use crate::inventory::{Count, Inventory, Items};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For responses that contain the records themselves.
 const BULK_TIMEOUT: Duration = Duration::from_secs(300);
-const TABLES: &str = "/api/v1/tables";
+const TABLES_PATH: &str = "/api/v1/tables";
 
 /// Tells the operator which data the inventory of an Aegis server never covers.
 pub const LIMITS: &str = "Aegis does not store streams or transit keys, so every restart loses them. Not \
@@ -91,13 +91,13 @@ impl Aegis {
 
     /// Returns the row counts of the server at `address`.
     pub async fn count_table_rows(&self, address: &str) -> Result<Items, String> {
-        let response = self.get(address, TABLES).await?;
+        let response = self.get(address, TABLES_PATH).await?;
         named_counts(&response["tables"], "row_count")
     }
 
     /// Whether peers can replicate to this server. They use plain HTTP and never log in.
     pub async fn accepts_replication(&self) -> bool {
-        let url = self.url(&self.settings.address, TABLES);
+        let url = self.url(&self.settings.address, TABLES_PATH);
         let request = with_count_options(self.client.get(&url));
         let response = request::send(request, &url).await;
         self.scheme == "http" && response.is_ok_and(|response| response.status.is_success())
@@ -122,7 +122,10 @@ impl Aegis {
             }
             "documents" => {
                 for name in self.count_documents().await?.keys() {
-                    let path = format!("/api/v1/documents/collections/{}/documents", escape(name));
+                    let path = format!(
+                        "/api/v1/documents/collections/{}/documents",
+                        encode_path_segment(name)
+                    );
                     sum.add(
                         name,
                         field(&self.fetch_summary(&path, None).await?, "documents")?.digest,
@@ -247,21 +250,26 @@ fn with_count_options(request: RequestBuilder) -> RequestBuilder {
 }
 
 fn field(fields: &BTreeMap<String, Summary>, name: &str) -> Result<Summary, String> {
-    let found = fields.get(name).copied();
-    found.ok_or_else(|| format!("the response has no {name}"))
+    let summary = fields.get(name).copied();
+    summary.ok_or_else(|| format!("the response has no {name}"))
 }
 
 /// Converts a JSON list of objects into a map from each object's `name` to the given count field.
-fn named_counts(list: &Value, count: &str) -> Result<Items, String> {
-    let entry = |entry: &Value| Some((entry["name"].as_str()?.to_owned(), entry[count].as_u64()?));
+fn named_counts(list: &Value, count_field: &str) -> Result<Items, String> {
+    let entry = |entry: &Value| {
+        Some((
+            entry["name"].as_str()?.to_owned(),
+            entry[count_field].as_u64()?,
+        ))
+    };
     let items = list
         .as_array()
         .and_then(|list| list.iter().map(entry).collect());
-    items.ok_or_else(|| format!("the response is not a list of name and {count}"))
+    items.ok_or_else(|| format!("the response is not a list of name and {count_field}"))
 }
 
 /// Percent-encodes a URL path segment.
-fn escape(segment: &str) -> String {
+fn encode_path_segment(segment: &str) -> String {
     let encoded: String = url::form_urlencoded::byte_serialize(segment.as_bytes()).collect();
     encoded.replace('+', "%20")
 }

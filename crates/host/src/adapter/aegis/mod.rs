@@ -25,7 +25,7 @@ use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence, request};
 
 /// The server's error message if an encrypted backup is requested but it has no key.
-const NO_KEY: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
+const NO_ENCRYPTION_KEY_MESSAGE: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -204,7 +204,7 @@ impl Aegis {
     /// encrypted if the server has a key, and otherwise unencrypted, like the data itself.
     pub async fn back_up(&self) -> Result<String, Error> {
         match self.request_backup(true).await {
-            Err(Error::Rejected { message, .. }) if message.contains(NO_KEY) => {
+            Err(Error::Rejected { message, .. }) if message.contains(NO_ENCRYPTION_KEY_MESSAGE) => {
                 self.request_backup(false).await
             }
             result => result,
@@ -340,8 +340,8 @@ fn parse_health(status: StatusCode, body: &Value) -> HealthSample {
 }
 
 fn is_path_segment(text: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
-    !text.is_empty() && text != "." && text != ".." && text.chars().all(plain)
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
+    !text.is_empty() && text != "." && text != ".." && text.chars().all(is_allowed)
 }
 
 #[cfg(test)]
@@ -390,9 +390,9 @@ mod tests {
         let aegis = Aegis::new(settings, Some(credentials)).unwrap();
         let token = Secret::from("tok-en");
         aegis.tokens().insert("127.0.0.1:1".to_owned(), token);
-        let shown = format!("{aegis:?}");
-        assert!(shown.contains("127.0.0.1:1"), "{shown}");
-        assert!(!shown.contains("pass-word") && !shown.contains("tok-en"));
+        let debug_text = format!("{aegis:?}");
+        assert!(debug_text.contains("127.0.0.1:1"), "{debug_text}");
+        assert!(!debug_text.contains("pass-word") && !debug_text.contains("tok-en"));
     }
 
     #[test]

@@ -58,10 +58,10 @@ impl Counter {
         Some(Count::Exact(match response.pointer(&self.pointer)? {
             Value::Array(records) => single(records.len() as u64),
             Value::Object(counts) => {
-                let each = counts
+                let entries = counts
                     .iter()
                     .map(|(name, count)| Some((name.clone(), count.as_u64()?)));
-                each.collect::<Option<_>>()?
+                entries.collect::<Option<_>>()?
             }
             count => single(count.as_u64()?),
         }))

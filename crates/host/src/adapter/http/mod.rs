@@ -168,8 +168,8 @@ impl Http {
             .call_with_timeout(endpoint, DATABASE_BACKUP_MAX.as_duration())
             .await?;
         let body = response.json().unwrap_or_default();
-        let mut names = ["/id", "/backup/id"].into_iter();
-        let name = names.find_map(|pointer| body.pointer(pointer)?.as_str());
+        let mut pointers = ["/id", "/backup/id"].into_iter();
+        let name = pointers.find_map(|pointer| body.pointer(pointer)?.as_str());
         Ok(name.unwrap_or("unnamed").to_owned())
     }
 
@@ -246,8 +246,8 @@ impl Endpoint {
     fn validate(&self) -> Result<(), Error> {
         self.method()?;
         let url = url::Url::parse(&self.url).ok();
-        let http = url.is_some_and(|url| matches!(url.scheme(), "http" | "https"));
-        if !http || self.statuses.is_empty() {
+        let is_http = url.is_some_and(|url| matches!(url.scheme(), "http" | "https"));
+        if !is_http || self.statuses.is_empty() {
             return Err(Error::BadSetting {
                 setting: "url",
                 why: format!(

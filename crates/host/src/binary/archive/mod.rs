@@ -33,13 +33,13 @@ const EXTENSIONS: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
 /// The magic bytes that identify an uncompressed tar archive.
 const TAR_MAGIC: [u8; 5] = *b"ustar";
 const TAR_MAGIC_OFFSET: u64 = 257;
-pub(super) const CHUNK: usize = 256 << 10;
+pub(super) const CHUNK_SIZE: usize = 256 << 10;
 
 /// Whether the path of `url` ends in an archive extension.
 pub fn has_archive_extension(url: &str) -> bool {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let path = path.to_ascii_lowercase();
-    EXTENSIONS.iter().any(|end| path.ends_with(end))
+    EXTENSIONS.iter().any(|extension| path.ends_with(extension))
 }
 
 /// An archive format.
@@ -78,30 +78,34 @@ pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
 /// If `file` is an archive, the binary is extracted into the same directory and named after its
 /// digest, and the archive is kept. If there are several binaries, the one with the same file name
 /// as `installed` is selected.
-pub async fn program(file: PathBuf, digest: Digest, installed: PathBuf) -> Result<Digest, Error> {
+pub async fn resolve_binary_digest(
+    file: PathBuf,
+    digest: Digest,
+    installed: PathBuf,
+) -> Result<Digest, Error> {
     files::run_blocking(move || {
         let archive = File::open(&file).map_err(io_context("open", &file));
         let archive = archive.map_err(Error::Staging)?;
         if !is_archive(&archive) {
             return Ok(digest);
         }
-        let called = Path::new(installed.file_name().unwrap_or_default());
-        let found = select_binary(&archive, called).map_err(|why| Error::Archive {
+        let installed_name = Path::new(installed.file_name().unwrap_or_default());
+        let binary_digest = select_binary(&archive, installed_name).map_err(|why| Error::Archive {
             fault: ArchiveFault::NoBinary,
             why: why.to_string(),
         });
-        let (_, found) = found?;
-        let path = file.with_file_name(found.to_string());
-        let program = extract_by_digest(&archive, &file, &found)?;
+        let (_, binary_digest) = binary_digest?;
+        let path = file.with_file_name(binary_digest.to_string());
+        let extracted = extract_by_digest(&archive, &file, &binary_digest)?;
         let changed = || Error::ModifiedConcurrently { path: file.clone() };
-        let program = program.ok_or_else(changed)?;
-        program
+        let extracted = extracted.ok_or_else(changed)?;
+        extracted
             .file
             .sync_all()
-            .map_err(io_context("sync", &program.path))
+            .map_err(io_context("sync", &extracted.path))
             .map_err(Error::Staging)?;
-        files::rename_durably(&program.path, &path).map_err(Error::Staging)?;
-        Ok(found)
+        files::rename_durably(&extracted.path, &path).map_err(Error::Staging)?;
+        Ok(binary_digest)
     })
     .await
 }
@@ -133,11 +137,11 @@ pub fn extract_by_digest(
         .map_err(io_context("create", &temp_path))
         .map_err(Error::Staging)?;
     // Extract each entry over the previous one, until one has the digest.
-    let size = for_each_file(archive, |_, program| {
+    let size = for_each_file(archive, |_, entry| {
         file.set_len(0)?;
         (&file).rewind()?;
-        let (found, size) = copy_and_hash(program, &mut ThrottledWriter::new(&file))?;
-        Ok((found == *digest).then_some(size))
+        let (entry_digest, size) = copy_and_hash(entry, &mut ThrottledWriter::new(&file))?;
+        Ok((entry_digest == *digest).then_some(size))
     });
     if let Ok(Some(size)) = size {
         let path = temp_path;
@@ -173,9 +177,9 @@ pub(super) fn classify_error(error: &io::Error, doing: &'static str, path: &Path
         }
         let io = cause.downcast_ref::<io::Error>();
         // An OS error comes from the local disk, not from the archive's content.
-        if let Some(number) = io.and_then(io::Error::raw_os_error) {
-            let system = io::Error::from_raw_os_error(number);
-            return Error::Staging(io_context(doing, path)(system));
+        if let Some(errno) = io.and_then(io::Error::raw_os_error) {
+            let os_error = io::Error::from_raw_os_error(errno);
+            return Error::Staging(io_context(doing, path)(os_error));
         }
         // `io::Error::source` skips the error that it wraps, so try `get_ref` first.
         current = match io.and_then(io::Error::get_ref) {
@@ -200,27 +204,32 @@ pub enum SelectionError {
 
 /// Returns the path and digest of the archive's only binary for this architecture. If there are
 /// several, exactly one must have the file name of the installed binary, `installed_name`.
-pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest), SelectionError> {
-    let mut programs: Vec<(PathBuf, Digest)> = Vec::new();
-    let read = for_each_binary(archive, |name, program| {
-        let (digest, _) = copy_and_hash(program, &mut io::sink())?;
-        programs.push((name.to_owned(), digest));
+pub fn select_binary(
+    archive: &File,
+    installed_name: &Path,
+) -> Result<(PathBuf, Digest), SelectionError> {
+    let mut binaries: Vec<(PathBuf, Digest)> = Vec::new();
+    let scan_result = for_each_binary(archive, |name, content| {
+        let (digest, _) = copy_and_hash(content, &mut io::sink())?;
+        binaries.push((name.to_owned(), digest));
         // `None` continues with the next binary.
         Ok(None::<()>)
     });
-    read.map_err(|error| SelectionError::Unreadable(error.to_string()))?;
-    if let [only] = &programs[..] {
+    scan_result.map_err(|error| SelectionError::Unreadable(error.to_string()))?;
+    if let [only] = &binaries[..] {
         return Ok(only.clone());
     }
-    let mut matching = programs.iter().filter(|(name, _)| name.ends_with(called));
+    let mut matching = binaries
+        .iter()
+        .filter(|(name, _)| name.ends_with(installed_name));
     match (matching.next(), matching.next()) {
         (Some(found), None) => Ok(found.clone()),
-        _ if programs.is_empty() => Err(SelectionError::NoBinary),
+        _ if binaries.is_empty() => Err(SelectionError::NoBinary),
         _ => {
-            let names = programs.iter().map(|(name, _)| name.display().to_string());
+            let names = binaries.iter().map(|(name, _)| name.display().to_string());
             Err(SelectionError::Several {
                 found: names.collect::<Vec<_>>().join(", "),
-                called: called.display().to_string(),
+                called: installed_name.display().to_string(),
             })
         }
     }
@@ -229,7 +238,7 @@ pub fn select_binary(archive: &File, called: &Path) -> Result<(PathBuf, Digest),
 /// Copies `from` to `to`, and returns the content's digest and size.
 fn copy_and_hash(from: &mut dyn Read, to: &mut dyn Write) -> io::Result<(Digest, u64)> {
     let mut hasher = Sha256::new();
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     let mut size = 0;
     loop {
         let read = from.read(&mut chunk)?;
@@ -266,7 +275,7 @@ pub fn for_each_file<T>(
     let mut remaining = RELEASE_MAX;
     let mut file = archive;
     file.seek(SeekFrom::Start(0))?;
-    let reader = BufReader::with_capacity(CHUNK, file);
+    let reader = BufReader::with_capacity(CHUNK_SIZE, file);
     match detect_format(archive) {
         None => Ok(None),
         Some(ArchiveFormat::Zip) => {

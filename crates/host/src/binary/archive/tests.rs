@@ -9,10 +9,10 @@ use super::*;
 
 /// Returns bytes that start like an ELF binary for this host and end with `suffix`, to make the
 /// digest unique.
-fn fake_binary(last: &str) -> Vec<u8> {
+fn fake_binary(suffix: &str) -> Vec<u8> {
     let mut bytes = fs::read("/proc/self/exe").unwrap();
     bytes.truncate(4096);
-    bytes.extend_from_slice(last.as_bytes());
+    bytes.extend_from_slice(suffix.as_bytes());
     bytes
 }
 
@@ -52,58 +52,58 @@ fn zipped(files: &[(&str, &[u8])]) -> File {
 
 #[test]
 fn archive_urls_are_recognized_by_extension() {
-    for one in [
+    for archive_url in [
         "https://a/b/server-1.0-linux.tar.gz",
         "https://a/x.ZIP?token=1",
         "file:///a.tar.zst",
     ] {
-        assert!(has_archive_extension(one), "{one}");
+        assert!(has_archive_extension(archive_url), "{archive_url}");
     }
-    for other in [
+    for other_url in [
         "https://a/server",
         "https://a.zip/server",
         "https://a/server?x=.zip",
     ] {
-        assert!(!has_archive_extension(other), "{other}");
+        assert!(!has_archive_extension(other_url), "{other_url}");
     }
 }
 
 #[test]
 fn selects_only_binary_or_the_one_with_installed_name() {
     let (server, tool) = (fake_binary("server"), fake_binary("tool"));
-    let notes: (&str, &[u8]) = ("README", b"to read");
+    let readme: (&str, &[u8]) = ("README", b"to read");
     let installed = Path::new("server");
-    let one = [notes, ("a/other-name", &server[..])];
-    let two = [("a/tool", &tool[..]), ("a/server", &server[..]), notes];
+    let one_binary = [readme, ("a/other-name", &server[..])];
+    let two_binaries = [("a/tool", &tool[..]), ("a/server", &server[..]), readme];
     for archive in [
-        tarball(&one, &[]),
-        tarball(&two, &[]),
-        zipped(&one),
-        zipped(&two),
+        tarball(&one_binary, &[]),
+        tarball(&two_binaries, &[]),
+        zipped(&one_binary),
+        zipped(&two_binaries),
     ] {
         let found = select_binary(&archive, installed).map(|(_, digest)| digest);
         assert_eq!(found, Ok(Digest::of(&server)));
     }
     // Selection fails if several binaries exist but none has the name, or if there is no binary.
-    let why = select_binary(&zipped(&two), Path::new("else"))
+    let message = select_binary(&zipped(&two_binaries), Path::new("else"))
         .unwrap_err()
         .to_string();
-    assert!(why.contains("a/tool, a/server"), "{why}");
-    let why = select_binary(&tarball(&[notes], &[]), installed)
+    assert!(message.contains("a/tool, a/server"), "{message}");
+    let message = select_binary(&tarball(&[readme], &[]), installed)
         .unwrap_err()
         .to_string();
-    assert!(why.contains("no binary"), "{why}");
+    assert!(message.contains("no binary"), "{message}");
 }
 
 #[test]
 fn ignores_binaries_for_other_architectures() {
-    let mut other = fake_binary("server");
+    let mut foreign = fake_binary("server");
     // Byte 18 is the start of the ELF header's architecture field, `e_machine`.
-    other[18] ^= 0xff;
-    let own = fake_binary("server");
-    let archive = zipped(&[("arm/server", &other), ("here/server", &own)]);
+    foreign[18] ^= 0xff;
+    let native = fake_binary("server");
+    let archive = zipped(&[("arm/server", &foreign), ("here/server", &native)]);
     let found = select_binary(&archive, Path::new("server")).unwrap();
-    assert_eq!(found, (PathBuf::from("here/server"), Digest::of(&own)));
+    assert_eq!(found, (PathBuf::from("here/server"), Digest::of(&native)));
 }
 
 /// Path traversal, links and devices have no effect, because entries are selected by digest and
@@ -126,9 +126,9 @@ fn extraction_ignores_entry_paths() {
         let other = extract_by_digest(&archive, &path, &Digest::of(b"else")).unwrap();
         assert!(other.is_none());
     }
-    let left = fs::read_dir(directory.path()).unwrap().count();
+    let entry_count = fs::read_dir(directory.path()).unwrap().count();
     assert_eq!(
-        left, 1,
+        entry_count, 1,
         "nothing should be written outside the archive's directory"
     );
     assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 0);
@@ -146,10 +146,10 @@ fn truncated_and_oversized_archives_are_rejected() {
     let broken = extract_by_digest(&archive, &path, &Digest::of(&server));
     assert!(matches!(broken, Err(Error::Archive { .. })));
     // Test the size limit directly, with an endless stream and a limit of 10 bytes.
-    let mut left = 10;
+    let mut budget = 10;
     let mut bounded = LimitedReader {
         reader: &mut io::repeat(0),
-        remaining: &mut left,
+        remaining: &mut budget,
     };
     let read = io::copy(&mut bounded, &mut io::sink());
     assert!(read.unwrap_err().to_string().contains("size exceeds"));

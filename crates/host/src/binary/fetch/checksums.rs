@@ -27,12 +27,12 @@ pub async fn published_digest(client: &Client, url: &str) -> Result<Digest, Erro
         url: redact_url(url),
         list: redact_url(list),
     };
-    let file = Url::parse(url).map_err(|_| not_published(CHECKSUM_FILE))?;
-    let list = file
+    let file_url = Url::parse(url).map_err(|_| not_published(CHECKSUM_FILE))?;
+    let list = file_url
         .join(CHECKSUM_FILE)
         .map_err(|_| not_published(CHECKSUM_FILE))?;
     let text = read_to_vec(&client.at(list.as_str())?, &LIMITS).await?;
-    let name = file.path().rsplit('/').next().unwrap_or_default();
+    let name = file_url.path().rsplit('/').next().unwrap_or_default();
     find_digest(&String::from_utf8_lossy(&text), name).ok_or_else(|| not_published(list.as_str()))
 }
 
@@ -42,7 +42,7 @@ fn find_digest(text: &str, name: &str) -> Option<Digest> {
     let mut found = None;
     for line in text.lines().filter(|line| is_entry_for(line, name)) {
         let digest = Digest::pasted(line).ok()?;
-        if found.is_some_and(|known| known != digest) {
+        if found.is_some_and(|earlier| earlier != digest) {
             return None;
         }
         found = Some(digest);

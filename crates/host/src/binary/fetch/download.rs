@@ -151,9 +151,9 @@ async fn receive(
     path: &Path,
     limits: &Limits,
 ) -> Result<PartialFile, Error> {
-    let (chunks, inbox) = mpsc::channel(CHUNKS_IN_FLIGHT);
+    let (chunks, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let part = files::sibling_path(path, ".", ".part");
-    let writer = tokio::task::spawn_blocking(move || write(part, inbox));
+    let writer = tokio::task::spawn_blocking(move || write_partial_file(part, receiver));
     let mut transfer = Transfer::new(source, limits, chunks);
     let sent = source.send(&mut transfer).await;
     drop(transfer);
@@ -181,7 +181,10 @@ struct PartialFile {
 }
 
 /// Locks the partial file at `path`, and writes and hashes `chunks` until the channel closes.
-fn write(path: PathBuf, mut chunks: mpsc::Receiver<Bytes>) -> Result<PartialFile, Error> {
+fn write_partial_file(
+    path: PathBuf,
+    mut chunks: mpsc::Receiver<Bytes>,
+) -> Result<PartialFile, Error> {
     let file = OpenOptions::new()
         .read(true)
         .write(true)
@@ -235,12 +238,12 @@ impl PartialFile {
         expected: &Digest,
     ) -> Result<Downloaded, Error> {
         if self.digest != *expected {
-            let inside = archive::extract_by_digest(&self.file, &self.path, expected);
+            let extracted = archive::extract_by_digest(&self.file, &self.path, expected);
             files::remove_durably(&self.path).map_err(Error::Staging)?;
-            if let Some(program) = inside? {
-                self.path = program.path;
-                self.file = program.file;
-                self.size = program.size;
+            if let Some(binary) = extracted? {
+                self.path = binary.path;
+                self.file = binary.file;
+                self.size = binary.size;
                 return self.persist(path);
             }
             if self.is_web_page {

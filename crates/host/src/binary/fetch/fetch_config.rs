@@ -79,8 +79,9 @@ impl FetchConfig {
 
     /// Resolves the proxies from the configuration and the environment. `variable` looks up an
     /// environment variable.
-    pub fn proxies(&self, variable: impl Fn(&str) -> Option<String>) -> Proxies {
-        let env_var = |name: &str| variable(name).or_else(|| variable(&name.to_ascii_lowercase()));
+    pub fn proxies(&self, lookup_env: impl Fn(&str) -> Option<String>) -> Proxies {
+        let env_var =
+            |name: &str| lookup_env(name).or_else(|| lookup_env(&name.to_ascii_lowercase()));
         let proxy_for = |name| {
             let proxy = self.proxy.clone().or_else(|| env_var(name));
             proxy.or_else(|| env_var("ALL_PROXY")).unwrap_or_default()
@@ -125,9 +126,12 @@ impl Proxies {
         type ProxyConstructor = fn(&str) -> reqwest::Result<Proxy>;
         let http: ProxyConstructor = |address| Proxy::http(address);
         let https: ProxyConstructor = |address| Proxy::https(address);
-        let both = [(http, &self.http), (https, &self.https)];
-        for (make, address) in both.into_iter().filter(|(_, address)| !address.is_empty()) {
-            let proxy = make(address).map_err(|_| {
+        let schemes = [(http, &self.http), (https, &self.https)];
+        for (new_proxy, address) in schemes
+            .into_iter()
+            .filter(|(_, address)| !address.is_empty())
+        {
+            let proxy = new_proxy(address).map_err(|_| {
                 let why = "the proxy address (from this setting or HTTPS_PROXY) must have the form http://host:port";
                 invalid("proxy", why.to_owned())
             })?;
@@ -165,8 +169,9 @@ impl fmt::Debug for FetchConfig {
 
 /// Selects the headers that may be sent to `url`. Called again for each redirect target.
 pub fn headers_for(headers: &[ScopedHeader], url: &Url) -> HeaderMap {
-    let own = headers.iter().filter(|header| header.scope.covers(url));
-    own.map(|header| (header.name.clone(), header.value.clone()))
+    let matching = headers.iter().filter(|header| header.scope.covers(url));
+    matching
+        .map(|header| (header.name.clone(), header.value.clone()))
         .collect()
 }
 
@@ -211,19 +216,19 @@ mod tests {
         variables: &[(&str, &str)],
         url: &str,
     ) -> Option<String> {
-        let variable = |name: &str| {
-            let known = variables.iter().find(|(known, _)| *known == name);
-            known.map(|(_, value)| (*value).to_owned())
+        let lookup_env = |name: &str| {
+            let entry = variables.iter().find(|(entry, _)| *entry == name);
+            entry.map(|(_, value)| (*value).to_owned())
         };
         let url = Url::parse(url).unwrap();
-        config.proxies(variable).for_url(&url)
+        config.proxies(lookup_env).for_url(&url)
     }
 
     #[test]
     fn configured_proxy_overrides_the_environment() {
         let unconfigured = FetchConfig::default();
         // In these tests, `horse` stands for a secret.
-        let own = FetchConfig {
+        let configured = FetchConfig {
             proxy: Some("http://u:horse@own:3128".to_owned()),
             ..FetchConfig::default()
         };
@@ -238,7 +243,7 @@ mod tests {
             Some("usual:8080")
         );
         assert_eq!(
-            resolve_proxy(&own, &environment, origin).as_deref(),
+            resolve_proxy(&configured, &environment, origin).as_deref(),
             Some("own:3128")
         );
         for direct in [
@@ -246,7 +251,11 @@ mod tests {
             "https://127.0.0.1:1/a",
             "http://localhost/a",
         ] {
-            assert_eq!(resolve_proxy(&own, &environment, direct), None, "{direct}");
+            assert_eq!(
+                resolve_proxy(&configured, &environment, direct),
+                None,
+                "{direct}"
+            );
         }
         assert_eq!(
             resolve_proxy(&unconfigured, &environment, "http://releases.example/a"),

@@ -54,10 +54,10 @@ impl FetchError {
             causes.push(cause);
             next = cause.source();
         }
-        let texts: Vec<_> = causes.iter().map(ToString::to_string).collect();
-        let why = texts.last().cloned().unwrap_or_default();
-        if let Some(refused) = causes.iter().find_map(|cause| find_tls_error(*cause)) {
-            return match refused {
+        let messages: Vec<_> = causes.iter().map(ToString::to_string).collect();
+        let why = messages.last().cloned().unwrap_or_default();
+        if let Some(tls_error) = causes.iter().find_map(|cause| find_tls_error(*cause)) {
+            return match tls_error {
                 rustls::Error::InvalidCertificate(rustls::CertificateError::UnknownIssuer) => {
                     Self::UnknownIssuer { host }
                 }
@@ -74,7 +74,7 @@ impl FetchError {
         }
         let at = endpoint_name(url, proxy.as_deref());
         // The HTTP client exposes no error types for these cases, so match on the message.
-        let has_message = |what: &str| texts.iter().any(|text| text.starts_with(what));
+        let has_message = |prefix: &str| messages.iter().any(|text| text.starts_with(prefix));
         match proxy {
             Some(proxy) if has_message("tunnel error: proxy auth") => {
                 return Self::ProxyAuthRequired { proxy };
@@ -84,10 +84,10 @@ impl FetchError {
             }
             _ => {}
         }
-        let kind = causes
+        let io_error = causes
             .iter()
             .find_map(|cause| cause.downcast_ref::<io::Error>());
-        match kind.map(io::Error::kind) {
+        match io_error.map(io::Error::kind) {
             // A temporary failure means that the DNS server did not respond. The name may still
             // exist.
             _ if has_message("dns error") && !why.contains("Temporary") => Self::UnknownHost {

@@ -67,10 +67,10 @@ impl Client {
     /// unreadable or malformed, or if the HTTP client cannot be created.
     pub fn new(
         origins: Origins,
-        reach: &FetchConfig,
+        config: &FetchConfig,
         connect_timeout: Duration,
     ) -> Result<Self, Error> {
-        let proxies = reach.proxies(|name| std::env::var(name).ok());
+        let proxies = config.proxies(|name| std::env::var(name).ok());
         let build = |trust| {
             let builder = http_client::builder(trust)
                 .redirect(Policy::none())
@@ -78,7 +78,7 @@ impl Client {
             Ok::<_, Error>(proxies.apply(builder)?.build())
         };
         // A host with no CA certificates can still download over plain HTTP and from files.
-        let http = match build(reach.trust()?)? {
+        let http = match build(config.trust()?)? {
             Ok(http) => Ok(http),
             Err(_) => build(TlsTrust::NoCertificates)?,
         };
@@ -92,7 +92,7 @@ impl Client {
         Ok(Self {
             http,
             origins,
-            headers: reach.headers()?,
+            headers: config.headers()?,
             proxies,
             response_timeout: connect_timeout.mul_f32(1.5),
         })
@@ -126,11 +126,11 @@ impl Client {
             length.and_then(|value| value.to_str().ok()?.parse().ok())
         };
         // An offset of 0 requests the whole file.
-        let head_result = match origin.request(Method::HEAD, 0).await {
+        let head_size = match origin.request(Method::HEAD, 0).await {
             Err(Error::OriginRefused { .. }) => None,
-            head_result => size(&head_result?),
+            head_size => size(&head_size?),
         };
-        match head_result {
+        match head_size {
             None => Ok(size(&origin.request(Method::GET, 0).await?)),
             known => Ok(known),
         }
@@ -177,10 +177,10 @@ impl ArtifactSource for Origin<'_> {
         &self.display_url
     }
 
-    fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+    fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         match self.url.scheme() {
-            "file" => Box::pin(self.read_local_file(to)),
-            _ => Box::pin(self.fetch(to)),
+            "file" => Box::pin(self.read_local_file(transfer)),
+            _ => Box::pin(self.fetch(transfer)),
         }
     }
 }
@@ -219,7 +219,7 @@ impl Origin<'_> {
         let status = response.status();
         let location = response.headers().get(LOCATION);
         let location = location.filter(|_| status.is_redirection());
-        let Some(target) = location.and_then(|to| from.join(to.to_str().ok()?).ok()) else {
+        let Some(target) = location.and_then(|value| from.join(value.to_str().ok()?).ok()) else {
             return Err(Error::OriginRefused {
                 url: redact_url(from.as_str()),
                 status: status.as_u16(),
@@ -235,7 +235,7 @@ impl Origin<'_> {
             }
             _ => Err(NotAllowed {
                 url: redact_url(target.as_str()),
-                why: "a redirect must use HTTP or HTTPS and must not downgrade to HTTP; use the file's direct URL"
+                reason: "a redirect must use HTTP or HTTPS and must not downgrade to HTTP; use the file's direct URL"
                     .to_owned(),
             }),
         };
@@ -246,15 +246,17 @@ impl Origin<'_> {
     }
 
     /// Streams the file over HTTP, and resumes with a range request if the connection breaks.
-    async fn fetch(&self, to: &mut Transfer) -> Result<(), Error> {
-        let mut response = to.with_min_rate(self.request(Method::GET, 0)).await??;
-        to.check_size(response.content_length())?;
+    async fn fetch(&self, transfer: &mut Transfer) -> Result<(), Error> {
+        let mut response = transfer
+            .with_min_rate(self.request(Method::GET, 0))
+            .await??;
+        transfer.check_size(response.content_length())?;
         let mut last_failure_offset = 0;
         loop {
-            let error = match to.with_min_rate(response.chunk()).await? {
+            let error = match transfer.with_min_rate(response.chunk()).await? {
                 Ok(Some(chunk)) => {
                     // `push` returns `false` if the receiver has stopped.
-                    if to.push(chunk).await? {
+                    if transfer.push(chunk).await? {
                         continue;
                     } else {
                         return Ok(());
@@ -265,15 +267,15 @@ impl Origin<'_> {
             };
             // Resume only if the last attempt made progress. Otherwise treat the failure as
             // permanent.
-            let from = to.size();
+            let from = transfer.size();
             let made_progress = from > last_failure_offset;
             last_failure_offset = from;
-            let rest = if made_progress {
-                to.with_min_rate(self.resume(from)).await?
+            let resumed_response = if made_progress {
+                transfer.with_min_rate(self.resume(from)).await?
             } else {
                 None
             };
-            response = rest.ok_or_else(|| Error::Origin {
+            response = resumed_response.ok_or_else(|| Error::Origin {
                 url: self.display_url.clone(),
                 doing: "read the response from",
                 trouble: FetchError::Other {
@@ -304,10 +306,10 @@ impl Origin<'_> {
     }
 
     /// Streams the local file of a `file://` URL.
-    async fn read_local_file(&self, to: &mut Transfer) -> Result<(), Error> {
+    async fn read_local_file(&self, transfer: &mut Transfer) -> Result<(), Error> {
         let source = self.url.to_file_path().map_err(|()| NotAllowed {
             url: self.display_url.clone(),
-            why: "it is not a local file path".to_owned(),
+            reason: "it is not a local file path".to_owned(),
         })?;
         let mut file = tokio::fs::File::open(&source)
             .await
@@ -319,10 +321,10 @@ impl Origin<'_> {
         if !metadata.is_file() {
             return Err(Error::UrlNotAllowed(NotAllowed {
                 url: self.display_url.clone(),
-                why: "it is not a regular file".to_owned(),
+                reason: "it is not a regular file".to_owned(),
             }));
         }
-        to.check_size(Some(metadata.len()))?;
+        transfer.check_size(Some(metadata.len()))?;
         loop {
             let mut chunk = vec![0; 256 * 1024];
             let read = file
@@ -331,7 +333,7 @@ impl Origin<'_> {
                 .map_err(io_context("read", &source))
                 .map_err(Error::Staging)?;
             chunk.truncate(read);
-            if read == 0 || !to.push(Bytes::from(chunk)).await? {
+            if read == 0 || !transfer.push(Bytes::from(chunk)).await? {
                 return Ok(());
             }
         }

@@ -86,16 +86,16 @@ static ACTIVE_DOWNLOADS: Mutex<BTreeMap<PathBuf, FetchTarget>> = Mutex::new(BTre
 struct DownloadGuard(PathBuf);
 
 impl DownloadGuard {
-    fn register(directory: &Path, wanted: FetchTarget) -> Self {
-        let path = directory.join(wanted.digest().to_string());
-        with_active_downloads(|all| all.insert(path.clone(), wanted));
+    fn register(directory: &Path, target: FetchTarget) -> Self {
+        let path = directory.join(target.digest().to_string());
+        with_active_downloads(|downloads| downloads.insert(path.clone(), target));
         Self(path)
     }
 }
 
 impl Drop for DownloadGuard {
     fn drop(&mut self) {
-        with_active_downloads(|all| all.remove(&self.0));
+        with_active_downloads(|downloads| downloads.remove(&self.0));
     }
 }
 
@@ -112,16 +112,16 @@ pub async fn fetch(
     client: &Client,
     url: &str,
     directory: &Path,
-    wanted: FetchTarget,
+    target: FetchTarget,
     limits: &Limits,
 ) -> Result<Downloaded, Error> {
-    let _guard = DownloadGuard::register(directory, wanted);
-    let expected = wanted.digest();
+    let _guard = DownloadGuard::register(directory, target);
+    let expected = target.digest();
     let end = Instant::now() + limits.deadline;
     // Give a member only part of the remaining time, so that a deliberately slow one leaves time
     // for the next source.
-    let share_of_limits = |part: u32| Limits {
-        deadline: end.saturating_duration_since(Instant::now()) / part,
+    let share_of_limits = |divisor: u32| Limits {
+        deadline: end.saturating_duration_since(Instant::now()) / divisor,
         ..limits.clone()
     };
     let mut excluded = Vec::new();
@@ -137,15 +137,15 @@ pub async fn fetch(
                 tracing::warn!(member = %name, %error, "failed to fetch the release from a member; trying another source");
                 excluded.push(name);
             }
-            done => return done,
+            result => return result,
         }
     }
     // Prefer a copy in the cluster. It saves a download, and this host may be unable to reach the
     // origin.
-    if let Some(found) =
+    if let Some(downloaded) =
         fetch_from_any_member(link, &excluded, directory, expected, &share_of_limits(2)).await?
     {
-        return Ok(found);
+        return Ok(downloaded);
     }
     let origin = client.at(url)?;
     // An uploaded file has no origin to fall back to.
@@ -164,14 +164,14 @@ pub async fn fetch(
 
 /// Fetches a previous binary from any member that has it. A rebuilt host has no backups of its own
 /// to roll back to.
-pub async fn found(
+pub async fn fetch_previous_binary(
     link: &dyn ClusterLink,
     directory: &Path,
     expected: &Digest,
     limits: &Limits,
 ) -> Option<Downloaded> {
-    let found = fetch_from_any_member(link, &[], directory, expected, limits);
-    found.await.ok().flatten()
+    let download = fetch_from_any_member(link, &[], directory, expected, limits);
+    download.await.ok().flatten()
 }
 
 /// Returns the local copy, or fetches the file from any member that has all of it. Returns `None`
@@ -183,15 +183,15 @@ async fn fetch_from_any_member(
     expected: &Digest,
     limits: &Limits,
 ) -> Result<Option<Downloaded>, Error> {
-    if let Some(own) = find_local(directory, expected).await? {
-        return Ok(Some(own));
+    if let Some(local_copy) = find_local(directory, expected).await? {
+        return Ok(Some(local_copy));
     }
     let peers = link.peers().into_iter();
     let names = peers.filter_map(|peer| peer.name.parse::<NodeName>().ok());
     let names = names.filter(|name| !excluded.contains(name));
     let queries = names.map(|name| async {
-        let has = has_complete_file(link, &name, *expected).await;
-        has.then_some(name)
+        let has_file = has_complete_file(link, &name, *expected).await;
+        has_file.then_some(name)
     });
     let mut holders = pin!(stream::iter(queries).buffer_unordered(MAX_CONCURRENT_QUERIES));
     while let Some(holder) = holders.next().await {
@@ -202,7 +202,7 @@ async fn fetch_from_any_member(
             digest: *expected,
         };
         match download_from(&member, directory, expected, limits).await {
-            Ok(found) => return Ok(Some(found)),
+            Ok(downloaded) => return Ok(Some(downloaded)),
             Err(error) if is_local_error(&error) => return Err(error),
             Err(error) => {
                 tracing::warn!(member = %name, %error, "failed to fetch the binary from a member that has it")
@@ -232,18 +232,20 @@ fn is_local_error(error: &Error) -> bool {
 
 /// Serves a piece of the file with this digest, starting at `offset`. Downloads go to the first of
 /// `directories`. Returns `None` if the file is neither present nor being downloaded.
-pub async fn piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
+pub async fn serve_piece(directories: [&Path; 2], digest: Digest, offset: u64) -> Option<Piece> {
     let complete = directories.map(|directory| directory.join(digest.to_string()));
     let part = files::sibling_path(&complete[0], ".", ".part");
     let end = Instant::now() + LONG_POLL_TIMEOUT;
     // Long poll: wait until more bytes arrive, the file is complete or the timeout passes.
     loop {
-        let active = with_active_downloads(|all| all.get(&complete[0]).copied());
+        let active = with_active_downloads(|downloads| downloads.get(&complete[0]).copied());
         let (complete, part) = (complete.clone(), part.clone());
-        let found = run_blocking(move || read_available(&complete, &part, active, offset)).await?;
-        let is_ready = !found.bytes.is_empty() || found.size.is_some() || offset >= OFFSET_PAST_END;
+        let available =
+            run_blocking(move || read_available(&complete, &part, active, offset)).await?;
+        let is_ready =
+            !available.bytes.is_empty() || available.size.is_some() || offset >= OFFSET_PAST_END;
         if is_ready || Instant::now() >= end {
-            return Some(found);
+            return Some(available);
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -262,11 +264,11 @@ fn read_available(
         let size = Some(size);
         return Some(Piece { bytes, size });
     }
-    let is_program = matches!(active?, FetchTarget::Binary(_));
+    let wants_binary = matches!(active?, FetchTarget::Binary(_));
     // The download may not have created its file yet.
     let bytes = match File::open(part) {
         // Do not serve an archive's bytes to a member that wants the binary inside it.
-        Ok(file) if !(is_program && archive::is_archive(&file)) => read(&file, offset)?,
+        Ok(file) if !(wants_binary && archive::is_archive(&file)) => read(&file, offset)?,
         _ => Bytes::new(),
     };
     Some(Piece { bytes, size: None })
@@ -293,7 +295,7 @@ impl MemberSource<'_> {
         let end = Instant::now() + FIRST_PIECE_TIMEOUT;
         loop {
             match self.link.fetch_piece(self.name, self.digest, offset).await {
-                Ok(piece) => return Ok(piece),
+                Ok(received) => return Ok(received),
                 Err(why) if offset > 0 || Instant::now() >= end => {
                     return Err(Error::Origin {
                         url: self.name.to_string(),
@@ -316,17 +318,19 @@ impl ArtifactSource for MemberSource<'_> {
         self.name.as_str()
     }
 
-    fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+    fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let mut offset = 0;
             loop {
-                let piece = to.with_min_rate(self.request_piece(offset)).await??;
-                offset += piece.bytes.len() as u64;
-                to.check_size(piece.size)?;
-                let is_complete = piece.size.is_some_and(|size| offset >= size);
+                let received = transfer.with_min_rate(self.request_piece(offset)).await??;
+                offset += received.bytes.len() as u64;
+                transfer.check_size(received.size)?;
+                let is_complete = received.size.is_some_and(|size| offset >= size);
                 // Stop if the receiver is gone (`push` returns `false`) or the whole file has
                 // arrived.
-                if !piece.bytes.is_empty() && !to.push(piece.bytes).await? || is_complete {
+                if !received.bytes.is_empty() && !transfer.push(received.bytes).await?
+                    || is_complete
+                {
                     return Ok(());
                 }
             }
@@ -337,8 +341,8 @@ impl ArtifactSource for MemberSource<'_> {
 /// Returns the parent of `node` in the distribution tree, or `None` if it must download from
 /// the origin. Each node has at most two children, so a host normally sends the file at most twice,
 /// whatever the cluster's size.
-pub fn tree_parent<'a>(nodes: &[&'a NodeName], own: &NodeName) -> Option<&'a NodeName> {
-    let position = nodes.iter().position(|name| *name == own)?;
+pub fn tree_parent<'a>(nodes: &[&'a NodeName], node: &NodeName) -> Option<&'a NodeName> {
+    let position = nodes.iter().position(|name| *name == node)?;
     let parent = position.checked_sub(1)? / 2;
     nodes.get(parent).copied()
 }
@@ -353,18 +357,10 @@ mod tests {
             .map(|number| format!("n{number}").parse().unwrap())
             .collect();
         let nodes: Vec<&NodeName> = names.iter().collect();
-        let senders: Vec<_> = nodes.iter().map(|own| tree_parent(&nodes, own)).collect();
-        assert_eq!(
-            senders
-                .iter()
-                .filter(|tree_parent| tree_parent.is_none())
-                .count(),
-            1
-        );
+        let parents: Vec<_> = nodes.iter().map(|node| tree_parent(&nodes, node)).collect();
+        assert_eq!(parents.iter().filter(|parent| parent.is_none()).count(), 1);
         for name in &nodes {
-            let children = senders
-                .iter()
-                .filter(|tree_parent| **tree_parent == Some(name));
+            let children = parents.iter().filter(|parent| **parent == Some(name));
             assert!(children.count() <= 2);
         }
     }
@@ -375,20 +371,20 @@ mod tests {
         let directories = [staged.path(), backups.path()];
         let digest = Digest::of(b"whole");
         let complete = backups.path().join(digest.to_string());
-        assert_eq!(piece(directories, digest, 0).await, None);
+        assert_eq!(serve_piece(directories, digest, 0).await, None);
         let path = staged.path().join(digest.to_string());
         std::fs::write(files::sibling_path(&path, ".", ".part"), "wh").unwrap();
         assert_eq!(
-            piece(directories, digest, 0).await,
+            serve_piece(directories, digest, 0).await,
             None,
             "a partial file without an active download should not be served"
         );
         let active = DownloadGuard::register(staged.path(), FetchTarget::Binary(digest));
-        let found = piece(directories, digest, 1).await.unwrap();
-        assert_eq!((&found.bytes[..], found.size), (&b"h"[..], None));
+        let served = serve_piece(directories, digest, 1).await.unwrap();
+        assert_eq!((&served.bytes[..], served.size), (&b"h"[..], None));
         drop(active);
         std::fs::write(complete, "whole").unwrap();
-        let found = piece(directories, digest, 2).await.unwrap();
-        assert_eq!((&found.bytes[..], found.size), (&b"ole"[..], Some(5)));
+        let served = serve_piece(directories, digest, 2).await.unwrap();
+        assert_eq!((&served.bytes[..], served.size), (&b"ole"[..], Some(5)));
     }
 }

@@ -53,12 +53,12 @@ pub trait ArtifactSource: Send + Sync {
 
 /// Reads a small artifact into memory.
 pub async fn read_to_vec(source: &dyn ArtifactSource, limits: &Limits) -> Result<Vec<u8>, Error> {
-    let (chunks, mut inbox) = mpsc::channel(1);
+    let (chunks, mut receiver) = mpsc::channel(1);
     let mut transfer = Transfer::new(source, limits, chunks);
     let sending = async move { source.send(&mut transfer).await };
     let receiving = async {
         let mut bytes = Vec::new();
-        while let Some(chunk) = inbox.recv().await {
+        while let Some(chunk) = receiver.recv().await {
             bytes.extend_from_slice(&chunk);
         }
         bytes
@@ -150,7 +150,7 @@ impl Transfer {
         let mut step = std::pin::pin!(step);
         loop {
             match timeout_at(self.window_end, &mut step).await {
-                Ok(done) => return Ok(done),
+                Ok(output) => return Ok(output),
                 Err(_) => self.next_window()?,
             }
         }

@@ -18,7 +18,7 @@ use super::source::{ArtifactSource, ByteCounter, FROM_UPLOAD, Limits, Transfer};
 use crate::binary::{Error, require_space};
 
 /// How errors and logs refer to an upload, which has no URL.
-const NAME: &str = "the uploaded file";
+const SOURCE_NAME: &str = "the uploaded file";
 /// How long to keep reading and discarding the rest of a request body that is not needed.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -66,20 +66,20 @@ impl ArtifactSource for Upload {
     }
 
     fn name(&self) -> &str {
-        NAME
+        SOURCE_NAME
     }
 
-    fn send<'a>(&'a self, to: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
+    fn send<'a>(&'a self, transfer: &'a mut Transfer) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            to.check_size(Some(self.size))?;
+            transfer.check_size(Some(self.size))?;
             let mut bytes = self.bytes.lock().await;
-            while let Some(chunk) = to.with_min_rate(bytes.next()).await? {
+            while let Some(chunk) = transfer.with_min_rate(bytes.next()).await? {
                 let chunk = chunk.map_err(|why| Error::Origin {
-                    url: NAME.to_owned(),
+                    url: SOURCE_NAME.to_owned(),
                     doing: "read",
                     trouble: FetchError::Other { why },
                 })?;
-                if !to.push(chunk).await? {
+                if !transfer.push(chunk).await? {
                     break;
                 }
             }

@@ -73,12 +73,12 @@ pub async fn prepare(
     let (source, install, expected) = (source.to_owned(), install.into(), *expected);
     files::run_blocking(move || {
         write_prepared(&source, &install, &expected)?;
-        let (path, found) = (prepared_path(&install), open_prepared(&install)?);
-        match found {
-            Some(found) if found.has_digest(&expected) => Ok(found),
-            Some(found) => {
+        let (path, candidate) = (prepared_path(&install), open_prepared(&install)?);
+        match candidate {
+            Some(candidate) if candidate.has_digest(&expected) => Ok(candidate),
+            Some(candidate) => {
                 files::remove_durably(&path).map_err(Error::Applying)?;
-                Err(Error::mismatch(&source, &expected, found.digest))
+                Err(Error::mismatch(&source, &expected, candidate.digest))
             }
             None => Err(Error::ModifiedConcurrently { path }),
         }
@@ -92,8 +92,8 @@ pub async fn prepared(
     install: impl Into<Install>,
     expected: &Digest,
 ) -> Result<Option<Prepared>, Error> {
-    let found = find_any_prepared(install).await?;
-    Ok(found.filter(|found| found.has_digest(expected)))
+    let candidate = find_any_prepared(install).await?;
+    Ok(candidate.filter(|candidate| candidate.has_digest(expected)))
 }
 
 /// Hashes and returns the file from an earlier `prepare`, whatever its digest. It may belong to an
@@ -197,8 +197,8 @@ fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result
     match &installed {
         Some(installed) => attributes::preserve(installed, &file, &path)?,
         None => {
-            let wanted = original.metadata().map_err(apply_error("stat", source))?;
-            file.set_permissions(wanted.permissions())
+            let source_metadata = original.metadata().map_err(apply_error("stat", source))?;
+            file.set_permissions(source_metadata.permissions())
                 .map_err(apply_error("set the mode of", &path))?;
         }
     }
@@ -291,9 +291,9 @@ impl Prepared {
             }
             // The mode change updated `ctime`, which would hide another process's write. Hash the
             // file again.
-            let found =
-                open_prepared(&current.install)?.filter(|found| found.has_digest(&current.digest));
-            found.ok_or_else(|| current.modified_error(&current.path))
+            let rehashed = open_prepared(&current.install)?
+                .filter(|rehashed| rehashed.has_digest(&current.digest));
+            rehashed.ok_or_else(|| current.modified_error(&current.path))
         })
         .await?;
         Ok(())
@@ -314,23 +314,23 @@ impl Prepared {
     /// The deadline is checked immediately before the rename. A host that was frozen or has a slow
     /// disk must not swap after its permit has expired.
     fn apply(&self, not_after_ms: Option<u64>) -> Result<Applied, Error> {
-        let (program, replaced) = (self.install.program(), self.install.swap_path());
+        let (program, swap_target) = (self.install.program(), self.install.swap_path());
         let installed = plain_identity(program)?;
         match self.identity_at(&self.program())? {
             // The prepared file is unchanged.
-            Some(found) if found == self.identity => {}
+            Some(actual) if actual == self.identity => {}
             // An earlier call already renamed the file.
             None if installed.is_some() && installed == self.current_identity() => {
-                files::sync_parent(replaced).map_err(Error::Applying)?;
+                files::sync_parent(swap_target).map_err(Error::Applying)?;
                 return Ok(Applied::AlreadyInstalled);
             }
             _ => return Err(self.modified_error(&self.path)),
         }
         fail_point("swap.before");
-        if not_after_ms.is_some_and(|end| boot_clock::now_ms() > end) {
+        if not_after_ms.is_some_and(|deadline_ms| boot_clock::now_ms() > deadline_ms) {
             return Err(Error::PermitExpired);
         }
-        files::rename_durably(&self.path, replaced).map_err(Error::Applying)?;
+        files::rename_durably(&self.path, swap_target).map_err(Error::Applying)?;
         fail_point("swap.after");
         // A process with write access to the directory could have replaced the file between the
         // check and the rename.
@@ -354,7 +354,7 @@ impl Prepared {
         self.file
             .metadata()
             .ok()
-            .map(|found| FileIdentity::from_metadata(&found))
+            .map(|metadata| FileIdentity::from_metadata(&metadata))
     }
 
     /// Caches the digest after the swap, so that the next check of the installed file need not hash

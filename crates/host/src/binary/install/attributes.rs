@@ -18,8 +18,8 @@ const KERNEL_MANAGED: [&[u8]; 1] = [b"security.selinux"];
 /// clears the set-ID bits and capabilities. `path` is used only in errors.
 pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> {
     let wanted = installed.metadata().map_err(apply_error("stat", path))?;
-    let present = new.metadata().map_err(apply_error("stat", path))?;
-    if (wanted.uid(), wanted.gid()) != (present.uid(), present.gid()) {
+    let current = new.metadata().map_err(apply_error("stat", path))?;
+    if (wanted.uid(), wanted.gid()) != (current.uid(), current.gid()) {
         let (owner, group) = (Uid::from_raw(wanted.uid()), Gid::from_raw(wanted.gid()));
         rustix::fs::fchown(new, Some(owner), Some(group)).map_err(|errno| {
             let what = format!("owner {}:{}", wanted.uid(), wanted.gid());
@@ -45,9 +45,9 @@ pub fn preserve(installed: &File, new: &File, path: &Path) -> Result<(), Error> 
 /// Whether `new` already has all the attributes of `installed`.
 pub fn are_preserved(installed: &File, new: &File, path: &Path) -> Result<bool, Error> {
     let wanted = installed.metadata().map_err(apply_error("stat", path))?;
-    let present = new.metadata().map_err(apply_error("stat", path))?;
+    let current = new.metadata().map_err(apply_error("stat", path))?;
     let owner_and_mode = |metadata: &Metadata| (metadata.uid(), metadata.gid(), metadata.mode());
-    if owner_and_mode(&wanted) != owner_and_mode(&present) {
+    if owner_and_mode(&wanted) != owner_and_mode(&current) {
         return Ok(false);
     }
     for name in xattr_names(installed, path)? {
@@ -72,8 +72,8 @@ fn xattr_names(file: &File, path: &Path) -> Result<Vec<Vec<u8>>, Error> {
             )(errno)));
         }
     };
-    let xattr_names = list.split(|byte| *byte == 0);
-    Ok(xattr_names
+    let names = list.split(|byte| *byte == 0);
+    Ok(names
         .filter(|name| !name.is_empty() && !KERNEL_MANAGED.contains(name))
         .map(<[u8]>::to_vec)
         .collect())

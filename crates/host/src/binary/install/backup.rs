@@ -66,7 +66,10 @@ pub async fn has_durable_backup(
 /// Whether `path` is an intact copy. If so, also syncs its directory. Uses the digest cache to
 /// avoid hashing the file again, because the node may be out of rotation while this runs.
 fn has_backup(path: &Path, digest: &Digest, digests: &DigestCache) -> Result<bool, Error> {
-    let is_intact = path.exists() && digests.hash_path(path).is_ok_and(|found| found == *digest);
+    let is_intact = path.exists()
+        && digests
+            .hash_path(path)
+            .is_ok_and(|actual_digest| actual_digest == *digest);
     if is_intact {
         files::sync_parent(path).map_err(Error::Applying)?;
     }
@@ -81,13 +84,13 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
         ),
         Running::Path(path) => (File::open(path), path.clone()),
     };
-    let applying = |doing, path: &Path| {
+    let apply_error = |doing, path: &Path| {
         let failed = io_context(doing, path);
         move |error| Error::Applying(failed(error))
     };
-    let source = source.map_err(applying("open", &name))?;
-    let digest = verify::digest_of(&source).map_err(applying("read", &name))?;
-    let size = source.metadata().map_err(applying("stat", &name))?.len();
+    let source = source.map_err(apply_error("open", &name))?;
+    let digest = verify::digest_of(&source).map_err(apply_error("read", &name))?;
+    let size = source.metadata().map_err(apply_error("stat", &name))?.len();
     let path = directory.join(digest.to_string());
     let saved = |copied| Backup {
         path: path.clone(),
@@ -107,14 +110,14 @@ fn backup(running: &Running, directory: &Path) -> Result<Backup, Error> {
         .truncate(true)
         .mode(0o700)
         .open(&temp_path)
-        .map_err(applying("create", &temp_path))?;
+        .map_err(apply_error("create", &temp_path))?;
     fail_point("backup.created");
-    copy::copy_contents(&source, &copy).map_err(applying("copy to", &temp_path))?;
+    copy::copy_contents(&source, &copy).map_err(apply_error("copy to", &temp_path))?;
     fail_point("backup.copied");
-    copy.sync_all().map_err(applying("sync", &temp_path))?;
-    let found = verify::digest_of(&copy).map_err(applying("read back", &temp_path))?;
-    if found != digest {
-        return Err(Error::mismatch(&temp_path, &digest, found));
+    copy.sync_all().map_err(apply_error("sync", &temp_path))?;
+    let actual_digest = verify::digest_of(&copy).map_err(apply_error("read back", &temp_path))?;
+    if actual_digest != digest {
+        return Err(Error::mismatch(&temp_path, &digest, actual_digest));
     }
     fail_point("backup.synced");
     files::rename_durably(&temp_path, &path).map_err(Error::Applying)?;
@@ -156,10 +159,10 @@ mod tests {
         assert_eq!((saved.digest, saved.copied), (Digest::of(&old), true));
         assert_eq!(fs::read(&saved.path).unwrap(), old);
         // An intact copy is reused.
-        let again = backup_current_binary(Running::Process(child.id()), &backups)
+        let repeated = backup_current_binary(Running::Process(child.id()), &backups)
             .await
             .unwrap();
-        assert!(!again.copied);
+        assert!(!repeated.copied);
 
         // A corrupt copy is replaced.
         fs::write(&saved.path, b"damaged").unwrap();

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::io::Errno;
 
-const CHUNK: usize = 256 << 10;
+const CHUNK_SIZE: usize = 256 << 10;
 /// How many bytes may be written between syncs. A slow disk writes this much in about a second.
 const UNSYNCED_MAX: usize = 16 << 20;
 
@@ -45,7 +45,7 @@ fn copy_stream(
     to: &mut ThrottledWriter<'_>,
     keep_going: &AtomicBool,
 ) -> io::Result<()> {
-    let mut chunk = vec![0; CHUNK];
+    let mut chunk = vec![0; CHUNK_SIZE];
     loop {
         let read = from.read(&mut chunk)?;
         let Some(bytes) = chunk.get(..read).filter(|bytes| !bytes.is_empty()) else {

@@ -15,11 +15,11 @@ use crate::files;
 use crate::files::{Error, io_context};
 use crate::install::Install;
 
-const EXECUTE: u32 = 0o111;
+const EXECUTE_BITS: u32 = 0o111;
 
 /// Whether the lock file exists and the installed binary is not executable.
 pub fn is_locked(install: &Install) -> bool {
-    let is_not_executable = |mode| mode & EXECUTE == 0;
+    let is_not_executable = |mode| mode & EXECUTE_BITS == 0;
     lock_file_path(install).exists() && installed_mode(install).is_some_and(is_not_executable)
 }
 
@@ -27,16 +27,20 @@ pub fn is_locked(install: &Install) -> bool {
 /// changed. `next` inherited the mode of the installed binary, which may itself be locked.
 pub(crate) fn set_locked(install: &Install, next: &File, locked: bool) -> Result<bool, Error> {
     let path = install.program();
-    let present = next.metadata().map_err(io_context("stat", path))?;
-    let present = present.permissions().mode() & 0o7777;
+    let current_mode = next.metadata().map_err(io_context("stat", path))?;
+    let current_mode = current_mode.permissions().mode() & 0o7777;
     // Take the unlocked mode from whichever file is still executable, or else from the lock file.
-    let modes = [Some(present), installed_mode(install)];
-    let unlocked_mode = match modes.into_iter().flatten().find(|mode| mode & EXECUTE != 0) {
+    let modes = [Some(current_mode), installed_mode(install)];
+    let unlocked_mode = match modes
+        .into_iter()
+        .flatten()
+        .find(|mode| mode & EXECUTE_BITS != 0)
+    {
         Some(mode) => mode,
-        None => saved_mode(install)?.unwrap_or(present),
+        None => saved_mode(install)?.unwrap_or(current_mode),
     };
-    let wanted = if locked {
-        unlocked_mode & !EXECUTE
+    let target_mode = if locked {
+        unlocked_mode & !EXECUTE_BITS
     } else {
         unlocked_mode
     };
@@ -48,10 +52,10 @@ pub(crate) fn set_locked(install: &Install, next: &File, locked: bool) -> Result
         );
         files::write_durably(&lock_file_path(install), text.as_bytes(), 0o644)?;
     }
-    if wanted != present {
-        set_mode(next, wanted).map_err(io_context("set the mode of", path))?;
+    if target_mode != current_mode {
+        set_mode(next, target_mode).map_err(io_context("set the mode of", path))?;
     }
-    Ok(wanted != present)
+    Ok(target_mode != current_mode)
 }
 
 /// Locks the binary that is already installed.
@@ -103,12 +107,12 @@ fn lock_file_path(install: &Install) -> PathBuf {
 fn saved_mode(install: &Install) -> Result<Option<u32>, Error> {
     let text = files::read_if_present(&lock_file_path(install))?.unwrap_or_default();
     let text = String::from_utf8_lossy(&text);
-    let saved_mode = text
+    let recorded_mode = text
         .lines()
         .next()
         .and_then(|line| u32::from_str_radix(line, 8).ok());
-    let both = saved_mode.zip(installed_mode(install));
-    Ok(both.map(|(saved_mode, installed)| installed | saved_mode & EXECUTE))
+    let modes = recorded_mode.zip(installed_mode(install));
+    Ok(modes.map(|(recorded_mode, installed)| installed | recorded_mode & EXECUTE_BITS))
 }
 
 #[cfg(test)]
@@ -129,15 +133,16 @@ mod tests {
         for case in 0..8 {
             // The three bits of `case` select whether each swap is locked and whether the second is
             // late.
-            let [first, second, is_late] = [1, 2, 4].map(|bit| case & bit != 0);
+            let [first_locked, second_locked, is_late] = [1, 2, 4].map(|bit| case & bit != 0);
             let directory = tempfile::tempdir().unwrap();
             let path = directory.path().join("server");
             let install = Install::from(&path);
             fs::write(&path, "old").unwrap();
             fs::set_permissions(&path, Permissions::from_mode(0o714)).unwrap();
-            for (source, locked, is_late) in
-                [("/bin/true", first, false), ("/bin/false", second, is_late)]
-            {
+            for (source, locked, is_late) in [
+                ("/bin/true", first_locked, false),
+                ("/bin/false", second_locked, is_late),
+            ] {
                 let digest = Digest::of(&fs::read(source).unwrap());
                 let mut next = prepare(Path::new(source), &install, &digest).await.unwrap();
                 next.set_locked(locked).await.unwrap();
@@ -149,7 +154,7 @@ mod tests {
                 }
             }
             discard(&install).await.unwrap();
-            let locked = if is_late { first } else { second };
+            let locked = if is_late { first_locked } else { second_locked };
             let started = Command::new(&path).status();
             let is_denied =
                 started.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied);

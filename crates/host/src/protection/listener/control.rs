@@ -123,7 +123,7 @@ impl Control {
     }
 
     /// Whether a listener is running and receives the peers' writes.
-    pub fn is_holding(&self) -> bool {
+    pub fn is_intercepting_writes(&self) -> bool {
         self.is_active() && self.is_running()
     }
 

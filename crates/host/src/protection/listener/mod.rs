@@ -42,7 +42,7 @@ use self::redirect::Redirect;
 pub use self::redirect::probe;
 use self::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, Upstream};
 
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
@@ -94,7 +94,7 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     });
     let connections = TaskTracker::new();
     let mut redirect = Redirect::install(&settings, port).await?;
-    let accepting = tokio::spawn(accept(
+    let accept_task = tokio::spawn(accept(
         listener,
         settings.peers,
         shared.clone(),
@@ -105,7 +105,7 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     // Stop redirecting new connections, and let the open ones finish before the table is removed.
     redirect.stop_redirecting().await;
     sleep(LINGER).await;
-    accepting.abort();
+    accept_task.abort();
     connections.close();
     connections.wait().await;
     redirect.remove().await;
@@ -119,7 +119,7 @@ async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
     loop {
         if !control.is_released() {
             is_healthy = false;
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         }
         if !is_healthy && !shared.upstream.is_healthy().await {
@@ -161,7 +161,7 @@ async fn accept(
 ) {
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
             continue;
         };
         if !peers.contains(&from.ip().to_canonical()) {

@@ -62,7 +62,10 @@ impl Queue {
             let sequence = path
                 .file_stem()
                 .and_then(|stem| stem.to_str()?.parse::<u64>().ok());
-            match (sequence, path.extension().and_then(|end| end.to_str())) {
+            match (
+                sequence,
+                path.extension().and_then(|suffix| suffix.to_str()),
+            ) {
                 (Some(sequence), Some(STORED)) => {
                     let length = fs::metadata(&path).map_or(0, |file| file.len());
                     queue.append(sequence, length);

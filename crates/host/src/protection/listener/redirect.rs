@@ -56,22 +56,25 @@ impl Redirect {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::piped());
-        let failed = |error| format!("cannot run nft: {error}");
-        let mut nft = command.spawn().map_err(failed)?;
+        let nft_error = |error| format!("cannot run nft: {error}");
+        let mut nft = command.spawn().map_err(nft_error)?;
         let mut commands = nft.stdin.take().ok_or("nft has no input")?;
         let line = ruleset(&table, settings, port) + "\n";
-        commands.write_all(line.as_bytes()).await.map_err(failed)?;
-        let end = Instant::now() + INSTALL_TIMEOUT;
+        commands
+            .write_all(line.as_bytes())
+            .await
+            .map_err(nft_error)?;
+        let deadline = Instant::now() + INSTALL_TIMEOUT;
         // One line is one transaction, so the table appears together with its rules.
         while run_tool(tool_command("nft").args(["list", "table", "inet", &table]))
             .await
             .is_err()
         {
-            if Instant::now() >= end {
+            if Instant::now() >= deadline {
                 drop(commands);
                 return Err(describe_failure(
                     "nft",
-                    &nft.wait_with_output().await.map_err(failed)?,
+                    &nft.wait_with_output().await.map_err(nft_error)?,
                 ));
             }
             sleep(Duration::from_millis(10)).await;

@@ -51,12 +51,14 @@ impl SampleStore {
         now: Instant,
     ) -> Option<u64> {
         let samples = self.lock();
-        let known = samples.as_ref().filter(|known| known.term == term);
+        let term_samples = samples
+            .as_ref()
+            .filter(|term_samples| term_samples.term == term);
         let reading = |voter: &MemberId| {
             if *voter == me {
                 return Some(own_ms);
             }
-            let (at, wall_ms) = known?.clocks.get(voter)?;
+            let (at, wall_ms) = term_samples?.clocks.get(voter)?;
             let age = now.saturating_duration_since(*at);
             (age <= HEALTH_AGE_MAX.as_duration()).then(|| wall_ms.saturating_add(millis(age)))
         };
@@ -76,32 +78,35 @@ mod tests {
 
     #[test]
     fn wall_time_needs_recent_clocks_from_a_majority() {
-        let evidence = SampleStore::default();
+        let store = SampleStore::default();
         let start = Instant::now();
         let after = |ms| start + Duration::from_millis(ms);
-        let three = BTreeSet::from([ME, MemberId(2), MemberId(3)]);
-        let reading =
-            |term, own_ms, now| evidence.majority_wall_ms_at(term, &three, (ME, own_ms), now);
+        let voters = BTreeSet::from([ME, MemberId(2), MemberId(3)]);
+        let cluster_time =
+            |term, own_ms, now| store.majority_wall_ms_at(term, &voters, (ME, own_ms), now);
         let (ahead_ms, behind_ms) = (NOW_MS + TEN_YEARS_MS, NOW_MS - TEN_YEARS_MS);
         // In term 3, the local clock alone is not a majority of three.
-        assert_eq!(reading(3, ahead_ms, start), None);
-        evidence.record_clock_at(3, MemberId(2), Some(NOW_MS), start);
+        assert_eq!(cluster_time(3, ahead_ms, start), None);
+        store.record_clock_at(3, MemberId(2), Some(NOW_MS), start);
         // With two readings, the majority has reached only the earlier one.
-        assert_eq!(reading(3, ahead_ms, after(1_000)), Some(NOW_MS + 1_000));
-        assert_eq!(reading(3, behind_ms, after(1_000)), Some(behind_ms));
+        assert_eq!(
+            cluster_time(3, ahead_ms, after(1_000)),
+            Some(NOW_MS + 1_000)
+        );
+        assert_eq!(cluster_time(3, behind_ms, after(1_000)), Some(behind_ms));
         // With three readings, the result is the median.
-        evidence.record_clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
-        assert_eq!(reading(3, ahead_ms, start), Some(NOW_MS + 7));
-        assert_eq!(reading(3, behind_ms, start), Some(NOW_MS));
+        store.record_clock_at(3, MemberId(3), Some(NOW_MS + 7), start);
+        assert_eq!(cluster_time(3, ahead_ms, start), Some(NOW_MS + 7));
+        assert_eq!(cluster_time(3, behind_ms, start), Some(NOW_MS));
         // Readings are ignored once they are too old, or in another term.
-        assert_eq!(reading(3, ahead_ms, after(3_100)), None);
-        assert_eq!(reading(4, ahead_ms, start), None);
+        assert_eq!(cluster_time(3, ahead_ms, after(3_100)), None);
+        assert_eq!(cluster_time(4, ahead_ms, start), None);
         // Learners are ignored, and so is a daemon that does not report its clock.
-        evidence.record_clock_at(3, MemberId(4), Some(ahead_ms), start);
-        evidence.record_clock_at(3, MemberId(3), None, start);
-        assert_eq!(reading(3, ahead_ms, start), Some(NOW_MS));
-        let alone = BTreeSet::from([ME]);
-        let own = evidence.majority_wall_ms_at(9, &alone, (ME, ahead_ms), start);
-        assert_eq!(own, Some(ahead_ms));
+        store.record_clock_at(3, MemberId(4), Some(ahead_ms), start);
+        store.record_clock_at(3, MemberId(3), None, start);
+        assert_eq!(cluster_time(3, ahead_ms, start), Some(NOW_MS));
+        let single_voter = BTreeSet::from([ME]);
+        let single_voter_time = store.majority_wall_ms_at(9, &single_voter, (ME, ahead_ms), start);
+        assert_eq!(single_voter_time, Some(ahead_ms));
     }
 }

@@ -89,20 +89,20 @@ impl SampleStore {
         now: Instant,
     ) {
         let mut samples = self.lock();
-        let known = samples_for_term(&mut samples, term, now)
+        let record = samples_for_term(&mut samples, term, now)
             .hosts
             .entry(node)
             .or_default();
-        known.unhealthy_since = if sample.healthy {
+        record.unhealthy_since = if sample.healthy {
             None
         } else {
-            known.unhealthy_since.or(Some(now))
+            record.unhealthy_since.or(Some(now))
         };
         // The leader probes a database only while its host is unreachable, so a new sample
         // supersedes those results.
-        (known.last_probe, known.last_probe_success) = (None, None);
-        known.latest_sample = Some((now, Arc::new(sample)));
-        known.supports = supports;
+        (record.last_probe, record.last_probe_success) = (None, None);
+        record.latest_sample = Some((now, Arc::new(sample)));
+        record.supports = supports;
         drop(samples);
         self.arrived.notify_one();
     }
@@ -116,26 +116,26 @@ impl SampleStore {
         step: Option<Step>,
     ) {
         let mut samples = self.lock();
-        let samples = samples.as_mut().filter(|known| known.term == term);
-        if let Some(known) = samples.and_then(|samples| samples.hosts.get_mut(node)) {
-            (known.applied, known.rotation_step) = (applied, step);
+        let samples = samples.as_mut().filter(|entry| entry.term == term);
+        if let Some(entry) = samples.and_then(|samples| samples.hosts.get_mut(node)) {
+            (entry.applied, entry.rotation_step) = (applied, step);
         }
     }
 
     /// Records the result of the leader's own probe of an unreachable host's database.
-    pub fn record_probe(&self, term: u64, node: NodeName, serves: bool) {
-        self.record_probe_at(term, node, serves, Instant::now());
+    pub fn record_probe(&self, term: u64, node: NodeName, is_serving: bool) {
+        self.record_probe_at(term, node, is_serving, Instant::now());
     }
 
-    fn record_probe_at(&self, term: u64, node: NodeName, serves: bool, now: Instant) {
+    fn record_probe_at(&self, term: u64, node: NodeName, is_serving: bool, now: Instant) {
         let mut samples = self.lock();
-        let known = samples_for_term(&mut samples, term, now)
+        let record = samples_for_term(&mut samples, term, now)
             .hosts
             .entry(node)
             .or_default();
-        known.last_probe = Some((now, serves));
-        if serves {
-            (known.last_probe_success, known.unhealthy_since) = (Some(now), None);
+        record.last_probe = Some((now, is_serving));
+        if is_serving {
+            (record.last_probe_success, record.unhealthy_since) = (Some(now), None);
         }
     }
 
@@ -147,10 +147,10 @@ impl SampleStore {
     /// Whether the host's latest sample in this term is at most `within` old.
     pub fn seen_within(&self, term: u64, node: &NodeName, within: Duration) -> bool {
         let samples = self.lock();
-        let known = samples.as_ref().filter(|known| known.term == term);
-        known
+        let entry = samples.as_ref().filter(|entry| entry.term == term);
+        entry
             .and_then(|samples| samples.hosts.get(node))
-            .and_then(|known| known.latest_sample.as_ref())
+            .and_then(|entry| entry.latest_sample.as_ref())
             .is_some_and(|(at, _)| at.elapsed() <= within)
     }
 
@@ -165,7 +165,7 @@ impl SampleStore {
             .unwrap_or_else(PoisonError::into_inner);
         // Reuse the previous view's map of hosts if no reader still holds that view.
         let mut hosts = Arc::get_mut(&mut cached_view)
-            .map(|before| take(&mut before.hosts))
+            .map(|previous| take(&mut previous.hosts))
             .unwrap_or_default();
         if leading {
             let (mut samples, now) = (self.lock(), Instant::now());
@@ -190,15 +190,15 @@ impl SampleStore {
     pub fn hosts(&self, state: &State, consensus: &ConsensusView) -> BTreeMap<NodeName, HostView> {
         let view = self.view(state, consensus);
         let supported = self.supported(consensus.term);
-        let shown = |(name, host): (NodeName, Host)| {
+        let host_view = |(name, host): (NodeName, Host)| {
             let supports = supported.get(&name).copied();
-            let shown = HostView {
+            let host_view = HostView {
                 supports,
                 ..HostView::from(host)
             };
-            (name, shown)
+            (name, host_view)
         };
-        view.hosts.clone().into_iter().map(shown).collect()
+        view.hosts.clone().into_iter().map(host_view).collect()
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<TermSamples>> {
@@ -212,7 +212,9 @@ fn samples_for_term(
     term: u64,
     now: Instant,
 ) -> &mut TermSamples {
-    let stale = samples.as_ref().is_none_or(|known| known.term != term);
+    let stale = samples
+        .as_ref()
+        .is_none_or(|existing| existing.term != term);
     if stale {
         *samples = None;
     }
@@ -231,29 +233,29 @@ impl TermSamples {
             let names = state.nodes.keys().cloned();
             *hosts = names.map(|name| (name, Host::default())).collect();
         }
-        let mut known = sorted_lookup(&self.hosts);
+        let mut find_record = sorted_lookup(&self.hosts);
         for (name, host) in hosts {
-            *host = self.host(known(name), take(&mut host.liveness), now);
+            *host = self.host(find_record(name), take(&mut host.liveness), now);
         }
     }
 
     /// Computes one host's status. `previous` is used only to reuse its `Arc` if the sample is
     /// unchanged.
-    fn host(&self, known: Option<&HostRecord>, before: Liveness, now: Instant) -> Host {
+    fn host(&self, record: Option<&HostRecord>, previous: Liveness, now: Instant) -> Host {
         let since = |at: Instant| now.saturating_duration_since(at);
         let empty_record = HostRecord::default();
-        let known = known.unwrap_or(&empty_record);
+        let record = record.unwrap_or(&empty_record);
         let max_age = HEALTH_AGE_MAX.as_duration();
-        let last = known
+        let last_seen = record
             .latest_sample
             .as_ref()
             .map_or(self.since, |(at, _)| *at);
-        let age = Millis(millis(since(last)));
-        let liveness = match &known.latest_sample {
+        let age = Millis(millis(since(last_seen)));
+        let liveness = match &record.latest_sample {
             None => Liveness::Unknown,
             Some((_, sample)) if age <= HEALTH_AGE_MAX => Liveness::Recent {
                 age,
-                sample: match before {
+                sample: match previous {
                     Liveness::Recent { sample: same, .. } if Arc::ptr_eq(&same, sample) => same,
                     _ => sample.clone(),
                 },
@@ -263,14 +265,16 @@ impl TermSamples {
         Host {
             liveness,
             unreachable_for: age,
-            unhealthy_for: known.unhealthy_since.map(|at| Millis(millis(since(at)))),
-            probe_result: known
+            unhealthy_for: record.unhealthy_since.map(|at| Millis(millis(since(at)))),
+            probe_result: record
                 .last_probe
                 .filter(|(at, _)| since(*at) <= max_age)
-                .map(|(_, serves)| serves),
-            since_last_serving: known.last_probe_success.map(|at| Millis(millis(since(at)))),
-            ca_rotation_step: known.rotation_step,
-            applied: known.applied,
+                .map(|(_, is_serving)| is_serving),
+            since_last_serving: record
+                .last_probe_success
+                .map(|at| Millis(millis(since(at)))),
+            ca_rotation_step: record.rotation_step,
+            applied: record.applied,
         }
     }
 }
@@ -285,17 +289,17 @@ fn voters(consensus: &ConsensusView) -> BTreeMap<MemberId, Voter> {
 
 /// Whether a member currently counts toward a quorum: it is the leader, or is caught up with it.
 pub fn counts_for_quorum(consensus: &ConsensusView, id: u64) -> bool {
-    let known = consensus.replication.get(&id);
-    id == consensus.id || known.is_some_and(|known| caught_up(known, consensus.last_log))
+    let progress = consensus.replication.get(&id);
+    id == consensus.id || progress.is_some_and(|progress| caught_up(progress, consensus.last_log))
 }
 
 /// Whether a member responded recently and is at most `LAG_MAX` entries behind. A member with no
 /// entries is never caught up, however short the log is.
 pub fn caught_up(replication: &Replication, last_log: Option<u64>) -> bool {
     let last_log = last_log.unwrap_or(0);
-    let near = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
+    let is_within_lag = |matched| last_log.saturating_sub(matched) <= LAG_MAX;
     let contact_age = replication.last_contact_age;
-    replication.matched.is_some_and(near)
+    replication.matched.is_some_and(is_within_lag)
         && contact_age.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.as_duration())
 }
 
@@ -308,12 +312,12 @@ mod tests {
     /// The whole log of a new cluster is shorter than `LAG_MAX`.
     #[test]
     fn empty_member_is_not_caught_up_with_short_log() {
-        let known = |matched| Replication {
+        let replication = |matched| Replication {
             matched,
             last_contact_age: Some(Duration::ZERO),
         };
         let results =
-            [None, Some(0), Some(90)].map(|matched| caught_up(&known(matched), Some(113)));
+            [None, Some(0), Some(90)].map(|matched| caught_up(&replication(matched), Some(113)));
         assert_eq!(results, [false, true, true]);
     }
 
@@ -410,8 +414,8 @@ mod tests {
         assert_eq!(unreachable.unreachable_for, Millis(6_000));
         assert_eq!(unreachable.since_last_serving, Some(Millis(2_000)));
         evidence.record_sample_at(3, name(), sample(false), None, after(7_000));
-        let liveness = host(&evidence, 3, after(7_500));
-        assert_eq!(liveness.since_last_serving, None);
-        assert_eq!(liveness.unhealthy_for, Some(Millis(500)));
+        let status = host(&evidence, 3, after(7_500));
+        assert_eq!(status.since_last_serving, None);
+        assert_eq!(status.unhealthy_for, Some(Millis(500)));
     }
 }

@@ -19,18 +19,18 @@ impl SampleStore {
 
     fn supported_at(&self, term: u64, now: Instant) -> BTreeMap<NodeName, Supported> {
         let samples = self.lock();
-        let known = samples.as_ref().filter(|known| known.term == term);
-        let fresh = |known: &HostRecord| {
-            let (at, _) = known.latest_sample.as_ref()?;
+        let entry = samples.as_ref().filter(|entry| entry.term == term);
+        let versions_if_recent = |entry: &HostRecord| {
+            let (at, _) = entry.latest_sample.as_ref()?;
             let age = now.saturating_duration_since(*at);
-            known
+            entry
                 .supports
                 .filter(|_| age <= HEALTH_AGE_MAX.as_duration())
         };
-        known
+        entry
             .into_iter()
             .flat_map(|samples| &samples.hosts)
-            .filter_map(|(name, known)| Some((name.clone(), fresh(known)?)))
+            .filter_map(|(name, entry)| Some((name.clone(), versions_if_recent(entry)?)))
             .collect()
     }
 }
@@ -50,9 +50,9 @@ mod tests {
         let name: NodeName = "a".parse().unwrap();
         let reported = Some(Supported::THIS_BUILD);
         evidence.record_sample_at(3, name.clone(), sample(true), reported, start);
-        let known = BTreeMap::from([(name.clone(), Supported::THIS_BUILD)]);
+        let expected = BTreeMap::from([(name.clone(), Supported::THIS_BUILD)]);
         // A sample counts for three seconds, and only in the Raft term in which it arrived.
-        assert_eq!(evidence.supported_at(3, after(2_900)), known);
+        assert_eq!(evidence.supported_at(3, after(2_900)), expected);
         assert_eq!(evidence.supported_at(3, after(3_100)), BTreeMap::new());
         assert_eq!(evidence.supported_at(4, start), BTreeMap::new());
         // The daemon was replaced by one that does not report its versions.

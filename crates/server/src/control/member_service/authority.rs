@@ -73,7 +73,7 @@ impl Keys {
     }
 
     fn authority(&self, wanted: Digest) -> Option<&Authority> {
-        let is_wanted = |held: &&Authority| fingerprint(held) == Some(wanted);
+        let is_wanted = |candidate: &&Authority| fingerprint(candidate) == Some(wanted);
         self.authorities.iter().find(is_wanted)
     }
 }
@@ -106,10 +106,10 @@ impl MemberService {
     pub(super) fn signer(&self) -> Option<Authority> {
         let step = step(&self.replica.state());
         // The new CA signs only after the `Trust` phase.
-        let new = step.filter(|step| step.phase != Phase::Trust);
-        let held = self.key_store.lock();
-        let signing_ca = new.map(|step| step.ca_digest).or(held.issuer)?;
-        held.keys.authority(signing_ca).cloned()
+        let signing_step = step.filter(|step| step.phase != Phase::Trust);
+        let store = self.key_store.lock();
+        let signing_ca = signing_step.map(|step| step.ca_digest).or(store.issuer)?;
+        store.keys.authority(signing_ca).cloned()
     }
 
     /// Returns the newest CA's certificate and key, but only to a voter.
@@ -134,7 +134,7 @@ impl MemberService {
         let (node, cluster) = (state.node_of_member(member)?, state.head.cluster.as_ref()?);
         let key = Digest::from_bytes(pki::public_key_hash(&message.csr_pem).ok()?);
         // The request must be for the key that the cluster has on record for this member.
-        if node.key.is_some_and(|known| known != key) {
+        if node.key.is_some_and(|registered_key| registered_key != key) {
             return None;
         }
         let group = store::Identity {
@@ -235,7 +235,7 @@ impl MemberService {
             let new = keys.credentials.trusted(*step.ca_digest.as_bytes());
             keys.credentials.authority_pem = new.ok_or("this host does not trust the new CA")?;
             keys.authorities
-                .retain(|held| fingerprint(held) == Some(step.ca_digest));
+                .retain(|authority| fingerprint(authority) == Some(step.ca_digest));
         }
         Ok(())
     }
@@ -283,15 +283,15 @@ impl MemberService {
         &self,
         path: &str,
         message: &A,
-        wanted: impl Fn(T) -> Option<W>,
+        accept: impl Fn(T) -> Option<W>,
     ) -> Option<W> {
         let peers = self.replica.member().peer_client();
         let me = self.replica.me();
         let voters = self.replica.consensus().voters.into_iter().map(MemberId);
         for voter in voters.filter(|voter| *voter != me) {
             let response = client::request(&peers, voter, path, message, REQUEST_TIMEOUT).await;
-            if let Some(found) = response.ok().and_then(&wanted) {
-                return Some(found);
+            if let Some(accepted) = response.ok().and_then(&accept) {
+                return Some(accepted);
             }
         }
         None
@@ -307,10 +307,10 @@ impl MemberService {
             let renewed = self.replica.member().renew(&keys.credentials);
             renewed.map_err(|error| error.to_string())?;
         }
-        let mut held = self.key_store.lock();
-        held.issuer = keys.issuer();
-        held.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
-        held.keys = keys;
+        let mut store = self.key_store.lock();
+        store.issuer = keys.issuer();
+        store.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
+        store.keys = keys;
         Ok(())
     }
 
@@ -340,37 +340,38 @@ impl MemberService {
             let refusal = Refusal::CaNotReplaced { why };
             LeaderResponse::Known(Err(WriteError::Refused(refusal)))
         };
-        let new = match &message.imported_ca {
+        let new_ca = match &message.imported_ca {
             Some((certificate_pem, key_pem)) => {
                 Authority::import(certificate_pem, key_pem, self.wall_time())
             }
             // Date the CA by the majority's clock, so that it is immediately valid on every host.
             None => Authority::create(&self.identity.cluster, system_time(self.replica.wall_ms())),
         };
-        let new = match new {
-            Ok(new) => new,
+        let new_ca = match new_ca {
+            Ok(new_ca) => new_ca,
             Err(error) => return refused(error.to_string()),
         };
-        let Some(authority) = fingerprint(&new).filter(|new| Some(*new) != self.key_store.issuer())
+        let Some(authority) =
+            fingerprint(&new_ca).filter(|new_ca| Some(*new_ca) != self.key_store.issuer())
         else {
             return refused("the cluster already uses this CA".to_owned());
         };
         let command = Command::StartCaRotation(StartCaRotation {
-            certificate_pem: new.certificate_pem.clone(),
+            certificate_pem: new_ca.certificate_pem.clone(),
             authority,
         });
         let mut keys = self.key_store.keys();
-        keys.authorities.push(new);
+        keys.authorities.push(new_ca);
         if let Err(why) = self.install_keys(keys).await {
             return refused(why);
         }
-        let call = WriteRequest {
+        let write_request = WriteRequest {
             actor: message.actor.clone(),
             reason: message.reason.clone(),
             request: None,
             command,
         };
-        LeaderResponse::Known(self.write_as_leader(call).await)
+        LeaderResponse::Known(self.write_as_leader(write_request).await)
     }
 
     /// Returns the fingerprint of the newest CA, whose key every voter must hold.
@@ -391,7 +392,11 @@ fn system_time(wall_ms: u64) -> SystemTime {
 
 /// Returns the current step of the CA rotation, or `None` if the state records no rotation.
 fn step(state: &State) -> Option<Step> {
-    state.head.ca_rotation.as_ref().map(|known| known.step)
+    state
+        .head
+        .ca_rotation
+        .as_ref()
+        .map(|rotation| rotation.step)
 }
 
 /// Returns the SHA-256 digest of the CA's certificate.

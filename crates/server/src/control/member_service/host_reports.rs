@@ -37,9 +37,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 impl MemberService {
     /// Handles a permit request from the member `from`. The leader runs the safety checks against
     /// its current samples, and then commits the permit.
-    pub async fn handle_permit(&self, from: MemberId, ask: PermitRequest) -> PermitResponse {
+    pub async fn handle_permit(
+        &self,
+        from: MemberId,
+        permit_request: PermitRequest,
+    ) -> PermitResponse {
         let term = self.replica.opened_term().ok_or(Unavailable::NoLeader)?;
-        let PermitRequest { node, permit } = ask;
+        let PermitRequest { node, permit } = permit_request;
         if permit.kind == PermitKind::Restart {
             self.cache_barrier(&node)
                 .await
@@ -53,14 +57,17 @@ impl MemberService {
         decision::permit::check_permit(&state, &view, &node, &permit)
             .map_err(WriteError::Refused)?;
         drop(state);
-        let call = WriteRequest {
+        let write_request = WriteRequest {
             actor: Principal::Member { member: from },
             reason: None,
             request: None,
             command: Command::AcceptPermit(AcceptPermit { node, permit }),
         };
         let deadline = Instant::now() + self.replica.timeouts().write;
-        let proposed = self.replica.propose_in_term(term, call, deadline).await;
+        let proposed = self
+            .replica
+            .propose_in_term(term, write_request, deadline)
+            .await;
         proposed.map(drop)
     }
 
@@ -72,7 +79,7 @@ impl MemberService {
     /// a busy cluster.
     async fn cache_barrier(&self, node: &NodeName) -> Result<(), Refusal> {
         let required_index = self.replica.state().head.last_invalidation_index;
-        let end = Instant::now() + CACHE_BARRIER_TIMEOUT;
+        let deadline = Instant::now() + CACHE_BARRIER_TIMEOUT;
         loop {
             let state = self.replica.state();
             let view = self
@@ -80,7 +87,7 @@ impl MemberService {
                 .evidence()
                 .view(&state, &self.replica.consensus());
             match decision::permit::cache_barrier(&state, &view, node, required_index) {
-                Err(_) if Instant::now() < end => sleep(POLL_INTERVAL).await,
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 result => return result,
             }
         }
@@ -107,13 +114,13 @@ impl MemberService {
     /// node.
     pub fn handle_sample(&self, from: MemberId, request: SampleRequest) -> SampleResponse {
         let view = self.replica.consensus();
-        let leads = view.leader == Some(view.id);
+        let is_leading = view.leader == Some(view.id);
         let state = self.replica.state();
         let is_own_node = state
             .nodes
             .get(&request.node)
             .is_some_and(|node| node.member == from);
-        if leads && is_own_node {
+        if is_leading && is_own_node {
             let evidence = self.replica.evidence();
             evidence.record_clock(view.term, from, request.wall_ms);
             evidence.record_sample(
@@ -130,7 +137,7 @@ impl MemberService {
             );
         }
         SampleResponse {
-            is_leader: leads,
+            is_leader: is_leading,
             quorum_ack_age_ms: view.quorum_ack_age.map(millis),
         }
     }
@@ -158,7 +165,7 @@ impl MemberService {
             ca_rotation_step: self.completed_rotation_step(),
             applied: Some(self.replica.state().head.applied),
         };
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         let response = match view.leader {
             None => return,
             Some(leader) if leader == view.id => self.handle_sample(self.replica.me(), request),
@@ -175,19 +182,19 @@ impl MemberService {
             }
         };
         let SampleResponse {
-            is_leader: leads,
+            is_leader: is_leading,
             quorum_ack_age_ms,
         } = response;
         // A leader that a majority acknowledged recently proves that the cluster has a quorum.
-        if leads && quorum_ack_age_ms.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.0) {
-            self.replica.record_contact(sent);
+        if is_leading && quorum_ack_age_ms.is_some_and(|age| age <= QUORUM_ACK_AGE_MAX.0) {
+            self.replica.record_contact(sent_at);
         }
     }
 
     /// Commits a report from this host. Reports have sequence numbers, so one can safely be resent
     /// after an unknown outcome.
     pub async fn observe(&self, observation: Observation) -> Result<(), WriteError> {
-        let call = self.replica.member_request(Command::Observe(observation));
-        self.replica.submit(call).await.map(drop)
+        let request = self.replica.member_request(Command::Observe(observation));
+        self.replica.submit(request).await.map(drop)
     }
 }

@@ -65,10 +65,10 @@ impl MemberService {
             let refusal = Refusal::VersionUnsupported { version, members };
             return JoinResponse::NotAdmitted(WriteError::Refused(refusal));
         }
-        let call = self
+        let write_request = self
             .replica
             .member_request(Command::JoinCluster(request.joiner));
-        let joined = self.replica.submit(call).await;
+        let joined = self.replica.submit(write_request).await;
         let (member, incarnation, cluster) = match joined.map(|written| written.reply) {
             Ok(Reply::Joined {
                 member,
@@ -82,7 +82,7 @@ impl MemberService {
             }
             Err(error) => return JoinResponse::NotAdmitted(error),
         };
-        let group = store::Identity {
+        let raft_identity = store::Identity {
             cluster: cluster.clone(),
             member: member.0,
             incarnation,
@@ -98,7 +98,7 @@ impl MemberService {
         let now = self.wall_time();
         match authority.issue(
             &request.csr_pem,
-            &group.certificate_cluster_name(),
+            &raft_identity.certificate_cluster_name(),
             member.0,
             &[host],
             now,

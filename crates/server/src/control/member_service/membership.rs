@@ -99,7 +99,7 @@ impl MemberService {
         if !self.is_leader() {
             return LeaderResponse::NotLeader;
         }
-        let done = async {
+        let operation = async {
             match &request.act {
                 MembershipOperation::Transfer { to } => self.transfer(to).await,
                 MembershipOperation::Change { node, act: action } => {
@@ -109,7 +109,7 @@ impl MemberService {
         };
         // If the quorum is lost, the next leader closes any change that was opened.
         tokio::select! {
-            response = done => response,
+            response = operation => response,
             () = self.wait_for_quorum_loss() => LeaderResponse::Known(Err(WriteError::OutcomeUnknown)),
         }
     }
@@ -123,8 +123,8 @@ impl MemberService {
             return LeaderResponse::Known(Ok(Reply::Unchanged));
         }
         let member = self.replica.member();
-        let moved = member.transfer_leader(target.0, HANDOFF_TIMEOUT).await;
-        LeaderResponse::Known(match moved {
+        let result = member.transfer_leader(target.0, HANDOFF_TIMEOUT).await;
+        LeaderResponse::Known(match result {
             Ok(_) => Ok(Reply::Done),
             Err(TransferError::NotLeader) => return LeaderResponse::NotLeader,
             Err(error @ (TransferError::BadTarget(_) | TransferError::TargetNotReady(_))) => {
@@ -183,8 +183,8 @@ impl MemberService {
         {
             return LeaderResponse::Known(Err(WriteError::Refused(refusal)));
         }
-        let by = (request.actor.clone(), request.reason.clone());
-        LeaderResponse::Known(self.run_change(by, change, member, None).await)
+        let requester = (request.actor.clone(), request.reason.clone());
+        LeaderResponse::Known(self.run_change(requester, change, member, None).await)
     }
 
     /// Transfers leadership to the most up-to-date other voter, and returns whether that succeeded.
@@ -193,7 +193,7 @@ impl MemberService {
         let targets = view
             .replication
             .iter()
-            .filter(|(id, known)| view.voters.contains(id) && caught_up(known, view.last_log))
+            .filter(|(id, progress)| view.voters.contains(id) && caught_up(progress, view.last_log))
             .map(|(id, _)| *id);
         let Some(target) = targets.max_by_key(|id| view.replication.get(id).map(|r| r.matched))
         else {
@@ -225,7 +225,7 @@ impl MemberService {
         };
         self.write_as_leader(open).await?;
         let raft = self.replica.member();
-        let done = match (&change, raft_node) {
+        let result = match (&change, raft_node) {
             (Change::Add { .. }, Some(raft_node)) => {
                 raft.add_learner(member.0, raft_node, CHANGE_TIMEOUT).await
             }
@@ -234,7 +234,7 @@ impl MemberService {
             (Change::Remove { .. }, _) => raft.remove(member.0, CHANGE_TIMEOUT).await,
             (Change::Add { .. }, None) => Ok(()),
         };
-        let took_place = match done {
+        let succeeded = match result {
             Ok(()) => true,
             // The change can still take effect. The leader closes it later with the actual outcome.
             Err(MembershipError::Unknown) => {
@@ -248,10 +248,10 @@ impl MemberService {
         let close = self
             .replica
             .member_request(Command::CloseMembership(CloseMembership {
-                done: took_place,
+                done: succeeded,
             }));
         let reply = self.write_as_leader(close).await?;
-        match done {
+        match result {
             Ok(()) => Ok(reply),
             Err(MembershipError::InProgress) => {
                 Err(WriteError::Refused(Refusal::MembershipChanging))
@@ -286,29 +286,31 @@ impl MemberService {
     }
 
     /// Writes on this member as the leader, without forwarding or retrying.
-    pub(super) async fn write_as_leader(&self, call: WriteRequest) -> Result<Reply, WriteError> {
+    pub(super) async fn write_as_leader(&self, request: WriteRequest) -> Result<Reply, WriteError> {
         let deadline = Instant::now() + self.replica.timeouts().write;
-        let written = self.replica.write_local(&call, deadline).await?;
+        let written = self.replica.write_local(&request, deadline).await?;
         Ok(written.reply)
     }
 
     /// Proposes this host's configured addresses if they differ from those in the cluster state.
     async fn announce_addresses(&self) {
-        let Some(now) = self.local_host.addresses() else {
+        let Some(configured) = self.local_host.addresses() else {
             return;
         };
         let state = self.replica.state();
-        let known = state.nodes.get(&now.node);
-        let moved = known.filter(|node| {
-            let known = (&node.address, &node.api, &node.peer);
-            node.member == self.replica.me() && known != (&now.address, &now.api, &now.peer)
+        let recorded = state.nodes.get(&configured.node);
+        let moved = recorded.filter(|node| {
+            let recorded = (&node.address, &node.api, &node.peer);
+            node.member == self.replica.me()
+                && recorded != (&configured.address, &configured.api, &configured.peer)
         });
         if moved.is_none() {
             return;
         }
-        let submitted = self
-            .replica
-            .submit(self.replica.member_request(Command::UpdateAddresses(now)));
+        let submitted = self.replica.submit(
+            self.replica
+                .member_request(Command::UpdateAddresses(configured)),
+        );
         match submitted.await {
             Ok(_) => tracing::info!("announced this host's new addresses to the cluster"),
             Err(error) => {
@@ -351,8 +353,8 @@ impl MemberService {
             }
             MembershipTask::UpdateAddress { member, raft_node } => {
                 let raft = self.replica.member();
-                let moved = raft.set_node(member.0, raft_node, CHANGE_TIMEOUT).await;
-                moved.map(|()| Reply::Done).map_err(|error| {
+                let update_result = raft.set_node(member.0, raft_node, CHANGE_TIMEOUT).await;
+                update_result.map(|()| Reply::Done).map_err(|error| {
                     tracing::warn!(%member, %error, "failed to apply a member's new address; retrying");
                     WriteError::OutcomeUnknown
                 })
@@ -410,18 +412,18 @@ fn check_quorum_after(
     member: MemberId,
 ) -> Result<(), Refusal> {
     let mut voters = consensus.voters.clone();
-    let counted = |voters: &BTreeSet<u64>| {
+    let count_reachable = |voters: &BTreeSet<u64>| {
         voters
             .iter()
             .filter(|id| counts_for_quorum(consensus, **id))
             .count()
     };
-    let had_quorum = counted(&voters) >= majority(voters.len());
+    let had_quorum = count_reachable(&voters) >= majority(voters.len());
     match action {
         MembershipAction::Promote => voters.insert(member.0),
         MembershipAction::Demote | MembershipAction::Remove => voters.remove(&member.0),
     };
-    let (reachable_voters, needed) = (counted(&voters), majority(voters.len()));
+    let (reachable_voters, needed) = (count_reachable(&voters), majority(voters.len()));
     if reachable_voters >= needed || !had_quorum {
         return Ok(());
     }
@@ -511,15 +513,15 @@ fn took_effect(state: &State, consensus: &ConsensusView, change: &Change) -> boo
 /// Picks a caught-up learner to promote, if there are enough to reach a larger odd number of
 /// voters.
 fn promotion(state: &State, consensus: &ConsensusView) -> Option<MembershipTask> {
-    let ready = |node: &&Node| {
+    let is_promotable = |node: &&Node| {
         consensus.learners.contains(&node.member.0)
             && !state.head.membership.demoted.contains(&node.member)
             && consensus
                 .replication
                 .get(&node.member.0)
-                .is_some_and(|known| caught_up(known, consensus.last_log))
+                .is_some_and(|entry| caught_up(entry, consensus.last_log))
     };
-    let learners: Vec<_> = state.nodes.values().filter(ready).collect();
+    let learners: Vec<_> = state.nodes.values().filter(is_promotable).collect();
     let voters = consensus.voters.len();
     if voters >= voter_target(voters + learners.len(), state.voters_max()) {
         return None;

@@ -51,21 +51,21 @@ impl MemberService {
                 None => BTreeMap::new(),
             }
         };
-        let (mut checks, data) =
+        let (mut checks, data_warnings) =
             tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
-        preview.cautions.extend(data);
+        preview.cautions.extend(data_warnings);
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         // Report each problem once, with all the nodes that have it.
         let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (name, check) in &checks {
-            for what in &check.problems {
-                problems.entry(what).or_default().push(name.as_str());
+            for problem in &check.problems {
+                problems.entry(problem).or_default().push(name.as_str());
             }
         }
         preview.cautions.extend(
             problems
                 .iter()
-                .map(|(what, nodes)| format!("on {}: {what}", format_names(nodes))),
+                .map(|(problem, nodes)| format!("on {}: {problem}", format_names(nodes))),
         );
         // Add each host's result to its node in the preview.
         for node in preview.waves.iter_mut().flatten() {
@@ -156,13 +156,13 @@ fn cautions(
 ) -> Vec<String> {
     let mut cautions = attention::start_warnings(state, view);
     if strategy.hard_fork {
-        let what = "all nodes stop before any node restarts, so the database is unavailable during that time";
-        cautions.insert(0, what.to_owned());
+        let caution = "all nodes stop before any node restarts, so the database is unavailable during that time";
+        cautions.insert(0, caution.to_owned());
     }
-    for live in state.active_plans() {
+    for active_plan in state.active_plans() {
         cautions.push(format!(
             "plan {} is also active; the plans will take turns",
-            live.id
+            active_plan.id
         ));
     }
     match strategy.canary {
@@ -182,8 +182,8 @@ fn cautions(
         cautions.push(format!("this release changes the data irreversibly: once the first node restarts, it CANNOT BE ROLLED BACK{exception}, and a node that fails stays down"));
     }
     if strategy.snapshot {
-        let what = "`aegis-updates rollback --restore` requires `hooks.restore` on every host; database backups of Aegis 0.2 and 0.3 do not include SQL tables, time series, graphs or users";
-        cautions.push(what.to_owned());
+        let caution = "`aegis-updates rollback --restore` requires `hooks.restore` on every host; database backups of Aegis 0.2 and 0.3 do not include SQL tables, time series, graphs or users";
+        cautions.push(caution.to_owned());
     }
     if let Some(newer) =
         release.and_then(|release| no_return::newer_irreversible_release(state, release))
@@ -225,8 +225,8 @@ fn try_plan(state: &mut State, view: &ClusterView, spec: &Spec) -> PlanAttempt {
     let mut attempt = PlanAttempt::default();
     // Report a conflict with an active plan first, because that plan may be the cause of other
     // rejections.
-    let all = || state.nodes.keys().cloned().collect();
-    let names = spec.nodes.clone().unwrap_or_else(all);
+    let all_nodes = || state.nodes.keys().cloned().collect();
+    let names = spec.nodes.clone().unwrap_or_else(all_nodes);
     if let Err(refusal) = check_no_conflict(state, spec.kind(), &spec.strategy, &names) {
         // An invalid request takes precedence, so that the operator does not cancel the active plan
         // for one that cannot run.
@@ -293,7 +293,7 @@ fn waves(
     view: &ClusterView,
     nodes: &[&Node],
 ) -> Vec<Vec<PreviewNode>> {
-    let at_once = usize::try_from(strategy.max_unavailable).unwrap_or(usize::MAX);
+    let wave_size = usize::try_from(strategy.max_unavailable).unwrap_or(usize::MAX);
     let release_digest = spec.release.as_ref().map(|release| release.sha256);
     let to_preview_node = |node: &&Node| PreviewNode {
         node: node.name.clone(),
@@ -306,7 +306,7 @@ fn waves(
     };
     let (canaries, others) = nodes.split_at(nodes.len().min(strategy.canary as usize));
     let waves = [canaries, others].map(|nodes| match strategy.order {
-        Order::Name => nodes.chunks(at_once.max(1)).collect::<Vec<_>>(),
+        Order::Name => nodes.chunks(wave_size.max(1)).collect::<Vec<_>>(),
         Order::Zone => nodes.chunk_by(|a, b| a.zone == b.zone).collect(),
     });
     waves

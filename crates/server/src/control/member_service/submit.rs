@@ -31,7 +31,7 @@ impl MemberService {
             tracing::warn!(%from, %actor, "rejected a command that the sending member is not allowed to forward");
             return Err(WriteError::Refused(Refusal::NotTheLeader));
         }
-        let call = WriteRequest {
+        let write_request = WriteRequest {
             actor,
             reason,
             request,
@@ -39,7 +39,7 @@ impl MemberService {
         };
         let within = Duration::from_millis(within_ms).min(self.replica.timeouts().write);
         let deadline = Instant::now() + within;
-        self.replica.write_local(&call, deadline).await
+        self.replica.write_local(&write_request, deadline).await
     }
 }
 

@@ -143,7 +143,7 @@ async fn serve_chunk(member_service: &MemberService, body: &[u8]) -> Response<Bo
         Ok(message) => message,
         Err(error) => return text_response(StatusCode::BAD_REQUEST, &error),
     };
-    let Some(serve_chunk) = member_service
+    let Some(chunk) = member_service
         .read_chunk(message.sha256, message.offset)
         .await
     else {
@@ -152,8 +152,8 @@ async fn serve_chunk(member_service: &MemberService, body: &[u8]) -> Response<Bo
             "this member does not have the requested release",
         );
     };
-    let mut response = Response::new(full_body(serve_chunk.bytes.into()));
-    if let Some(size) = serve_chunk.size {
+    let mut response = Response::new(full_body(chunk.bytes.into()));
+    if let Some(size) = chunk.size {
         response
             .headers_mut()
             .insert(wire::SIZE_HEADER, size.into());

@@ -161,11 +161,11 @@ impl HostCheck {
     /// it, in which case the origin is not needed and its errors are ignored.
     pub fn apply_to(self, stored_bytes: Option<u64>, node: &mut PreviewNode) {
         node.disk_free_bytes = self.disk_free_bytes;
-        let origin = match stored_bytes {
+        let size_result = match stored_bytes {
             Some(_) => Some(Ok(stored_bytes)),
             None => self.artifact,
         };
-        match self.install_error.map(Err).or(origin) {
+        match self.install_error.map(Err).or(size_result) {
             None => {}
             Some(Ok(bytes)) => node.artifact_bytes = bytes,
             Some(Err(why)) => node.artifact_error = Some(why),

@@ -25,20 +25,20 @@ impl AllowedHosts {
     /// Checks the `Host` header. The port is ignored, because a tunnel uses its own. A request
     /// without the header passes, because every browser sends it.
     pub fn check(&self, headers: &HeaderMap) -> Result<(), Problem> {
-        let (Self::Listed(listed), Some(given)) = (self, headers.get(header::HOST)) else {
+        let (Self::Listed(listed), Some(header_value)) = (self, headers.get(header::HOST)) else {
             return Ok(());
         };
-        let host = Authority::try_from(given.as_bytes()).ok();
+        let host = Authority::try_from(header_value.as_bytes()).ok();
         let name = host.as_ref().map_or("", Authority::host);
         let is_address = name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok();
-        let mut known = listed.iter().map(String::as_str).chain(["localhost"]);
-        if is_address || known.any(|known| known.eq_ignore_ascii_case(name)) {
+        let mut allowed_name = listed.iter().map(String::as_str).chain(["localhost"]);
+        if is_address || allowed_name.any(|allowed_name| allowed_name.eq_ignore_ascii_case(name)) {
             return Ok(());
         }
-        let what = format!(
+        let message = format!(
             "hostname `{}` is not allowed for this daemon",
             truncate_input(name)
         );
-        Err(Kind::UnknownHost.problem(what))
+        Err(Kind::UnknownHost.problem(message))
     }
 }

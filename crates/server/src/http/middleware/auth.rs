@@ -63,10 +63,10 @@ pub fn principal(
 
 /// Returns the request's bearer token, if it has one.
 pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
-    let Some(given) = headers.get(header::AUTHORIZATION) else {
+    let Some(header_value) = headers.get(header::AUTHORIZATION) else {
         return Ok(None);
     };
-    let text = given.to_str().ok();
+    let text = header_value.to_str().ok();
     let secret = text.and_then(|text| text.strip_prefix("Bearer "));
     let secret = secret
         .ok_or_else(|| unauthorized("the Authorization header is not a valid bearer token"))?;
@@ -86,11 +86,15 @@ pub fn check_still_valid(principal: &Principal, state: &State, own_wall_ms: u64)
 
 fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
     // Compare against every token in constant time, so that timing reveals nothing about any hash.
-    let found = state.tokens.values().fold(None, |found, token: &Token| {
-        let same = token.hash.as_bytes().ct_eq(hash.as_bytes());
-        if bool::from(same) { Some(token) } else { found }
+    let matched = state.tokens.values().fold(None, |matched, token: &Token| {
+        let is_match = token.hash.as_bytes().ct_eq(hash.as_bytes());
+        if bool::from(is_match) {
+            Some(token)
+        } else {
+            matched
+        }
     });
-    match found {
+    match matched {
         Some(token) if !token.is_valid_at(now_wall_ms) => {
             Err(unauthorized("the token has expired or was revoked"))
         }
@@ -107,6 +111,6 @@ fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Pri
     }
 }
 
-fn unauthorized(why: &str) -> Problem {
-    Kind::Unauthorized.problem(why)
+fn unauthorized(message: &str) -> Problem {
+    Kind::Unauthorized.problem(message)
 }

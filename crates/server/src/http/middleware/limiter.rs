@@ -24,7 +24,7 @@ pub struct Limiter {
 #[derive(Debug, Clone, Copy)]
 struct Bucket {
     /// The remaining allowance, in thousandths of a request.
-    left: u64,
+    allowance: u64,
     /// When the allowance was last refilled.
     refilled_at_ms: u64,
 }
@@ -47,30 +47,30 @@ impl Limiter {
     /// Counts one request. If the caller is over the limit, returns the milliseconds until the next
     /// request is allowed.
     pub fn take(&mut self, caller: &str, now_ms: u64) -> Result<(), u64> {
-        let full = self.burst * REQUEST_COST;
+        let capacity = self.burst * REQUEST_COST;
         // Requests per second equals thousandths of a request per millisecond.
         let rate = self.rate_per_s.max(1);
         if self.buckets.len() >= BUCKETS_MAX && !self.buckets.contains_key(caller) {
-            let refilled = |bucket: &Bucket| {
-                bucket.left + now_ms.saturating_sub(bucket.refilled_at_ms) * rate >= full
+            let is_full = |bucket: &Bucket| {
+                bucket.allowance + now_ms.saturating_sub(bucket.refilled_at_ms) * rate >= capacity
             };
-            self.buckets.retain(|_, bucket| !refilled(bucket));
+            self.buckets.retain(|_, bucket| !is_full(bucket));
         }
         let bucket = self.buckets.entry(caller.to_owned()).or_insert(Bucket {
-            left: full,
+            allowance: capacity,
             refilled_at_ms: now_ms,
         });
-        let gained = now_ms
+        let refill = now_ms
             .saturating_sub(bucket.refilled_at_ms)
             .saturating_mul(rate);
-        bucket.left = bucket.left.saturating_add(gained).min(full);
+        bucket.allowance = bucket.allowance.saturating_add(refill).min(capacity);
         bucket.refilled_at_ms = bucket.refilled_at_ms.max(now_ms);
-        match bucket.left.checked_sub(REQUEST_COST) {
-            Some(left) => {
-                bucket.left = left;
+        match bucket.allowance.checked_sub(REQUEST_COST) {
+            Some(allowance) => {
+                bucket.allowance = allowance;
                 Ok(())
             }
-            None => Err((REQUEST_COST - bucket.left).div_ceil(rate)),
+            None => Err((REQUEST_COST - bucket.allowance).div_ceil(rate)),
         }
     }
 }

@@ -17,14 +17,14 @@ pub async fn login_name(stream: &UnixStream) -> Option<String> {
     let pid = stream.peer_cred().ok()?.pid()?;
     // procfs is served from memory, so this read does not block on a disk.
     let text = fs::read_to_string(format!("/proc/{pid}/loginuid")).ok()?;
-    let user: u32 = text.trim().parse().ok()?;
-    if user == 0 || user == UNSET_LOGIN_UID {
+    let uid: u32 = text.trim().parse().ok()?;
+    if uid == 0 || uid == UNSET_LOGIN_UID {
         return None;
     }
     let command = Command::new("id")
-        .args(["-nu", "--", &user.to_string()])
+        .args(["-nu", "--", &uid.to_string()])
         .output();
     let output = command.await.ok().filter(|output| output.status.success());
     let name = output.and_then(|output| String::from_utf8(output.stdout).ok());
-    Some(name.map_or_else(|| user.to_string(), |name| name.trim().to_owned()))
+    Some(name.map_or_else(|| uid.to_string(), |name| name.trim().to_owned()))
 }

@@ -97,7 +97,7 @@ fn digest(call: &Call) -> Result<Digest, Problem> {
     let text = call.param("sha256");
     let malformed = |_| format!("`{}` is not a valid SHA-256 digest", truncate_input(text));
     let digest = text.parse().map_err(malformed);
-    digest.map_err(|what| Kind::MalformedSha256.problem(what))
+    digest.map_err(|message| Kind::MalformedSha256.problem(message))
 }
 
 /// A streamed response with a file, or one byte range of it.
@@ -105,7 +105,7 @@ struct Download {
     body: Body,
     size: u64,
     /// The requested byte range, or `None` for the whole file.
-    part: Option<Range<u64>>,
+    byte_range: Option<Range<u64>>,
 }
 
 impl Respond for Download {
@@ -119,11 +119,15 @@ impl Respond for Download {
     }
 
     fn respond(self) -> Response<Body> {
-        let Self { body, size, part } = self;
+        let Self {
+            body,
+            size,
+            byte_range,
+        } = self;
         let response = Response::builder()
             .header(header::CONTENT_TYPE, BYTES)
             .header(header::ACCEPT_RANGES, "bytes");
-        let response = match part {
+        let response = match byte_range {
             None => response.header(header::CONTENT_LENGTH, size),
             Some(Range { start, end }) => response
                 .status(StatusCode::PARTIAL_CONTENT)
@@ -141,44 +145,51 @@ impl Respond for Download {
 async fn download_artifact(call: Call) -> Result<Download, Problem> {
     let sha256 = digest(&call)?;
     // A read past the end returns only the file's size.
-    let end = call
+    let size_probe = call
         .api
         .core
         .read_artifact_chunk(sha256, OFFSET_PAST_END)
         .await;
-    let size = end.and_then(|end| end.size).ok_or_else(|| {
-        let node = call.api.core.identity().node;
-        Kind::NoArtifact.problem(format!(
-            "{node} has no binary with digest {}",
-            sha256.short()
-        ))
-    })?;
+    let size = size_probe
+        .and_then(|size_probe| size_probe.size)
+        .ok_or_else(|| {
+            let node = call.api.core.identity().node;
+            Kind::NoArtifact.problem(format!(
+                "{node} has no binary with digest {}",
+                sha256.short()
+            ))
+        })?;
     let header_value = call.headers.get(header::RANGE);
-    let part = header_value.and_then(|header_value| parse_range(header_value.to_str().ok()?, size));
-    if part.as_ref().is_some_and(Range::is_empty) {
+    let byte_range =
+        header_value.and_then(|header_value| parse_range(header_value.to_str().ok()?, size));
+    if byte_range.as_ref().is_some_and(Range::is_empty) {
         return Err(Kind::BeyondTheEnd.problem(format!(
             "the requested range is outside the file, which has {size} bytes"
         )));
     }
     // Stream the range one chunk at a time.
-    let pieces = stream::try_unfold(part.clone().unwrap_or(0..size), move |left| {
+    let chunks = stream::try_unfold(byte_range.clone().unwrap_or(0..size), move |remaining| {
         let api = Arc::clone(&call.api);
         async move {
-            if left.is_empty() {
+            if remaining.is_empty() {
                 return Ok(None);
             }
-            let piece = api.core.read_artifact_chunk(sha256, left.start).await;
-            let piece = piece.filter(|piece| !piece.bytes.is_empty());
-            let mut bytes = piece
+            let chunk = api.core.read_artifact_chunk(sha256, remaining.start).await;
+            let chunk = chunk.filter(|chunk| !chunk.bytes.is_empty());
+            let mut bytes = chunk
                 .ok_or("the binary was removed during the download")?
                 .bytes;
-            bytes.truncate(usize::try_from(left.end - left.start).unwrap_or(usize::MAX));
-            let next = left.start + bytes.len() as u64;
-            Ok::<_, &str>(Some((bytes, next..left.end)))
+            bytes.truncate(usize::try_from(remaining.end - remaining.start).unwrap_or(usize::MAX));
+            let next = remaining.start + bytes.len() as u64;
+            Ok::<_, &str>(Some((bytes, next..remaining.end)))
         }
     });
-    let body = Body::from_stream(pieces);
-    Ok(Download { body, size, part })
+    let body = Body::from_stream(chunks);
+    Ok(Download {
+        body,
+        size,
+        byte_range,
+    })
 }
 
 /// Parses a `Range` header and clamps it to the file. The result is empty if the range is outside
@@ -202,18 +213,18 @@ fn parse_range(header_value: &str, size: u64) -> Option<Range<u64>> {
 mod tests {
     #[test]
     fn range_is_clamped_to_file_or_ignored() {
-        let of = |header_value: &str| super::parse_range(&format!("bytes={header_value}"), 10);
-        let found = ["2-4", "2-", "-3", "-99", "8-99"].map(of);
-        assert_eq!(found, [2..5, 2..10, 7..10, 0..10, 8..10].map(Some));
+        let parse = |header_value: &str| super::parse_range(&format!("bytes={header_value}"), 10);
+        let ranges = ["2-4", "2-", "-3", "-99", "8-99"].map(parse);
+        assert_eq!(ranges, [2..5, 2..10, 7..10, 0..10, 8..10].map(Some));
         assert!(
             ["10-", "-0", "11-12"]
                 .iter()
-                .all(|header_value| of(header_value).unwrap().is_empty())
+                .all(|header_value| parse(header_value).unwrap().is_empty())
         );
         assert!(
             ["4-2", "1-2,4-5", "x", "-"]
                 .iter()
-                .all(|header_value| of(header_value).is_none())
+                .all(|header_value| parse(header_value).is_none())
         );
     }
 }

@@ -32,17 +32,17 @@ routes! {
 
 async fn show(call: Call) -> Result<Cluster, Problem> {
     let digest: Option<bool> = call.query.parsed("digest", Kind::MalformedParameter)?;
-    let reading = call.read().await?;
+    let state_read = call.read().await?;
     let core = &call.api.core;
-    let replacing_ca = match reading.state.head.ca_rotation {
+    let replacing_ca = match state_read.state.head.ca_rotation {
         Some(_) => replacing_ca(&call).await,
         None => None,
     };
-    let state = (digest == Some(true)).then(|| StateDigest::from_state(&reading.state));
+    let state = (digest == Some(true)).then(|| StateDigest::from_state(&state_read.state));
     Ok(Cluster {
         state,
         replacing_ca,
-        ..Cluster::new(&reading, core.consensus(), core.identity())
+        ..Cluster::new(&state_read, core.consensus(), core.identity())
     })
 }
 
@@ -56,7 +56,7 @@ async fn replacing_ca(call: &Call) -> Option<String> {
 }
 
 async fn summary(call: Call) -> Result<Summary, Problem> {
-    let reading = call.read().await?;
+    let state_read = call.read().await?;
     let core = &call.api.core;
     let consensus = core.consensus();
     // A leader that has lost its majority still considers itself leader for a while, so also check
@@ -87,7 +87,7 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
         peer_error: consensus.lost,
         wall_ms: core.wall_ms(),
     };
-    Ok(Summary::new(&reading, inputs))
+    Ok(Summary::new(&state_read, inputs))
 }
 
 /// Raises the cluster version permanently. Daemons that do not support the new version can no
@@ -99,10 +99,10 @@ async fn finalize(call: Call, body: Finalize) -> Result<Finalized, Problem> {
         supported: BTreeMap::new(),
     };
     let WriteOutcome { changed } = call.submit(raise).await?.into();
-    let (reading, _) = call.read_back().await?;
+    let (state_read, _) = call.read_back().await?;
     Ok(Finalized {
         changed,
-        version: reading.state.head.version,
+        version: state_read.state.head.version,
     })
 }
 
@@ -120,14 +120,14 @@ async fn set(call: Call, body: SettingsRequest) -> Result<WriteOutcome, Problem>
 async fn replace_ca(call: Call, body: ReplaceCa) -> Result<WriteOutcome, Problem> {
     let (core, actor) = (&call.api.core, call.principal.clone());
     // `Principal::Host` connected through the local control socket, so nothing crossed the network.
-    let in_the_clear =
+    let is_plaintext =
         !matches!(actor, Principal::Host { .. }) && core.identity().insecure_plaintext;
-    if body.ca.is_some() && in_the_clear {
+    if body.ca.is_some() && is_plaintext {
         let why = "the CA's private key was sent in plaintext; use TLS or the control socket on a member's host".to_owned();
         return Err(Refusal::CaNotReplaced { why }.into());
     }
-    let given = body.ca.map(|own| (own.certificate, own.key));
-    let started = core.rotate_ca(actor, call.reason.clone(), given);
+    let imported_ca = body.ca.map(|key_pair| (key_pair.certificate, key_pair.key));
+    let started = core.rotate_ca(actor, call.reason.clone(), imported_ca);
     Ok(started.await?.into())
 }
 

@@ -35,27 +35,27 @@ routes! {
 }
 
 async fn version(call: Call) -> Result<Versions, Problem> {
-    let reading = call.read().await?;
+    let state_read = call.read().await?;
     let hosts = call.hosts().await;
-    let nodes = reading.state.nodes.values();
+    let nodes = state_read.state.nodes.values();
     let nodes: Vec<_> = nodes
         .map(|node| NodeVersion::from_node(node, &hosts))
         .collect();
-    let different: BTreeSet<_> = nodes
+    let distinct_builds: BTreeSet<_> = nodes
         .iter()
         .map(|node| (&node.version, node.binary_hash))
         .collect();
     let node = call.api.core.identity().node;
-    let own = nodes.iter().find(|known| known.name == node);
+    let local_node = nodes.iter().find(|candidate| candidate.name == node);
     Ok(Versions {
         updater_version: env!("CARGO_PKG_VERSION").to_owned(),
-        version: own.and_then(|own| own.version.clone()),
+        version: local_node.and_then(|local_node| local_node.version.clone()),
         node_id: Some(node.clone()),
         node_name: Some(node.clone()),
         node,
-        agree: different.len() <= 1,
+        agree: distinct_builds.len() <= 1,
         nodes,
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -109,14 +109,14 @@ async fn execute(call: Call, body: Execute) -> Result<Created<202, ExecuteRespon
 /// Reads a plan back after a committed write. If that fails, returns only the plan's ID, because
 /// the write itself has succeeded.
 pub async fn read_back_plan(call: &Call, id: PlanId) -> PlanWriteResponse {
-    let shown = call.read_back().await.ok().and_then(|(reading, _)| {
-        let plan = reading.state.plans.get(&id)?;
+    let full_plan = call.read_back().await.ok().and_then(|(state_read, _)| {
+        let plan = state_read.state.plans.get(&id)?;
         Some(PlanRef::Whole(Box::new(Plan::from_state(
             plan,
-            &reading.state,
+            &state_read.state,
         ))))
     });
-    let plan = shown.unwrap_or(PlanRef::Named { id });
+    let plan = full_plan.unwrap_or(PlanRef::Named { id });
     PlanWriteResponse { plan }
 }
 
@@ -131,13 +131,13 @@ fn wait(query: &Query) -> Result<Option<Duration>, Problem> {
 
 /// Waits until the plan has ended or paused. Returns false on timeout or shutdown.
 async fn wait_until_settled(call: &Call, plan: PlanId, limit: Duration) -> Result<bool, Problem> {
-    let end = Instant::now() + limit;
+    let deadline = Instant::now() + limit;
     let mut applied = call.api.core.watch_applied();
     loop {
         if has_settled(call, plan).await? {
             return Ok(true);
         }
-        match timeout_at(end, applied.changed()).await {
+        match timeout_at(deadline, applied.changed()).await {
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return Ok(false),
         }
@@ -150,7 +150,7 @@ async fn wait_until_settled(call: &Call, plan: PlanId, limit: Duration) -> Resul
 /// The state is dropped on return. It is copy-on-write, so holding it during the wait would make
 /// the next log entry copy it.
 async fn has_settled(call: &Call, plan: PlanId) -> Result<bool, Problem> {
-    let reading = call.api.core.read(Consistency::Local).await?;
-    let status = reading.state.plans.get(&plan).map(|plan| &plan.status);
+    let state_read = call.api.core.read(Consistency::Local).await?;
+    let status = state_read.state.plans.get(&plan).map(|plan| &plan.status);
     Ok(status.is_some_and(|status| status.is_final() || matches!(status, Status::Paused { .. })))
 }

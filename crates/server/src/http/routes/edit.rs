@@ -29,7 +29,7 @@ async fn edit(call: Call, body: api::EditPlan) -> Result<PlanWriteResponse, Prob
     let (id, expected_revision) = (call.plan()?, call.if_match()?);
     let plan = call.read().await?.state.plan(id)?.clone();
     let deadlines = match body.deadlines {
-        Some(given) => merge_deadlines(&plan.strategy.deadlines, given)?,
+        Some(changes) => merge_deadlines(&plan.strategy.deadlines, changes)?,
         None => plan.strategy.deadlines.clone(),
     };
     let source = match (body.binary_url, body.sha256) {
@@ -63,9 +63,11 @@ async fn source(
         Some(url) => resolve_release::url(&url)?,
         None => old.url.split('#').next().unwrap_or_default().to_owned(),
     };
-    let given = sha256.as_deref().map(resolve_release::sha256).transpose()?;
+    let requested_digest = sha256.as_deref().map(resolve_release::sha256).transpose()?;
     // A digest that matches neither the planned binary nor its archive selects a different file.
-    let new = match given.filter(|given| *given != old.sha256 && Some(*given) != archive) {
+    let new = match requested_digest.filter(|requested_digest| {
+        *requested_digest != old.sha256 && Some(*requested_digest) != archive
+    }) {
         Some(other) => resolve_other_file(call, old, url, other.to_string()).await?,
         None => Release {
             url: archive.map_or(url.clone(), |archive| with_archive_digest(&url, &archive)),
@@ -102,13 +104,13 @@ async fn resolve_other_file(
         ..old.clone()
     };
     if new != as_planned {
-        let what =
+        let message =
             "the signed metadata of this file requires different roll options than the plan has";
         let help = format!(
             "cancel the plan, then run `aegis-updates roll {}`",
             new.version
         );
-        return Err(Kind::ReleaseRefused.problem(what).help(help));
+        return Err(Kind::ReleaseRefused.problem(message).help(help));
     }
     if let Some(metadata) = metadata {
         call.submit_unkeyed(UpdateMetadata { metadata }).await?;
@@ -145,8 +147,8 @@ async fn check_fetchable(call: &Call, plan: &Plan, release: &Release) -> Result<
 
 async fn revisions(call: Call) -> Result<Revisions, Problem> {
     let id = call.plan()?;
-    let reading = call.read().await?;
-    let plan = reading.state.plan(id)?;
+    let state_read = call.read().await?;
+    let plan = state_read.state.plan(id)?;
     let edits = plan.edits.iter().map(|edit| Edit {
         revision: edit.revision,
         by: edit.by.clone(),
@@ -157,6 +159,6 @@ async fn revisions(call: Call) -> Result<Revisions, Problem> {
     Ok(Revisions {
         revision: plan.revision,
         edits: edits.collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }

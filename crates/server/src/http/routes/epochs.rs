@@ -22,17 +22,17 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Epochs, Problem> {
-    let reading = call.read().await?;
-    let head = &reading.state.head;
+    let state_read = call.read().await?;
+    let head = &state_read.state.head;
     let cluster = head.cluster.as_ref();
     Ok(Epochs {
         cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
         identity: head.identity_epoch,
         snapshot: head.snapshot_epoch,
-        administrators: administrators(&reading.state),
+        administrators: administrators(&state_read.state),
         replaced: head.admins_replaced,
         replacements: head.replacements.clone(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 

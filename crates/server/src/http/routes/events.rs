@@ -36,7 +36,7 @@ use crate::http::route::{EVENTS, Respond, ResponseSpec, SchemaRef, routes};
 use crate::http::state::{ApiState, WATCHERS_MAX};
 
 /// The number of records to read at a time.
-const PAGE: usize = 256;
+const PAGE_SIZE: usize = 256;
 /// The interval between keep-alive comments. A client switches to another member if it receives
 /// nothing for much longer than this.
 const KEEP_ALIVE: Duration = Duration::from_secs(5);
@@ -78,9 +78,9 @@ async fn follow(call: Call) -> Result<Events, Problem> {
     let plan = call.plan()?;
     // A plan that was just created through another member may not be applied here yet. The
     // linearizable read waits for it.
-    let (reading, _) = call.read_back().await?;
-    let created = reading.state.plan(plan)?.created_index;
-    events(call, Some(plan), None, created.checked_sub(1))
+    let (state_read, _) = call.read_back().await?;
+    let created = state_read.state.plan(plan)?.created_index;
+    open_stream(call, Some(plan), None, created.checked_sub(1))
 }
 
 async fn follow_journal(call: Call) -> Result<Events, Problem> {
@@ -94,19 +94,19 @@ async fn follow_cache(call: Call) -> Result<Events, Problem> {
 
 /// Streams records from now on, unless the request has `Last-Event-ID`.
 async fn stream_from_now(call: Call, family: Option<Family>) -> Result<Events, Problem> {
-    let (reading, _) = call.read_back().await?;
-    let now = reading.state.head.applied;
-    events(call, None, family, Some(now))
+    let (state_read, _) = call.read_back().await?;
+    let applied_index = state_read.state.head.applied;
+    open_stream(call, None, family, Some(applied_index))
 }
 
 /// Opens a stream that starts after `Last-Event-ID`, or else after the log index `after_index`.
-fn events(
+fn open_stream(
     call: Call,
     plan: Option<PlanId>,
     family: Option<Family>,
-    before: Option<u64>,
+    after_index: Option<u64>,
 ) -> Result<Events, Problem> {
-    let last = parse_last_event_id(&call)?;
+    let last_event_id = parse_last_event_id(&call)?;
     let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
     let permit = permit.map_err(|_| {
         Kind::TooManyWatchers
@@ -123,7 +123,7 @@ fn events(
         plan,
         family,
         // The ordinal `u32::MAX` skips every record of that log entry.
-        after: last.or_else(|| Some((before?, u32::MAX))),
+        after: last_event_id.or_else(|| Some((after_index?, u32::MAX))),
         pending: VecDeque::new(),
         ended: false,
         last_sent: Instant::now(),
@@ -142,14 +142,14 @@ impl Respond for Events {
     }
 
     fn respond(self) -> Response<Body> {
-        let events = stream::unfold(self.0, |mut event_stream| async move {
+        let body_stream = stream::unfold(self.0, |mut event_stream| async move {
             let event = event_stream.next().await?;
             Some((Ok::<_, Infallible>(event), event_stream))
         });
-        let mut response = Response::new(Body::from_stream(events));
+        let mut response = Response::new(Body::from_stream(body_stream));
         let headers = response.headers_mut();
-        let kind = HeaderValue::from_static(EVENTS);
-        headers.insert(header::CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static(EVENTS);
+        headers.insert(header::CONTENT_TYPE, content_type);
         headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
         response
     }
@@ -197,7 +197,7 @@ impl EventStream {
         }
         // Check whether the plan has ended before reading the journal, so that its last records
         // cannot be missed.
-        let ended = {
+        let final_status = {
             let state = core.read(Consistency::Local).await.ok()?.state;
             auth::check_still_valid(&self.principal, &state, core.wall_ms())?;
             match self.plan {
@@ -208,7 +208,10 @@ impl EventStream {
                 None => None,
             }
         };
-        let records = core.journal(Order::Oldest, self.after, PAGE).await.ok()?;
+        let records = core
+            .journal(Order::Oldest, self.after, PAGE_SIZE)
+            .await
+            .ok()?;
         if let Some(last) = records.last() {
             self.after = Some((last.index, last.ordinal));
             let state = core.read(Consistency::Local).await.ok()?.state;
@@ -222,8 +225,8 @@ impl EventStream {
             });
             self.pending.extend(matching.map(Event::from));
         }
-        let caught_up = records.len() < PAGE;
-        if let Some(status) = ended.filter(|_| caught_up) {
+        let caught_up = records.len() < PAGE_SIZE;
+        if let Some(status) = final_status.filter(|_| caught_up) {
             self.ended = true;
             self.pending.push_back(Event::end(status));
         }
@@ -232,10 +235,10 @@ impl EventStream {
 }
 
 fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
-    let Some(given) = call.headers.get("last-event-id") else {
+    let Some(header_value) = call.headers.get("last-event-id") else {
         return Ok(None);
     };
-    let cursor: Result<JournalCursor, String> = given.to_str().unwrap_or_default().parse();
+    let cursor: Result<JournalCursor, String> = header_value.to_str().unwrap_or_default().parse();
     let JournalCursor(index, ordinal) =
         cursor.map_err(|error| Kind::MalformedPlace.problem(error))?;
     Ok(Some((index, ordinal)))
@@ -244,8 +247,8 @@ fn parse_last_event_id(call: &Call) -> Result<Option<(u64, u32)>, Problem> {
 /// Returns true if a record belongs in the plan's stream: it is about the plan, or it was recorded
 /// during the plan and is about one of its nodes, leadership or an alarm.
 fn belongs_to_plan(record: &Record, plan: &Plan) -> bool {
-    let ended = plan.ended_wall_ms.unwrap_or(u64::MAX);
-    let during_plan = (plan.created_wall_ms..=ended).contains(&record.wall_ms);
+    let end_ms = plan.ended_wall_ms.unwrap_or(u64::MAX);
+    let during_plan = (plan.created_wall_ms..=end_ms).contains(&record.wall_ms);
     // `about` returns the plan and the node that the record concerns, if any.
     match record.fact.about() {
         (Some(id), _) => id == plan.id,

@@ -59,12 +59,12 @@ impl Respond for ExecuteResponse {
                 self.has_waited,
             ),
         };
-        let fields = ExecuteResponseBody {
+        let body = ExecuteResponseBody {
             success: !has_failed,
             error: has_failed.then(|| message.clone()),
             message,
             plan,
         };
-        json(StatusCode::OK, &fields)
+        json(StatusCode::OK, &body)
     }
 }

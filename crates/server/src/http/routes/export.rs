@@ -22,7 +22,7 @@ use crate::http::error::Problem;
 use crate::http::route::{Respond, ResponseSpec, SchemaRef, routes};
 
 /// The number of records to read at a time.
-const PAGE: usize = 1_000;
+const PAGE_SIZE: usize = 1_000;
 const NDJSON: &str = "application/x-ndjson";
 
 routes! {
@@ -45,8 +45,10 @@ impl Respond for Lines {
 
     fn respond(self) -> Response<Body> {
         let mut response = Response::new(self.0);
-        let kind = HeaderValue::from_static(NDJSON);
-        response.headers_mut().insert(header::CONTENT_TYPE, kind);
+        let content_type = HeaderValue::from_static(NDJSON);
+        response
+            .headers_mut()
+            .insert(header::CONTENT_TYPE, content_type);
         response
     }
 }
@@ -60,11 +62,11 @@ pub fn pages(
     let api = Arc::clone(&call.api);
     // A cursor is a log index and an ordinal. `u32::MAX` is past every record of the preceding
     // entry.
-    let before = first.checked_sub(1).map(|index| (index, u32::MAX));
-    stream::try_unfold(before, move |after| {
+    let start_cursor = first.checked_sub(1).map(|index| (index, u32::MAX));
+    stream::try_unfold(start_cursor, move |after| {
         let api = Arc::clone(&api);
         async move {
-            let mut page = api.core.journal(Order::Oldest, after, PAGE).await?;
+            let mut page = api.core.journal(Order::Oldest, after, PAGE_SIZE).await?;
             page.retain(|record| record.index <= last);
             let end = page.last().map(|record| (record.index, record.ordinal));
             Ok(end.map(|end| (page, Some(end))))
@@ -98,8 +100,8 @@ async fn verify(call: Call) -> Result<JournalVerification, Problem> {
             page.into_iter().for_each(|record| chain.add(record));
         }
         // Start again if the journal was pruned while it was being read.
-        let now = call.api.core.read(Consistency::Local).await?.state;
-        if now.head.journal.pruned == head.pruned {
+        let current_state = call.api.core.read(Consistency::Local).await?.state;
+        if current_state.head.journal.pruned == head.pruned {
             let broken = chain.broken(head);
             return Ok(JournalVerification {
                 node: call.api.core.identity().node,
@@ -129,16 +131,16 @@ impl ChainVerifier {
         let first = self.first.get_or_insert_with(|| Arc::clone(&record));
         // Check what the first record links to. That is the initial hash in an unpruned journal,
         // and otherwise the hash that a later `JournalPruned` record saved.
-        let before = match &record.fact {
+        let previous_hash = match &record.fact {
             Fact::JournalPruned { chain, .. } => Some(*chain),
             _ => (self.count == 0).then(|| JournalHead::default().chain),
         };
-        self.has_valid_start |=
-            before.is_some_and(|before| first.chain_hash(&before) == first.chain);
+        self.has_valid_start |= previous_hash
+            .is_some_and(|previous_hash| first.chain_hash(&previous_hash) == first.chain);
         // Every other record must link to its predecessor.
         let last = self.last.as_ref();
         if last.is_some_and(|last| record.chain_hash(&last.chain) != record.chain) {
-            self.first_break.get_or_insert(place(&record));
+            self.first_break.get_or_insert(cursor_of(&record));
         }
         self.count += 1;
         self.last = Some(record);
@@ -147,20 +149,20 @@ impl ChainVerifier {
     /// Describes where the chain is broken, or returns `None` if it is intact.
     fn broken(&self, head: &JournalHead) -> Option<String> {
         let first = self.first.as_ref().filter(|_| !self.has_valid_start);
-        if let Some(place) = first.map(|first| place(first)).or(self.first_break) {
+        if let Some(position) = first.map(|first| cursor_of(first)).or(self.first_break) {
             return Some(format!(
-                "record {place} was modified, or an earlier record is missing"
+                "record {position} was modified, or an earlier record is missing"
             ));
         }
-        let none = JournalHead::default().chain;
-        let end = self.last.as_ref().map_or(none, |last| last.chain);
+        let initial_hash = JournalHead::default().chain;
+        let end = self.last.as_ref().map_or(initial_hash, |last| last.chain);
         (end != head.chain).then(|| {
             "the journal does not end with the chain hash recorded in the Raft log".to_owned()
         })
     }
 }
 
-const fn place(record: &Record) -> JournalCursor {
+const fn cursor_of(record: &Record) -> JournalCursor {
     JournalCursor(record.index, record.ordinal)
 }
 
@@ -213,12 +215,12 @@ mod tests {
     fn verify_detects_changed_and_missing_records_but_allows_pruning() {
         assert_eq!(broken(|_| {}), "");
         // Only the first record was pruned, so only it may be missing.
-        assert_eq!(broken(|all| drop(all.remove(0))), "");
-        assert!(broken(|all| drop(all.drain(..2))).starts_with("record 3.0"));
-        assert!(broken(|all| drop(all.remove(2))).starts_with("record 4.0"));
-        assert!(broken(|all| all[0].actor.clear()).starts_with("record 1.0"));
-        assert!(broken(|all| all[2].actor.clear()).starts_with("record 3.0"));
-        assert!(broken(|all| drop(all.pop())).contains("does not end"));
+        assert_eq!(broken(|records| drop(records.remove(0))), "");
+        assert!(broken(|records| drop(records.drain(..2))).starts_with("record 3.0"));
+        assert!(broken(|records| drop(records.remove(2))).starts_with("record 4.0"));
+        assert!(broken(|records| records[0].actor.clear()).starts_with("record 1.0"));
+        assert!(broken(|records| records[2].actor.clear()).starts_with("record 3.0"));
+        assert!(broken(|records| drop(records.pop())).contains("does not end"));
         assert!(broken(Vec::clear).contains("does not end"));
     }
 }

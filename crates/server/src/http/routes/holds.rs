@@ -25,8 +25,8 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Holds, Problem> {
-    let reading = call.read().await?;
-    let holds = hold_gates::active_holds(&reading.state).map(|(by, hold)| ActiveHold {
+    let state_read = call.read().await?;
+    let holds = hold_gates::active_holds(&state_read.state).map(|(by, hold)| ActiveHold {
         id: actor_name(by).to_owned(),
         by: by.clone(),
         reason: hold.reason.clone(),
@@ -34,7 +34,7 @@ async fn list(call: Call) -> Result<Holds, Problem> {
     });
     Ok(Holds {
         holds: holds.collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -45,18 +45,24 @@ async fn hold(call: Call, body: HoldRequest) -> Result<WriteOutcome, Problem> {
 
 /// Releases the caller's own hold, or every hold if `all` is set.
 async fn release(call: Call, body: ReleaseHoldRequest) -> Result<WriteOutcome, Problem> {
-    let (all, of) = (body.all, None);
-    Ok(call.submit(ReleaseHold { all, holder: of }).await?.into())
+    let (all, holder_name) = (body.all, None);
+    Ok(call
+        .submit(ReleaseHold {
+            all,
+            holder: holder_name,
+        })
+        .await?
+        .into())
 }
 
 /// Releases one operator's hold. Succeeds without a change if that hold does not exist, even if
 /// other holds do.
 async fn release_one(call: Call) -> Result<WriteOutcome, Problem> {
-    let of = Some(truncate_input(call.param("hold")));
+    let holder_name = Some(truncate_input(call.param("hold")));
     match call
         .submit(ReleaseHold {
             all: false,
-            holder: of,
+            holder: holder_name,
         })
         .await
     {

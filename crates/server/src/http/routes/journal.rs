@@ -57,17 +57,17 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let order = call.query.text("order").map(order).transpose()?;
     let order = order.unwrap_or_default();
     let after: Option<JournalCursor> = call.query.parsed("cursor", Kind::MalformedPlace)?;
-    let wanted = JournalFilter::of(&call)?;
-    let scan_limit = if wanted == JournalFilter::default() {
+    let filter = JournalFilter::from_query(&call)?;
+    let scan_limit = if filter == JournalFilter::default() {
         // Read one extra record to learn whether there is another page.
         limit + 1
     } else {
         SCAN_MAX
     };
     let from = after.map(|JournalCursor(index, ordinal)| (index, ordinal));
-    let found = call.api.core.journal(order, from, scan_limit).await?;
-    let may_have_more = found.len() == scan_limit;
-    let page = wanted.page(order, &found, limit, may_have_more);
+    let scanned = call.api.core.journal(order, from, scan_limit).await?;
+    let may_have_more = scanned.len() == scan_limit;
+    let page = filter.page(order, &scanned, limit, may_have_more);
     Ok(Journal {
         // `seen` is the last position scanned. If this page scanned nothing, it stays at the
         // cursor.
@@ -78,14 +78,14 @@ async fn list(call: Call) -> Result<Journal, Problem> {
 
 /// Parses the `family` query parameter, which is case-sensitive.
 pub fn family(call: &Call) -> Result<Option<Family>, Problem> {
-    let read = |text| {
+    let parse = |text| {
         Family::from_str(text, false).map_err(|_| {
             Kind::MalformedParameter
                 .problem(format!("unknown event family `{}`", truncate_input(text)))
                 .help(format!("use one of {:?}", Family::value_variants()))
         })
     };
-    call.query.text("family").map(read).transpose()
+    call.query.text("family").map(parse).transpose()
 }
 
 fn order(text: &str) -> Result<Order, Problem> {
@@ -108,7 +108,7 @@ fn is_step(fact: &Fact) -> bool {
 }
 
 impl JournalFilter {
-    fn of(call: &Call) -> Result<Self, Problem> {
+    fn from_query(call: &Call) -> Result<Self, Problem> {
         let now_ms = call.api.core.wall_ms();
         let moment = |name| -> Result<Option<u64>, Problem> {
             let moment: Option<Moment> = call.query.parsed(name, Kind::MalformedParameter)?;
@@ -167,12 +167,12 @@ impl JournalFilter {
     fn page(
         &self,
         order: Order,
-        found: &[Arc<Record>],
+        scanned: &[Arc<Record>],
         limit: usize,
         may_have_more: bool,
     ) -> Journal {
-        let (mut records, mut seen, mut has_more) = (Vec::new(), None, may_have_more);
-        for record in found {
+        let (mut records, mut last_scanned, mut has_more) = (Vec::new(), None, may_have_more);
+        for record in scanned {
             if self.is_past_range(order, record) {
                 has_more = false;
                 break;
@@ -184,12 +184,12 @@ impl JournalFilter {
                 }
                 records.push((&**record).into());
             }
-            seen = Some(JournalCursor(record.index, record.ordinal));
+            last_scanned = Some(JournalCursor(record.index, record.ordinal));
         }
         Journal {
             records,
-            next_cursor: seen.filter(|_| has_more),
-            seen,
+            next_cursor: last_scanned.filter(|_| has_more),
+            seen: last_scanned,
         }
     }
 }
@@ -229,32 +229,32 @@ mod tests {
 
     #[test]
     fn empty_filtered_page_returns_a_cursor() {
-        let wanted = JournalFilter {
+        let filter = JournalFilter {
             plan: Some(PlanId(3)),
             ..JournalFilter::default()
         };
         let newest = records((11..=20).rev());
-        let page = wanted.page(Order::Newest, &newest, 5, true);
+        let page = filter.page(Order::Newest, &newest, 5, true);
         assert_eq!(indexes_and_cursor(&page), (Vec::new(), Some(11)));
         let oldest = records(1..=10);
-        let page = wanted.page(Order::Oldest, &oldest, 5, false);
+        let page = filter.page(Order::Oldest, &oldest, 5, false);
         assert_eq!(indexes_and_cursor(&page), (vec![3], None));
         assert_eq!(page.seen, Some(JournalCursor(10, 0)));
     }
 
     #[test]
     fn page_ends_at_limit_or_time_range() {
-        let wanted = JournalFilter {
+        let filter = JournalFilter {
             since_ms: Some(4_000),
             until_ms: Some(8_000),
             ..JournalFilter::default()
         };
         let newest = records((1..=10).rev());
-        let page = wanted.page(Order::Newest, &newest, 3, true);
+        let page = filter.page(Order::Newest, &newest, 3, true);
         assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6], Some(6)));
-        let page = wanted.page(Order::Newest, &newest, 5, true);
+        let page = filter.page(Order::Newest, &newest, 5, true);
         assert_eq!(indexes_and_cursor(&page), (vec![8, 7, 6, 5, 4], None));
-        let page = wanted.page(Order::Oldest, &records(1..=10), 9, true);
+        let page = filter.page(Order::Oldest, &records(1..=10), 9, true);
         assert_eq!(indexes_and_cursor(&page), (vec![4, 5, 6, 7, 8], None));
     }
 }

@@ -20,8 +20,8 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Members, Problem> {
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     let leader = call.api.core.consensus().leader;
     let hosts = call.hosts().await;
     let nodes = state.nodes.values();
@@ -31,7 +31,7 @@ async fn list(call: Call) -> Result<Members, Problem> {
             .collect(),
         changing: state.head.membership.is_changing(),
         version: state.head.version,
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -47,14 +47,15 @@ async fn set_address(call: Call, body: MemberAddressRequest) -> Result<WriteOutc
 /// between. A retry continues where the last attempt stopped.
 async fn replace(call: Call, body: ReplaceMemberRequest) -> Result<WriteOutcome, Problem> {
     let (old, new) = (node_name(&body.old)?, node_name(&body.new)?);
-    let reading = call.read().await?;
-    let (state, voters) = (&reading.state, &reading.state.head.membership.voters);
+    let state_read = call.read().await?;
+    let (state, voters) = (&state_read.state, &state_read.state.head.membership.voters);
     let is_voter = |name| Ok::<_, Refusal>(voters.contains(&state.node(name)?.member));
-    let has_room = state.head.cluster.as_ref();
-    let has_room = has_room.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
+    let is_below_voter_limit = state.head.cluster.as_ref();
+    let is_below_voter_limit =
+        is_below_voter_limit.is_some_and(|cluster| voters.len() < cluster.settings.voters_max);
     // At the voter limit, skip the promotion. The removal frees a place, and the new member is then
     // promoted automatically.
-    if is_voter(&old)? && !is_voter(&new)? && has_room {
+    if is_voter(&old)? && !is_voter(&new)? && is_below_voter_limit {
         change(&call, new, MembershipAction::Promote).await?;
     }
     change(&call, old, MembershipAction::Remove).await
@@ -72,17 +73,17 @@ async fn demote(call: Call) -> Result<WriteOutcome, Problem> {
     act(call, MembershipAction::Demote).await
 }
 
-async fn act(call: Call, act: MembershipAction) -> Result<WriteOutcome, Problem> {
+async fn act(call: Call, action: MembershipAction) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
-    change(&call, node, act).await
+    change(&call, node, action).await
 }
 
 async fn change(
     call: &Call,
     node: NodeName,
-    act: MembershipAction,
+    action: MembershipAction,
 ) -> Result<WriteOutcome, Problem> {
     let (core, actor) = (&call.api.core, call.principal.clone());
-    let changed = core.change_member(actor, call.reason.clone(), node, act);
+    let changed = core.change_member(actor, call.reason.clone(), node, action);
     Ok(changed.await?.into())
 }

@@ -34,25 +34,25 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Nodes, Problem> {
-    let reading = call.read().await?;
+    let state_read = call.read().await?;
     let hosts = call.hosts().await;
-    let nodes = reading.state.nodes.values();
+    let nodes = state_read.state.nodes.values();
     Ok(Nodes {
         nodes: nodes
-            .map(|node| Node::from_state(node, &hosts, &reading.state))
+            .map(|node| Node::from_state(node, &hosts, &state_read.state))
             .collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
 async fn show(call: Call) -> Result<NodeResponse, Problem> {
     let name = call.node()?;
-    let reading = call.read().await?;
-    let node = reading.state.node(&name)?;
+    let state_read = call.read().await?;
+    let node = state_read.state.node(&name)?;
     let hosts = call.hosts().await;
     Ok(NodeResponse {
-        node: Node::from_state(node, &hosts, &reading.state),
-        stale_ms: reading.stale_ms,
+        node: Node::from_state(node, &hosts, &state_read.state),
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -88,11 +88,11 @@ async fn label(call: Call, body: LabelNode) -> Result<WriteOutcome, Problem> {
 /// Ends a drain, now or after a delay. The drain plan completes once the node is back in rotation.
 async fn undrain(call: Call, body: Undrain) -> Result<PlanWriteResponse, Problem> {
     let node = call.node()?;
-    let after = body
+    let delay = body
         .after
         .as_deref()
         .map(|text| check_duration_range(duration(text)?, DRAIN_MAX));
-    let after_ms = after.transpose()?.unwrap_or_default().0;
+    let after_ms = delay.transpose()?.unwrap_or_default().0;
     let Reply::Plan { id, .. } = call.submit(UndrainNode { node, after_ms }).await? else {
         return Err(WriteError::OutcomeUnknown.into());
     };
@@ -111,8 +111,8 @@ async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Pro
     let node = call.node()?;
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
-        let what = "a reason is required to release a slot without the host's confirmation";
-        return Err(Kind::ReasonRequired.problem(what));
+        let message = "a reason is required to release a slot without the host's confirmation";
+        return Err(Kind::ReasonRequired.problem(message));
     }
     let command = commands::ReleaseSlot {
         node,

@@ -58,14 +58,14 @@ async fn approvals(call: Call) -> Result<Approvals, Problem> {
     let id = call.plan()?;
     let StateRead { state, stale_ms } = call.read().await?;
     let plan = state.plan(id)?;
-    let signed = state.head.cluster.as_ref().zip(plan.release.as_ref());
+    let cluster_and_release = state.head.cluster.as_ref().zip(plan.release.as_ref());
     let api_plan = Plan::from_state(plan, &state);
     Ok(Approvals {
         revision: plan.revision,
         approved_by: api_plan.approved_by,
         needed: api_plan.approvals_needed,
         missing: api_plan.approvals_missing,
-        statement: signed.map(|(cluster, release)| {
+        statement: cluster_and_release.map(|(cluster, release)| {
             statement(&cluster.id, id, plan.revision, release, plan.data.as_ref())
         }),
         stale_ms,
@@ -108,9 +108,9 @@ async fn remove_override(call: Call) -> Result<PlanWriteResponse, Problem> {
 async fn set_override(call: Call, withdrawn: bool) -> Result<PlanWriteResponse, Problem> {
     let (plan, name) = (call.plan()?, call.param("gate"));
     let gate = serde_json::from_value(name.into()).map_err(|error| {
-        let what = format!("unknown check `{}`", truncate_input(name));
+        let message = format!("unknown check `{}`", truncate_input(name));
         Kind::MalformedParameter
-            .problem(what)
+            .problem(message)
             .help(error.to_string())
     })?;
     let command = OverrideGate {

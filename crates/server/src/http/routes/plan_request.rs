@@ -46,9 +46,9 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
             (None, None)
         }
         plans::Kind::Rollback => {
-            let what =
+            let message =
                 "a rollback cannot be created with this route; use POST /plans/{id}/rollback";
-            return Err(Kind::MalformedBody.problem(what));
+            return Err(Kind::MalformedBody.problem(message));
         }
     };
     let drain = drain(&body)?;
@@ -61,12 +61,12 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     }
     let nodes = select_nodes(call, &body).await?;
     let mut strategy = match body.strategy {
-        Some(given) => strategy(call, given).await?,
+        Some(strategy_json) => strategy(call, strategy_json).await?,
         None => Strategy::default(),
     };
     if release.is_none() && strategy.hard_fork {
-        let what = "`hard_fork` is only valid for an update";
-        return Err(Kind::MalformedBody.problem(what));
+        let message = "`hard_fork` is only valid for an update";
+        return Err(Kind::MalformedBody.problem(message));
     }
     // The release itself can require a hard fork, which stops every node before starting any.
     strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
@@ -95,8 +95,9 @@ pub async fn data_policy(
 ) -> Result<DataPolicy, Problem> {
     let policy = DataPolicy::new(accept_loss, skip_rehearsal)
         .map_err(|why| Kind::MalformedBody.problem(why))?;
-    let applies = policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
-    Ok(if applies {
+    let is_supported =
+        policy.is_default() || call.read().await?.state.head.version >= Cluster::SECOND;
+    Ok(if is_supported {
         policy
     } else {
         DataPolicy::default()
@@ -106,7 +107,7 @@ pub async fn data_policy(
 /// Returns the duration of a drain, or `None` for other kinds of plan. A drain must have exactly
 /// one node, because several would have to wait for each other.
 fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
-    let malformed = |what: &str| Err(Kind::MalformedBody.problem(what));
+    let malformed = |message: &str| Err(Kind::MalformedBody.problem(message));
     match (body.kind, body.ttl.as_deref()) {
         (plans::Kind::Drain, Some(ttl)) => {
             if body.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
@@ -126,8 +127,8 @@ fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
     let has_release_fields =
         body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
     if has_release_fields || body.back_up_data || body.irreversible {
-        let what = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
-        Err(Kind::MalformedBody.problem(what))
+        let message = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
+        Err(Kind::MalformedBody.problem(message))
     } else {
         Ok(())
     }
@@ -139,17 +140,17 @@ async fn select_nodes(
     call: &Call,
     body: &CreatePlan,
 ) -> Result<Option<BTreeSet<NodeName>>, Problem> {
-    let named = match &body.scope {
+    let selected_nodes = match &body.scope {
         Some(scope) => Some(scope_nodes(&call.read().await?.state, scope)?),
         None => body.nodes.as_deref().map(parse_node_names).transpose()?,
     };
     if body.labels.is_empty() {
-        return Ok(named);
+        return Ok(selected_nodes);
     }
     // Keep only the nodes that have every requested label.
     let state = call.read().await?.state;
-    let (mut labelled, is_all) = (BTreeSet::new(), named.is_none());
-    for name in named.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
+    let (mut labelled, selects_all_nodes) = (BTreeSet::new(), selected_nodes.is_none());
+    for name in selected_nodes.unwrap_or_else(|| state.nodes.keys().cloned().collect()) {
         let node_labels = state.node(&name)?.labels();
         if body.labels.iter().all(|label| node_labels.contains(label)) {
             labelled.insert(name);
@@ -157,7 +158,7 @@ async fn select_nodes(
     }
     if labelled.is_empty() {
         let labels: Vec<String> = body.labels.iter().map(ToString::to_string).collect();
-        let among = if is_all {
+        let among = if selects_all_nodes {
             ""
         } else {
             " among the selected nodes"
@@ -169,9 +170,9 @@ async fn select_nodes(
 }
 
 fn scope_nodes(state: &State, scope: &NodeName) -> Result<BTreeSet<NodeName>, Problem> {
-    let found = state.scopes.get(scope);
+    let stored_scope = state.scopes.get(scope);
     let unknown = || Refusal::UnknownScope {
         scope: scope.clone(),
     };
-    Ok(found.ok_or_else(unknown)?.nodes.clone())
+    Ok(stored_scope.ok_or_else(unknown)?.nodes.clone())
 }

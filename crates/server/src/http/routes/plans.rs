@@ -51,12 +51,12 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
     let ValidatedPlan { spec, .. } = plan_request::validate(&call, body).await?;
     let state = call.read().await?.state;
     if state.nodes.len() > dry_run::NODES_MAX {
-        let what = format!(
+        let message = format!(
             "simulation supports clusters of at most {} nodes",
             dry_run::NODES_MAX
         );
         return Err(Kind::MalformedBody
-            .problem(what)
+            .problem(message)
             .help("run `aegis-updates plan preview VERSION` without `--simulate`"));
     }
     let hosts = call.api.core.hosts().await;
@@ -64,12 +64,12 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
     let healthy = hosts.into_iter().filter_map(health).collect();
     let caution = rollback_preference::override_warning(&state, &spec);
     let outcomes = run_blocking(move || {
-        let play = |scenario| {
+        let run_scenario = |scenario| {
             dry_run::simulate(&state, &healthy, &spec, scenario).map(DryRunOutcome::from)
         };
         Fault::ALL
             .into_iter()
-            .map(play)
+            .map(run_scenario)
             .collect::<Result<Vec<_>, _>>()
     });
     let outcomes = outcomes.await?;
@@ -84,22 +84,22 @@ pub async fn list(call: Call) -> Result<Plans, Problem> {
     let limit = call.query.limit()?;
     let cursor: Option<PlanId> = call.query.parsed("cursor", Kind::MalformedPlanId)?;
     let status = call.query.text("status").map(status).transpose()?;
-    let reading = call.read().await?;
+    let state_read = call.read().await?;
     let is_selected = |plan: &&plan::Plan| {
         cursor.is_none_or(|cursor| plan.id < cursor)
             && status.is_none_or(|status| status == PlanStatus::from(&plan.status))
     };
-    let mut plans = reading.state.plans.values().rev().filter(is_selected);
+    let mut plans = state_read.state.plans.values().rev().filter(is_selected);
     let page: Vec<_> = plans
         .by_ref()
         .take(limit)
-        .map(|plan| Plan::from_state(plan, &reading.state))
+        .map(|plan| Plan::from_state(plan, &state_read.state))
         .collect();
-    let more = plans.next().is_some();
+    let has_more = plans.next().is_some();
     Ok(Plans {
-        next_cursor: page.last().filter(|_| more).map(|plan| plan.id),
+        next_cursor: page.last().filter(|_| has_more).map(|plan| plan.id),
         plans: page,
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -113,11 +113,11 @@ fn status(text: &str) -> Result<PlanStatus, Problem> {
 
 pub async fn show(call: Call) -> Result<WithEtag<PlanResponse>, Problem> {
     let id = call.plan()?;
-    let reading = call.read().await?;
-    let plan = reading.state.plan(id)?;
+    let state_read = call.read().await?;
+    let plan = state_read.state.plan(id)?;
     let body = PlanResponse {
-        plan: Plan::from_state(plan, &reading.state),
-        stale_ms: reading.stale_ms,
+        plan: Plan::from_state(plan, &state_read.state),
+        stale_ms: state_read.stale_ms,
     };
     let revision = plan.revision;
     Ok(WithEtag { revision, body })
@@ -131,31 +131,31 @@ async fn nodes(call: Call) -> Result<PlanNodes, Problem> {
 
 async fn explain(call: Call) -> Result<Explanation, Problem> {
     let id = call.plan()?;
-    let reading = call.read().await?;
-    let plan = reading.state.plan(id)?;
+    let state_read = call.read().await?;
+    let plan = state_read.state.plan(id)?;
     let waits = match &plan.status {
-        Status::Pending => vec![attention::pending_plan_wait(&reading.state, plan)],
+        Status::Pending => vec![attention::pending_plan_wait(&state_read.state, plan)],
         status if status.is_final() => Vec::new(),
         _ => {
-            let mut waits = live_waits(&call, reading.stale_ms.is_some()).await?;
+            let mut waits = current_waits(&call, state_read.stale_ms.is_some()).await?;
             waits.retain(|wait| wait.plan.is_none_or(|plan| plan == id));
             waits
         }
     };
-    let run_ms = reading.state.run_ms();
+    let run_ms = state_read.state.run_ms();
     let waits = waits.into_iter();
     Ok(Explanation {
         plan: id,
         status: PlanStatus::from(&plan.status),
         detail: plan.detail.clone(),
         waits: waits.map(|wait| ExplainedWait::new(wait, run_ms)).collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
 /// Asks the leader what the cluster is waiting for. `is_local` is set if the client asked for a
 /// local read.
-async fn live_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
+async fn current_waits(call: &Call, is_local: bool) -> Result<Vec<Wait>, Problem> {
     let response = call.before_deadline(call.api.core.explain()).await;
     match response.unwrap_or(Err(Unavailable::QuorumLost)) {
         Ok(waits) => Ok(waits),

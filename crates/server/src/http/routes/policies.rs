@@ -22,8 +22,8 @@ routes! {
 }
 
 async fn show(call: Call) -> Result<PolicyResponse, Problem> {
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     // The table has at most one row, so its key is `()`.
     let repository = state.repositories.get(&());
     let activation = repository.map(|repository| ActivationPolicy {
@@ -37,7 +37,7 @@ async fn show(call: Call) -> Result<PolicyResponse, Problem> {
         repository: repository.map(|repository| repository.url.clone()),
         approvals: approvals::required_count(state),
         url_allow: url_allow.unwrap_or_default(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -48,12 +48,12 @@ async fn set(call: Call, body: ActivationPolicy) -> Result<WriteOutcome, Problem
 
 async fn evaluate(call: Call, body: Evaluate) -> Result<Activation, Problem> {
     let version = release_version(&body.version)?.to_string();
-    let known = releases::list(call).await?;
-    known.url.as_ref().ok_or(Refusal::NoRepository)?;
-    let unknown = || {
+    let listing = releases::list(call).await?;
+    listing.url.as_ref().ok_or(Refusal::NoRepository)?;
+    let not_signed = || {
         Kind::ReleaseRefused
             .problem(format!("{version} is not a signed release"))
             .help("run `aegis-updates release list` to see the signed releases")
     };
-    Ok(known.find(&version).ok_or_else(unknown)?.activation)
+    Ok(listing.find(&version).ok_or_else(not_signed)?.activation)
 }

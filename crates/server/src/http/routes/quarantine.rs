@@ -22,8 +22,8 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Quarantine, Problem> {
-    let reading = call.read().await?;
-    let releases = reading.state.quarantine.values();
+    let state_read = call.read().await?;
+    let releases = state_read.state.quarantine.values();
     Ok(Quarantine {
         releases: releases.map(Quarantined::from_row).collect(),
     })
@@ -45,26 +45,26 @@ async fn lift(call: Call) -> Result<WriteOutcome, Problem> {
 async fn resolve_release(call: &Call) -> Result<(Digest, String), Problem> {
     let reason = call.reason.as_deref().unwrap_or_default();
     if reason.trim().is_empty() {
-        let what = "a reason is required to quarantine or unquarantine a release";
-        return Err(Kind::ReasonRequired.problem(what));
+        let message = "a reason is required to quarantine or unquarantine a release";
+        return Err(Kind::ReasonRequired.problem(message));
     }
     let text = call.param("release");
-    let reading = call.read().await?;
-    let mut known = known(&reading.state);
-    let found = known
+    let state_read = call.read().await?;
+    let mut releases = known_releases(&state_read.state);
+    let matched = releases
         .find(|(sha256, version)| sha256.to_string() == text || version::is_same(version, text));
-    found.ok_or_else(|| {
-        let what = format!(
+    matched.ok_or_else(|| {
+        let message = format!(
             "release `{}` is not known to this cluster",
             truncate_input(text)
         );
-        Kind::UnknownRelease.problem(what)
+        Kind::UnknownRelease.problem(message)
     })
 }
 
 /// Lists the digest and version of every known release, in lookup order: quarantined, planned
 /// (newest first), running, then signed.
-fn known(state: &State) -> impl Iterator<Item = (Digest, String)> {
+fn known_releases(state: &State) -> impl Iterator<Item = (Digest, String)> {
     let quarantined = state.quarantine.values();
     let quarantined = quarantined.map(|row| (row.sha256, row.version.clone()));
     let plans = state.plans.values().rev();

@@ -20,18 +20,19 @@ routes! {
 }
 
 async fn get(call: Call) -> Result<Records, Problem> {
-    let now = call.read().await?.state;
+    let current_state = call.read().await?.state;
     // Export the state as of the newest state snapshot (a digest signed by a majority) if this
     // member still has it, and otherwise the current state.
-    let fenced = call.api.core.fenced_state();
-    let then = fenced.filter(|(id, _)| now.snapshots.keys().next_back() == Some(id));
-    let state = then.map_or_else(|| now.clone(), |(_, state)| state);
+    let snapshot_state = call.api.core.fenced_state();
+    let newest_snapshot_state =
+        snapshot_state.filter(|(id, _)| current_state.snapshots.keys().next_back() == Some(id));
+    let state = newest_snapshot_state.map_or_else(|| current_state.clone(), |(_, state)| state);
     let internal_error = |detail| Refusal::Internal { detail };
     let rows = managed_state::rows(&state).map_err(|error| internal_error(error.to_string()))?;
     let digest = persistence::digest_of(rows.clone());
     // Name the snapshot in the backup only if its committed digest matches the exported rows.
     let has_digest = |snapshot: &&Snapshot| matches!(snapshot.status, Status::Committed { digest: committed, .. } if committed == digest);
-    let newest = now.snapshots.values().next_back();
+    let newest = current_state.snapshots.values().next_back();
     let row = |(key, value): (Vec<u8>, Vec<u8>)| Row {
         key: String::from_utf8_lossy(&key).into_owned(),
         value: value.into(),
@@ -41,7 +42,7 @@ async fn get(call: Call) -> Result<Records, Problem> {
         cluster: cluster.map_or_else(String::new, |cluster| cluster.id.clone()),
         at: rfc3339(state.head.clock.wall_ms),
         snapshot: newest.filter(has_digest).map(|snapshot| snapshot.id),
-        epoch: now.head.snapshot_epoch,
+        epoch: current_state.head.snapshot_epoch,
         rows: rows.into_iter().map(row).collect(),
     })
 }
@@ -63,17 +64,17 @@ async fn restore(call: Call, body: Restore) -> Result<WriteOutcome, Problem> {
 async fn check_version(call: &Call, backup: &Restore) -> Result<(), Problem> {
     let rows = backup.rows.iter();
     let rows = rows.map(|row| (row.key.as_str(), row.value.as_bytes()));
-    let Some(written) = managed_state::cluster_version(rows) else {
+    let Some(backup_version) = managed_state::cluster_version(rows) else {
         return Ok(());
     };
     let current = call.read().await?.state.head.version;
-    if written <= current {
+    if backup_version <= current {
         return Ok(());
     }
     let help = format!(
-        "the backup is from a cluster at version {written}: upgrade aegis-updates on every member, \
+        "the backup is from a cluster at version {backup_version}: upgrade aegis-updates on every member, \
          run `aegis-updates cluster finalize`, and restore again"
     );
-    let asked = written;
+    let asked = backup_version;
     Err(Problem::from(Refusal::ClusterVersion { asked, current }).help(help))
 }

@@ -32,7 +32,7 @@ use crate::http::error_kind::Kind;
 use crate::http::parameters::READ;
 use crate::http::route::routes;
 
-const PRODUCT: &str = "aegis-server";
+const DEFAULT_PRODUCT: &str = "aegis-server";
 
 routes! {
     GET "/releases" Viewer "List signed and uploaded releases" list, query(READ);
@@ -56,12 +56,12 @@ struct Roots {
 
 async fn roots(call: Call) -> Result<Roots, Problem> {
     let StateRead { state, stale_ms } = call.read().await?;
-    let known = state.repositories.get(&());
+    let repository = state.repositories.get(&());
     Ok(Roots {
-        url: known.map(|known| known.url.clone()),
-        product: known.map(|known| known.product.clone()),
-        pinned: known.map(|known| known.root.clone()),
-        version: known.map(|known| known.metadata.versions.root),
+        url: repository.map(|repository| repository.url.clone()),
+        product: repository.map(|repository| repository.product.clone()),
+        pinned: repository.map(|repository| repository.root.clone()),
+        version: repository.map(|repository| repository.metadata.versions.root),
         stale_ms,
     })
 }
@@ -82,32 +82,37 @@ async fn show(call: Call) -> Result<ReleaseResponse, Problem> {
 
 /// Lists the uploaded releases and, if a repository is trusted, its signed releases.
 pub async fn list(call: Call) -> Result<Releases, Problem> {
-    let reading = call.read().await?;
-    let uploads = reading.state.uploads.values().rev().map(|upload| Upload {
-        version: upload.release.version.to_string(),
-        sha256: upload.release.sha256,
-    });
+    let state_read = call.read().await?;
+    let uploads = state_read
+        .state
+        .uploads
+        .values()
+        .rev()
+        .map(|upload| Upload {
+            version: upload.release.version.to_string(),
+            sha256: upload.release.sha256,
+        });
     let uploads = uploads.collect();
-    let Some(repository) = reading.state.repositories.get(&()).cloned() else {
+    let Some(repository) = state_read.state.repositories.get(&()).cloned() else {
         return Ok(Releases {
             uploads,
             ..Releases::default()
         });
     };
-    let (read, unreachable) = read_metadata(&call, repository.clone()).await?;
+    let (verified, unreachable) = read_metadata(&call, repository.clone()).await?;
     let repository = Repository {
-        metadata: read.metadata.clone(),
+        metadata: verified.metadata.clone(),
         ..repository
     };
     // Work out why each release would not be installed automatically. Unhealthy nodes block all of
     // them.
-    let (state, hosts) = (&reading.state, call.hosts().await);
+    let (state, hosts) = (&state_read.state, call.hosts().await);
     let sample = |name: &NodeName| hosts.get(name)?.sample.as_ref();
     let health_reasons: Vec<Reason> = automatic::unhealthy_nodes(state, sample).collect();
-    let releases = read.releases.iter().map(|listed| {
-        let mut reasons = roll_newest::reasons(state, &repository, &listed.to_release());
+    let releases = verified.releases.iter().map(|signed_release| {
+        let mut reasons = roll_newest::reasons(state, &repository, &signed_release.to_release());
         reasons.extend(health_reasons.iter().cloned());
-        describe_release(&read, listed, state, reasons)
+        describe_release(&verified, signed_release, state, reasons)
     });
     Ok(Releases {
         releases: releases.collect(),
@@ -115,7 +120,7 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
         product: Some(repository.product),
         window: repository.window,
         cohorts: repository.cohorts,
-        expires_at: rfc3339(read.expires_wall_ms),
+        expires_at: rfc3339(verified.expires_wall_ms),
         unreachable,
         uploads,
     })
@@ -124,56 +129,62 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
 /// Builds the API representation of a release. `reasons` are the cluster's reasons not to roll it
 /// automatically, and this host's own are added to them.
 fn describe_release(
-    read: &VerifiedRepository,
-    listed: &SignedRelease,
+    verified: &VerifiedRepository,
+    signed_release: &SignedRelease,
     state: &State,
     mut reasons: Vec<Reason>,
 ) -> Release {
     // Check whether this host would accept the release, given the versions that the nodes run.
-    let refused = read
-        .check_can_start(listed, running(state))
-        .and_then(|()| running(state).try_for_each(|running| listed.check_upgrade_from(running)))
+    let rejection = verified
+        .check_can_start(signed_release, running_versions(state))
+        .and_then(|()| {
+            running_versions(state)
+                .try_for_each(|running_version| signed_release.check_upgrade_from(running_version))
+        })
         .err();
     // A rejection goes first, and replaces the reasons that it makes redundant.
-    if let Some(error) = &refused {
+    if let Some(error) = &rejection {
         let (code, detail) = (error.code(), error.to_string());
         reasons.retain(|reason| reason.code() != code && *reason != Reason::NotNewest);
         reasons.insert(0, Reason::Refused { code, detail });
     }
-    let runs = state.nodes.values();
-    let runs = runs.filter(|node| node.database.digest == Some(listed.sha256));
+    let nodes_running_release = state.nodes.values();
+    let nodes_running_release =
+        nodes_running_release.filter(|node| node.database.digest == Some(signed_release.sha256));
     Release {
-        version: listed.manifest.version.to_string(),
-        platform: listed.manifest.platform.clone(),
-        sha256: listed.sha256,
-        file_sha256: archive_digest(&listed.url).unwrap_or(listed.sha256),
-        size_bytes: listed.size,
-        notes: listed.manifest.notes.clone(),
-        cohort: listed.manifest.cohort.clone(),
-        not_before: listed.manifest.not_before.clone(),
-        not_for_us: refused.map(|error| error.to_string()).or_else(|| {
+        version: signed_release.manifest.version.to_string(),
+        platform: signed_release.manifest.platform.clone(),
+        sha256: signed_release.sha256,
+        file_sha256: archive_digest(&signed_release.url).unwrap_or(signed_release.sha256),
+        size_bytes: signed_release.size,
+        notes: signed_release.manifest.notes.clone(),
+        cohort: signed_release.manifest.cohort.clone(),
+        not_before: signed_release.manifest.not_before.clone(),
+        not_for_us: rejection.map(|error| error.to_string()).or_else(|| {
             state
                 .quarantine
-                .get(&listed.sha256)
+                .get(&signed_release.sha256)
                 .map(ToString::to_string)
         }),
-        runs_on: runs.map(|node| node.name.clone()).collect(),
-        provenance: listed.manifest.provenance.clone(),
-        builders: listed.builders.clone().unwrap_or_default(),
-        upgrades_from: listed
+        runs_on: nodes_running_release
+            .map(|node| node.name.clone())
+            .collect(),
+        provenance: signed_release.manifest.provenance.clone(),
+        builders: signed_release.builders.clone().unwrap_or_default(),
+        upgrades_from: signed_release
             .manifest
             .upgrades_from
             .as_ref()
             .map(ToString::to_string),
-        back_up_data: listed.manifest.back_up_data,
-        hard_fork: listed.manifest.hard_fork,
-        irreversible: listed.manifest.irreversible,
+        back_up_data: signed_release.manifest.back_up_data,
+        hard_fork: signed_release.manifest.hard_fork,
+        irreversible: signed_release.manifest.irreversible,
         activation: Decision::from(reasons).into(),
     }
 }
 
 /// Returns the version that each node's database last reported.
-pub fn running(state: &State) -> impl Iterator<Item = &str> {
+pub fn running_versions(state: &State) -> impl Iterator<Item = &str> {
     let nodes = state.nodes.values();
     nodes.filter_map(|node| node.database.version.as_deref())
 }
@@ -182,16 +193,16 @@ pub fn running(state: &State) -> impl Iterator<Item = &str> {
 /// state, and also returns the reason.
 pub async fn read_metadata(
     call: &Call,
-    known: Repository,
+    repository: Repository,
 ) -> Result<(VerifiedRepository, Option<String>), Problem> {
     let core = &call.api.core;
     match core
-        .read_repository(known.clone(), MetadataSource::Origin)
+        .read_repository(repository.clone(), MetadataSource::Origin)
         .await
     {
-        Ok(read) => Ok((read, None)),
-        Err(why) => match core.read_repository(known, MetadataSource::Log).await {
-            Ok(read) => Ok((read, Some(why.to_string()))),
+        Ok(verified) => Ok((verified, None)),
+        Err(why) => match core.read_repository(repository, MetadataSource::Log).await {
+            Ok(verified) => Ok((verified, Some(why.to_string()))),
             Err(_) => Err(why.into()),
         },
     }
@@ -201,7 +212,7 @@ pub async fn read_metadata(
 async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Problem> {
     let repository = Repository {
         url: body.url,
-        product: body.product.unwrap_or_else(|| PRODUCT.to_owned()),
+        product: body.product.unwrap_or_else(|| DEFAULT_PRODUCT.to_owned()),
         root: body.root,
         metadata: Metadata {
             files: body.files,
@@ -211,15 +222,15 @@ async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Proble
         cohorts: BTreeSet::new(),
     };
     // If the request includes the metadata files, verify those instead of downloading them.
-    let from = if repository.metadata.files.is_empty() {
+    let source = if repository.metadata.files.is_empty() {
         MetadataSource::Origin
     } else {
         MetadataSource::Log
     };
-    let read = call.api.core.read_repository(repository.clone(), from);
-    let read = read.await?;
+    let verified = call.api.core.read_repository(repository.clone(), source);
+    let verified = verified.await?;
     let repository = Repository {
-        metadata: read.metadata,
+        metadata: verified.metadata,
         ..repository
     };
     Ok(call
@@ -231,11 +242,14 @@ async fn trust(call: Call, body: TrustRepository) -> Result<WriteOutcome, Proble
 /// Imports metadata into a cluster that cannot reach its repository. It is verified like downloaded
 /// metadata, here and on every host.
 async fn import(call: Call, body: ImportMetadata) -> Result<WriteOutcome, Problem> {
-    let known = call.read().await?.state.repositories.get(&()).cloned();
-    let mut known = known.ok_or(Refusal::NoRepository)?;
-    known.metadata.files = body.files;
-    let read = call.api.core.read_repository(known, MetadataSource::Log);
-    let metadata = read.await?.metadata;
+    let repository = call.read().await?.state.repositories.get(&()).cloned();
+    let mut repository = repository.ok_or(Refusal::NoRepository)?;
+    repository.metadata.files = body.files;
+    let verified = call
+        .api
+        .core
+        .read_repository(repository, MetadataSource::Log);
+    let metadata = verified.await?.metadata;
     Ok(call.submit(UpdateMetadata { metadata }).await?.into())
 }
 
@@ -243,29 +257,29 @@ async fn import(call: Call, body: ImportMetadata) -> Result<WriteOutcome, Proble
 impl From<trust::Error> for Problem {
     fn from(error: trust::Error) -> Self {
         use trust::Error as Met;
-        let what = error.to_string();
+        let message = error.to_string();
         let mut problem = match &error {
             Met::Superseded { by, .. } => Kind::ReleaseRefused
-                .problem(what)
+                .problem(message)
                 .help(format!("run `aegis-updates roll {by}` instead")),
             Met::Uncertified { version, .. } => {
                 let hint = "each host's certificate requirements are under [origins] in its config.toml";
                 let help = format!("run `aegis-updates release show {version}` for details; {hint}");
-                Kind::ReleaseRefused.problem(what).help(help)
+                Kind::ReleaseRefused.problem(message).help(help)
             }
             Met::Unreadable(_) | Met::Builders(_) | Met::Verifiers(_) => Kind::UntrustedRepository
-                .problem(what)
+                .problem(message)
                 .help("correct the [origins] settings, or the files they refer to, in that host's config.toml"),
             Met::Unsigned { .. }
             | Met::VersionMismatch { .. }
             | Met::Revoked { .. }
             | Met::UpgradeStepRequired { .. }
-            | Met::PlatformMismatch { .. } => Kind::ReleaseRefused.problem(what),
+            | Met::PlatformMismatch { .. } => Kind::ReleaseRefused.problem(message),
             Met::Io(_)
             | Met::NoRepository
             | Met::RootMismatch { .. }
             | Met::Untrusted { .. }
-            | Met::Expired { .. } => Kind::UntrustedRepository.problem(what),
+            | Met::Expired { .. } => Kind::UntrustedRepository.problem(message),
         };
         problem.body.code = error.code().to_owned();
         problem

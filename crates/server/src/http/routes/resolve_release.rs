@@ -42,8 +42,8 @@ pub async fn release(
         Some(archive) => explicit_url.map(|url| with_archive_digest(&url, archive)),
         None => explicit_url,
     };
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     // Check this early, so that a preview fails before the operator is asked to confirm.
     approvals::check_creator(state, &call.principal)?;
     let (mut release, metadata) = match state.repositories.get(&()).cloned() {
@@ -93,24 +93,24 @@ async fn resolve_signed(
         }
         (Err(problem), None) => return Err(problem),
     };
-    let found = match explicit_digest {
+    let matched = match explicit_digest {
         // Match on the digest alone. Every host checks the version later.
         Some(explicit_digest) => verified
             .releases
             .iter()
-            .find(|listed| listed.sha256 == explicit_digest),
+            .find(|candidate| candidate.sha256 == explicit_digest),
         None => verified.find(&version),
     };
     let is_metadata_unchanged = verified.metadata.versions == repository.metadata.versions;
     let metadata = Some(verified.metadata.clone()).filter(|_| !is_metadata_unchanged);
-    if let Some(listed) = found {
+    if let Some(candidate) = matched {
         // An explicit digest is unambiguous, so only check that the release is allowed to run.
         let allowed = match explicit_digest {
-            None => verified.check_can_start(listed, releases::running(state)),
-            Some(_) => listed.check_can_run(),
+            None => verified.check_can_start(candidate, releases::running_versions(state)),
+            Some(_) => candidate.check_can_run(),
         };
         allowed?;
-        let signed_release = listed.to_release();
+        let signed_release = candidate.to_release();
         // The request may override the URL, but the signed digests still apply.
         let url = match (explicit_url, archive_digest(&signed_release.url)) {
             (Some(explicit_url), Some(archive)) => with_archive_digest(&explicit_url, &archive),
@@ -125,8 +125,8 @@ async fn resolve_signed(
     }
     // The release is not signed. Use the request's URL or an earlier upload, if this host allows
     // that.
-    let uploaded =
-        known(state, &version, explicit_digest).filter(|known| known.url.starts_with("upload:"));
+    let uploaded = find_previous_release(state, &version, explicit_digest)
+        .filter(|previous| previous.url.starts_with("upload:"));
     match (explicit_url, uploaded) {
         (Some(explicit_url), _) if verified.allows_unsigned => {
             let release = release_from_url(call, state, version, explicit_url, explicit_digest);
@@ -152,17 +152,17 @@ fn not_signed_error(
     let newest = verified
         .releases
         .first()
-        .map(|listed| &listed.manifest.version);
+        .map(|candidate| &candidate.manifest.version);
     let newest = newest.map_or_else(String::new, |newest| {
         format!("; the newest release is {newest}")
     });
-    let refused = |what| Kind::ReleaseRefused.problem(what);
+    let to_problem = |message| Kind::ReleaseRefused.problem(message);
     match verified.find(version) {
-        Some(_) => refused(format!("the file's digest does not match signed release {version}")),
-        None if is_reachable => refused(format!(
+        Some(_) => to_problem(format!("the file's digest does not match signed release {version}")),
+        None if is_reachable => to_problem(format!(
             "the repository at {url} has no signed release {version}{newest}"
         )),
-        None => refused(format!(
+        None => to_problem(format!(
             "the repository at {url} is unreachable, and its stored metadata has no release {version}{newest}"
         ))
         .help("import a newer copy of the repository with `aegis-updates release archive import COPY`"),
@@ -182,7 +182,7 @@ async fn resolve_unsigned(
     if let Some(explicit_url) = explicit_url {
         return release_from_url(call, state, version, explicit_url, explicit_digest).await;
     }
-    if let Some(release) = known(state, &version, explicit_digest) {
+    if let Some(release) = find_previous_release(state, &version, explicit_digest) {
         return Ok(release.clone());
     }
     let cluster = state.head.cluster.as_ref();
@@ -193,16 +193,16 @@ async fn resolve_unsigned(
             release_from_url(call, state, version, url, explicit_digest).await
         }
         None => {
-            let what = format!(
+            let message = format!(
                 "no source is known for release {version}: it has not been uploaded to or rolled in this cluster"
             );
-            Err(Kind::UnknownRelease.problem(what))
+            Err(Kind::UnknownRelease.problem(message))
         }
     }
 }
 
 /// Returns the most recent release with this version among the uploads and plans.
-fn known<'a>(
+fn find_previous_release<'a>(
     state: &'a State,
     version: &Version,
     explicit_digest: Option<Digest>,
@@ -217,11 +217,11 @@ fn known<'a>(
         .find(|upload| is_match(&upload.release));
     // A plan takes precedence over the upload only if it was created after the upload.
     let plans_before = uploaded.map_or(0, |upload| upload.plans_before);
-    let later = state.plans.values().rev();
-    let later = later.take_while(|plan| plan.id.0 > plans_before);
-    let mut rolled = later.filter_map(|plan| plan.release.as_ref());
-    let rolled = rolled.find(|release| is_match(release));
-    rolled.or(uploaded.map(|upload| &upload.release))
+    let newer_plans = state.plans.values().rev();
+    let newer_plans = newer_plans.take_while(|plan| plan.id.0 > plans_before);
+    let mut planned = newer_plans.filter_map(|plan| plan.release.as_ref());
+    let planned = planned.find(|release| is_match(release));
+    planned.or(uploaded.map(|upload| &upload.release))
 }
 
 /// Builds an unsigned release from a URL. If the request has no digest, uses the one published next
@@ -279,22 +279,22 @@ pub fn sha256(text: &str) -> Result<Digest, Problem> {
 }
 
 pub fn url(text: &str) -> Result<String, Problem> {
-    let refused = |why: &str| {
-        let shown = redact_url(text);
-        Kind::MalformedUrl.problem(format!("`{}` {why}", truncate_input(&shown)))
+    let to_problem = |why: &str| {
+        let redacted = redact_url(text);
+        Kind::MalformedUrl.problem(format!("`{}` {why}", truncate_input(&redacted)))
     };
     if text.len() > URL_LENGTH_MAX {
-        return Err(refused("is too long"));
+        return Err(to_problem("is too long"));
     }
-    let parsed = url::Url::parse(text).map_err(|_| refused("is not a valid URL"))?;
+    let parsed = url::Url::parse(text).map_err(|_| to_problem("is not a valid URL"))?;
     match parsed.scheme() {
         _ if !parsed.username().is_empty() || parsed.password().is_some() => {
-            Err(refused("must not contain a username or password"))
+            Err(to_problem("must not contain a username or password"))
         }
         // Only the syntax is checked here. The cluster's allowlist decides on origins, and each
         // host decides on local files.
         "http" | "https" if parsed.has_host() => Ok(text.to_owned()),
         "file" | "upload" => Ok(text.to_owned()),
-        _ => Err(refused("must use the http, https or file scheme")),
+        _ => Err(to_problem("must use the http, https or file scheme")),
     }
 }

@@ -37,39 +37,42 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Scopes, Problem> {
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     let scopes = state.scopes.values();
     Ok(Scopes {
         scopes: scopes
             .map(|scope| Scope::from_state(scope, state))
             .collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
 /// Returns the scope named in the path, and the cluster state that it was read from.
-async fn found(call: &Call) -> Result<(Scope, StateRead), Problem> {
+async fn read_scope(call: &Call) -> Result<(Scope, StateRead), Problem> {
     let scope = node_name(call.param("scope"))?;
-    let reading = call.read().await?;
-    let found = reading.state.scopes.get(&scope);
-    let found = found.ok_or(Refusal::UnknownScope { scope })?;
-    Ok((Scope::from_state(found, &reading.state), reading))
+    let state_read = call.read().await?;
+    let stored_scope = state_read.state.scopes.get(&scope);
+    let stored_scope = stored_scope.ok_or(Refusal::UnknownScope { scope })?;
+    Ok((
+        Scope::from_state(stored_scope, &state_read.state),
+        state_read,
+    ))
 }
 
 async fn show(call: Call) -> Result<ScopeResponse, Problem> {
-    let (scope, StateRead { stale_ms, .. }) = found(&call).await?;
+    let (scope, StateRead { stale_ms, .. }) = read_scope(&call).await?;
     Ok(ScopeResponse { scope, stale_ms })
 }
 
 async fn approve(call: Call, body: Approve) -> Result<PlanWriteResponse, Problem> {
-    let plan = found(&call).await?.0.pending_update();
+    let plan = read_scope(&call).await?.0.pending_update();
     let plan = plan.map_err(|why| Kind::NoPlanMeant.problem(why))?;
     approve_plan(&call, plan, body).await
 }
 
 async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
-    let (scope, StateRead { state, .. }) = found(&call).await?;
+    let (scope, StateRead { state, .. }) = read_scope(&call).await?;
     let ambiguous = |why| Kind::NoPlanMeant.problem(why);
     let plan = scope.last_executed_update().map_err(ambiguous)?;
     let nodes = state.plan(plan)?.nodes.keys();
@@ -90,7 +93,7 @@ async fn rollback(call: Call) -> Result<PlanWriteResponse, Problem> {
 /// (`HeardAgain`) during the scope's latest update, newest first.
 async fn partitions(call: Call) -> Result<Partitions, Problem> {
     // `begun` is the scope's most recently executed update.
-    let (Scope { begun: plan, .. }, StateRead { state, .. }) = found(&call).await?;
+    let (Scope { begun: plan, .. }, StateRead { state, .. }) = read_scope(&call).await?;
     let mut records = Vec::new();
     if let Some(id) = plan {
         let first = state.plan(id)?.created_index;

@@ -39,7 +39,7 @@ pub struct Sessions(Mutex<Vec<OpenSession>>);
 struct OpenSession {
     cookie: Digest,
     token: Digest,
-    ends_wall_ms: u64,
+    expires_wall_ms: u64,
 }
 
 /// A response that sets or clears the session cookie.
@@ -51,32 +51,38 @@ impl Sessions {
     /// Returns the hash of the token behind a session cookie, unless the session is unknown or has
     /// expired.
     pub fn token(&self, cookie: &Digest, wall_ms: u64) -> Option<Digest> {
-        let all = self.all();
-        let found = all.iter().find(|open| open.cookie == *cookie)?;
-        (wall_ms < found.ends_wall_ms).then_some(found.token)
+        let sessions = self.lock();
+        let session = sessions
+            .iter()
+            .find(|candidate| candidate.cookie == *cookie)?;
+        (wall_ms < session.expires_wall_ms).then_some(session.token)
     }
 
     fn open(&self, cookie: Digest, token: Digest, wall_ms: u64) {
-        let mut all = self.all();
-        all.retain(|open| wall_ms < open.ends_wall_ms);
-        let is_same = |open: &OpenSession| open.token == token;
-        if all.iter().filter(|open| is_same(open)).count() >= SESSIONS_PER_TOKEN_MAX
-            && let Some(oldest) = all.iter().position(is_same)
+        let mut sessions = self.lock();
+        sessions.retain(|session| wall_ms < session.expires_wall_ms);
+        let has_same_token = |session: &OpenSession| session.token == token;
+        if sessions
+            .iter()
+            .filter(|session| has_same_token(session))
+            .count()
+            >= SESSIONS_PER_TOKEN_MAX
+            && let Some(oldest) = sessions.iter().position(has_same_token)
         {
-            all.remove(oldest);
+            sessions.remove(oldest);
         }
-        all.push(OpenSession {
+        sessions.push(OpenSession {
             cookie,
             token,
-            ends_wall_ms: wall_ms.saturating_add(SESSION_TTL_S * 1_000),
+            expires_wall_ms: wall_ms.saturating_add(SESSION_TTL_S * 1_000),
         });
     }
 
     fn end(&self, cookie: Option<Digest>) {
-        self.all().retain(|open| Some(open.cookie) != cookie);
+        self.lock().retain(|session| Some(session.cookie) != cookie);
     }
 
-    fn all(&self) -> MutexGuard<'_, Vec<OpenSession>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<OpenSession>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -125,12 +131,12 @@ fn name(headers: &HeaderMap) -> String {
 
 /// Returns the hash of the request's session cookie.
 fn cookie_hash(headers: &HeaderMap) -> Option<Digest> {
-    let ours = name(headers);
+    let cookie_name = name(headers);
     let lines = headers.get_all(header::COOKIE).into_iter();
     let cookies = lines.filter_map(|line| line.to_str().ok());
     let cookies = cookies.flat_map(|line| line.split(';'));
     let mut pairs = cookies.filter_map(|pair| pair.trim().split_once('='));
-    let (_, value) = pairs.find(|(name, _)| *name == ours)?;
+    let (_, value) = pairs.find(|(name, _)| *name == cookie_name)?;
     Some(Digest::of(value.as_bytes()))
 }
 
@@ -150,9 +156,9 @@ pub fn check_same_origin(headers: &HeaderMap) -> Result<(), Problem> {
     if headers.contains_key(CSRF_HEADER) && is_same_origin {
         return Ok(());
     }
-    let what = "a write that uses a session cookie must come from this daemon's web page";
+    let message = "a write that uses a session cookie must come from this daemon's web page";
     let help = "if you use a proxy, configure it to forward the `Host` header unchanged";
-    Err(Kind::Forbidden.problem(what).help(help))
+    Err(Kind::Forbidden.problem(message).help(help))
 }
 
 fn header_text<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
@@ -180,16 +186,16 @@ mod tests {
     #[test]
     fn sessions_expire_and_are_evicted_per_token() {
         let sessions = Sessions::default();
-        let (ours, theirs) = (Digest::of(b"ours"), Digest::of(b"theirs"));
+        let (first_token, second_token) = (Digest::of(b"ours"), Digest::of(b"theirs"));
         let cookie = |number: usize| Digest::of(&number.to_be_bytes());
-        sessions.open(cookie(0), ours, 0);
+        sessions.open(cookie(0), first_token, 0);
         // Exceed the second token's limit by one. That evicts its oldest session, cookie 1, and no
         // other.
         for number in 1..=SESSIONS_PER_TOKEN_MAX + 1 {
-            sessions.open(cookie(number), theirs, 0);
+            sessions.open(cookie(number), second_token, 0);
         }
-        let found = [0, 1, 2].map(|number| sessions.token(&cookie(number), 1));
-        assert_eq!(found, [Some(ours), None, Some(theirs)]);
+        let tokens = [0, 1, 2].map(|number| sessions.token(&cookie(number), 1));
+        assert_eq!(tokens, [Some(first_token), None, Some(second_token)]);
         assert_eq!(sessions.token(&cookie(0), SESSION_TTL_S * 1_000), None);
     }
 }

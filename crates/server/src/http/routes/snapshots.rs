@@ -27,8 +27,8 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Snapshots, Problem> {
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     let rows = state.snapshots.values().rev();
     Ok(Snapshots {
         snapshots: rows.map(|row| Snapshot::from_state(row, state)).collect(),
@@ -38,14 +38,16 @@ async fn list(call: Call) -> Result<Snapshots, Problem> {
         fenced: snapshots::fence(state).is_some(),
         // The current digest of that state.
         records: managed_state::digest(state).ok(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
 async fn status(call: Call) -> Result<Snapshots, Problem> {
-    let mut all = list(call).await?;
-    all.snapshots.retain(|snapshot| snapshot.status.is_open());
-    Ok(all)
+    let mut listing = list(call).await?;
+    listing
+        .snapshots
+        .retain(|snapshot| snapshot.status.is_open());
+    Ok(listing)
 }
 
 async fn propose(
@@ -63,17 +65,17 @@ async fn propose(
         },
     };
     let reply = call.submit(command).await?;
-    let (reading, _) = call.read_back().await?;
-    let known = match reply {
-        Reply::Snapshot { id } => reading.state.snapshots.get(&id),
+    let (state_read, _) = call.read_back().await?;
+    let stored = match reply {
+        Reply::Snapshot { id } => state_read.state.snapshots.get(&id),
         _ => None,
     };
     // This member may not have applied the proposal yet.
-    let known = known.ok_or(WriteError::OutcomeUnknown)?;
+    let stored = stored.ok_or(WriteError::OutcomeUnknown)?;
     Ok(Created {
         is_new: true,
         body: StateSnapshotResponse {
-            snapshot: Snapshot::from_state(known, &reading.state),
+            snapshot: Snapshot::from_state(stored, &state_read.state),
         },
     })
 }
@@ -81,9 +83,9 @@ async fn propose(
 async fn show(call: Call) -> Result<StateSnapshotResponse, Problem> {
     let snapshot = id(&call)?;
     let state = call.read().await?.state;
-    let known = state.snapshots.get(&snapshot);
-    let known = known.ok_or(Refusal::UnknownSnapshot { snapshot })?;
-    let snapshot = Snapshot::from_state(known, &state);
+    let stored = state.snapshots.get(&snapshot);
+    let stored = stored.ok_or(Refusal::UnknownSnapshot { snapshot })?;
+    let snapshot = Snapshot::from_state(stored, &state);
     Ok(StateSnapshotResponse { snapshot })
 }
 
@@ -95,9 +97,9 @@ async fn abort(call: Call) -> Result<WriteOutcome, Problem> {
 fn id(call: &Call) -> Result<SnapshotId, Problem> {
     let text = call.param("snapshot");
     text.parse().map_err(|_| {
-        let what = format!("`{}` is not a valid snapshot ID", truncate_input(text));
+        let message = format!("`{}` is not a valid snapshot ID", truncate_input(text));
         Kind::MalformedParameter
-            .problem(what)
+            .problem(message)
             .help("use an ID such as s-3; run `aegis-updates snapshot list` to see the snapshots")
     })
 }

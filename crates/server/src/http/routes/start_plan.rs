@@ -85,8 +85,9 @@ async fn supersede(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem>
 
 async fn cut_over(call: Call, body: CreatePlan) -> Result<StartedPlan, Problem> {
     if body.nodes.is_some() || body.scope.is_some() {
-        let what = "`nodes` and `scope` are not allowed here, because the path selects the nodes";
-        return Err(Kind::MalformedBody.problem(what));
+        let message =
+            "`nodes` and `scope` are not allowed here, because the path selects the nodes";
+        return Err(Kind::MalformedBody.problem(message));
     }
     let scope = Some(node_name(call.param("scope"))?);
     start_plan(&call, CreatePlan { scope, ..body }, None).await
@@ -128,8 +129,8 @@ async fn check_preview(
         None => Ok(()),
         Some(Obstacle::Rejected(refusal)) => Err(refusal.clone().into()),
         Some(Obstacle::Unfetchable { nodes, why }) => {
-            let what = format!("{} cannot fetch the release: {why}", format_names(&nodes));
-            Err(Kind::ArtifactRefused.problem(what))
+            let message = format!("{} cannot fetch the release: {why}", format_names(&nodes));
+            Err(Kind::ArtifactRefused.problem(message))
         }
         Some(Obstacle::Blocked(_)) => Ok(()),
     }

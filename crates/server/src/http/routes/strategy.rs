@@ -15,23 +15,23 @@ use crate::http::error_kind::Kind;
 
 /// Parses a strategy. If `max_unavailable` is a share of the cluster, it is converted to a number
 /// of nodes.
-pub async fn strategy(call: &Call, mut given: Value) -> Result<Strategy, Problem> {
-    if let Some(Value::String(text)) = given.get("max_unavailable") {
+pub async fn strategy(call: &Call, mut input: Value) -> Result<Strategy, Problem> {
+    if let Some(Value::String(text)) = input.get("max_unavailable") {
         let malformed = |why| {
-            let what = format!("strategy field `max_unavailable`: {why}");
-            Kind::MalformedBody.problem(what)
+            let message = format!("strategy field `max_unavailable`: {why}");
+            Kind::MalformedBody.problem(message)
         };
         let share: Share = text.parse().map_err(malformed)?;
-        let nodes = call.read().await?.state.nodes.len();
-        given["max_unavailable"] = AtOnce::Share(share).resolve(nodes).into();
+        let node_count = call.read().await?.state.nodes.len();
+        input["max_unavailable"] = AtOnce::Share(share).resolve(node_count).into();
     }
-    if let Some(Value::Object(deadlines)) = given.get_mut("deadlines") {
+    if let Some(Value::Object(deadlines)) = input.get_mut("deadlines") {
         translate_drain_then(deadlines)?;
     }
     if let Ok(defaults) = serde_json::to_value(Strategy::default()) {
-        check_durations(&defaults, &given)?;
+        check_durations(&defaults, &input)?;
     }
-    serde_json::from_value(given).map_err(|error| malformed_body(&error))
+    serde_json::from_value(input).map_err(|error| malformed_body(&error))
 }
 
 /// Replaces the deprecated `drain_then` with the equivalent `in_flight`, which decides what happens
@@ -58,23 +58,23 @@ fn translate_drain_then(deadlines: &mut Map<String, Value>) -> Result<(), Proble
 
 /// Applies a partial `deadlines` object to a plan's current deadlines. Omitted fields keep their
 /// values.
-pub fn merge_deadlines(current: &Deadlines, given: Value) -> Result<Deadlines, Problem> {
+pub fn merge_deadlines(current: &Deadlines, input: Value) -> Result<Deadlines, Problem> {
     let mut merged = serde_json::to_value(current).unwrap_or_default();
-    check_durations(&merged, &given)?;
-    match (&mut merged, given) {
-        (Value::Object(merged), Value::Object(given)) => merged.extend(given),
-        (merged, given) => *merged = given,
+    check_durations(&merged, &input)?;
+    match (&mut merged, input) {
+        (Value::Object(merged), Value::Object(input)) => merged.extend(input),
+        (merged, input) => *merged = input,
     }
     serde_json::from_value(merged).map_err(|error| malformed_body(&error))
 }
 
 /// Validates every field whose default is a duration, so that a bad value gets the
 /// `malformed_duration` code and the field's name.
-fn check_durations(defaults: &Value, given: &Value) -> Result<(), Problem> {
-    let (Value::Object(defaults), Value::Object(given)) = (defaults, given) else {
+fn check_durations(defaults: &Value, input: &Value) -> Result<(), Problem> {
+    let (Value::Object(defaults), Value::Object(input)) = (defaults, input) else {
         return Ok(());
     };
-    for (name, value) in given {
+    for (name, value) in input {
         match defaults.get(name) {
             Some(Value::String(default)) if duration(default).is_ok() => {
                 let text = value

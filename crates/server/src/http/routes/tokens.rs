@@ -37,14 +37,14 @@ routes! {
 }
 
 async fn list(call: Call) -> Result<Tokens, Problem> {
-    let reading = call.read().await?;
-    let state = &reading.state;
+    let state_read = call.read().await?;
+    let state = &state_read.state;
     let now = state.head.clock.wall_ms.max(call.api.core.wall_ms());
     // Hide used join tokens, which are valid only for a retry by the host that used them.
     let tokens = state.tokens.values().filter(|token| !token.is_spent());
     Ok(Tokens {
         tokens: tokens.map(|token| Token::from_state(token, now)).collect(),
-        stale_ms: reading.stale_ms,
+        stale_ms: state_read.stale_ms,
     })
 }
 
@@ -83,18 +83,21 @@ async fn rotate(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
 async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
     let identity = call.api.core.identity();
     // If a release repository is trusted, the token also pins its root for the new host.
-    let known = call.read().await?.state.repositories.get(&()).cloned();
-    let releases = match known {
-        Some(known) => {
-            let read = call.api.core.read_repository(known, MetadataSource::Roots);
-            Some(read.await?.root)
+    let repository = call.read().await?.state.repositories.get(&()).cloned();
+    let trusted_root = match repository {
+        Some(repository) => {
+            let verification = call
+                .api
+                .core
+                .read_repository(repository, MetadataSource::Roots);
+            Some(verification.await?.root)
         }
         None => None,
     };
     let ticket = JoinTicket {
         secret: Digest::from_bytes(random::bytes()),
         ca_fingerprint: identity.ca_fingerprint,
-        repository_root: releases,
+        repository_root: trusted_root,
         peer: identity.peer,
     };
     let command = commands::CreateToken {
@@ -129,8 +132,8 @@ async fn token_response(
     secret: String,
 ) -> Result<TokenResponse, Problem> {
     // A repeated request resolves to the first request's token, whose secret was not stored.
-    let (reading, confirmed) = call.read_back().await?;
-    let token = reading.state.tokens.get(&id);
+    let (state_read, confirmed) = call.read_back().await?;
+    let token = state_read.state.tokens.get(&id);
     let is_new = token.is_some_and(|token| token.hash == hash);
     // Without a confirmed read, this member may simply not have applied the token yet.
     if !is_new && !confirmed {
@@ -154,12 +157,12 @@ async fn whoami(call: Call) -> Result<Whoami, Problem> {
     Ok(Whoami::from(&call.principal))
 }
 
-fn ttl(given: Option<&str>, default: Millis) -> Result<u64, Problem> {
-    let ttl = given.map_or(Ok(default), duration)?;
+fn ttl(requested: Option<&str>, default: Millis) -> Result<u64, Problem> {
+    let ttl = requested.map_or(Ok(default), duration)?;
     if ttl.0 == 0 || ttl > TTL_MAX {
-        let what = format!("token lifetime {ttl} is out of range");
+        let message = format!("token lifetime {ttl} is out of range");
         let help = format!("use a lifetime greater than 0 and at most {TTL_MAX}");
-        return Err(Kind::MalformedDuration.problem(what).help(help));
+        return Err(Kind::MalformedDuration.problem(message).help(help));
     }
     Ok(ttl.0)
 }
@@ -176,6 +179,6 @@ fn token_id(text: &str) -> Result<String, Problem> {
     Ok(name.to_string())
 }
 
-fn random_id(kind: &str) -> String {
-    format!("{kind}-{}", random::hexadecimal::<4>())
+fn random_id(prefix: &str) -> String {
+    format!("{prefix}-{}", random::hexadecimal::<4>())
 }

@@ -43,10 +43,10 @@ impl Certificate {
     /// only one of the files has been replaced so far, the current pair stays in use. Blocks on
     /// file I/O.
     pub fn refresh(&self) -> Result<bool, String> {
-        let read = LoadedPair::load(&self.certificate, &self.key)?;
-        let mut now = self.current.write().map_err(|error| error.to_string())?;
-        let is_new = now.chain != read.chain;
-        *now = read;
+        let reloaded = LoadedPair::load(&self.certificate, &self.key)?;
+        let mut active_pair = self.current.write().map_err(|error| error.to_string())?;
+        let is_new = active_pair.chain != reloaded.chain;
+        *active_pair = reloaded;
         Ok(is_new)
     }
 
@@ -74,10 +74,10 @@ impl LoadedPair {
             .map_err(|error| file_error(certificate, error.to_string()))?
             .collect();
         let chain = chain.map_err(|error| file_error(certificate, error.to_string()))?;
-        let secret = PrivateKeyDer::from_pem_file(key);
-        let secret = secret.map_err(|error| file_error(key, error.to_string()))?;
+        let private_key = PrivateKeyDer::from_pem_file(key);
+        let private_key = private_key.map_err(|error| file_error(key, error.to_string()))?;
         let certified_key =
-            CertifiedKey::from_der(chain.clone(), secret, &aws_lc_rs::default_provider());
+            CertifiedKey::from_der(chain.clone(), private_key, &aws_lc_rs::default_provider());
         let certified_key = certified_key.map_err(|error| {
             let both = format!("{} and {}", certificate.display(), key.display());
             format!("{both}: {error}")
@@ -96,7 +96,7 @@ impl ResolvesServerCert for Certificate {
         self.current
             .read()
             .ok()
-            .map(|now| now.certified_key.clone())
+            .map(|pair| pair.certified_key.clone())
     }
 }
 
@@ -108,7 +108,7 @@ mod tests {
 
     /// Writes a new certificate and key with an external tool, one file after the other, as a
     /// renewal does.
-    fn write(certificate: &Path, key: &Path) {
+    fn write_new_pair(certificate: &Path, key: &Path) {
         let output = Command::new("openssl")
             .args([
                 "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=x", "-out",
@@ -123,21 +123,21 @@ mod tests {
     #[test]
     fn refresh_loads_renewed_pair_and_rejects_mismatched_files() {
         let directory = tempfile::tempdir().unwrap();
-        let at = |name: &str| directory.path().join(name);
-        write(&at("pem"), &at("key"));
-        write(&at("new.pem"), &at("new.key"));
-        let served = Certificate::read(&at("pem"), &at("key")).unwrap();
-        let now = || served.current.read().unwrap().chain.clone();
-        let before = now();
+        let path_of = |name: &str| directory.path().join(name);
+        write_new_pair(&path_of("pem"), &path_of("key"));
+        write_new_pair(&path_of("new.pem"), &path_of("new.key"));
+        let served = Certificate::read(&path_of("pem"), &path_of("key")).unwrap();
+        let current_chain = || served.current.read().unwrap().chain.clone();
+        let before = current_chain();
         assert_eq!(served.refresh(), Ok(false));
         // Only the certificate is replaced, so it does not match the key.
-        std::fs::rename(at("new.pem"), at("pem")).unwrap();
+        std::fs::rename(path_of("new.pem"), path_of("pem")).unwrap();
         let file_error = served.refresh().unwrap_err();
         assert!(file_error.contains("key"), "{file_error}");
-        assert_eq!(now(), before);
+        assert_eq!(current_chain(), before);
         // Once the key is replaced too, the new pair is loaded.
-        std::fs::rename(at("new.key"), at("key")).unwrap();
+        std::fs::rename(path_of("new.key"), path_of("key")).unwrap();
         assert_eq!(served.refresh(), Ok(true));
-        assert_ne!(now(), before);
+        assert_ne!(current_chain(), before);
     }
 }

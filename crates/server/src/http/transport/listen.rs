@@ -27,7 +27,7 @@ use crate::http::middleware::peer_login;
 
 /// The timeout for the TLS handshake, and for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-const HEADERS_MAX: usize = 16 * 1024;
+const HEADER_BYTES_MAX: usize = 16 * 1024;
 /// The maximum number of open connections, each of which costs a task. Further connections wait in
 /// the kernel's backlog.
 const CONNECTIONS_MAX: usize = 1_024;
@@ -46,7 +46,7 @@ pub async fn serve_tcp(
 ) {
     let server = Server::new(router, ListenerKind::Network, stop);
     loop {
-        let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
+        let Some((permit, (stream, _))) = server.accept_next(|| listener.accept()).await else {
             break;
         };
         let _ = stream.set_nodelay(true);
@@ -73,7 +73,7 @@ pub async fn serve_unix(listener: UnixListener, router: Router, stop: Cancellati
     let anonymous = ListenerKind::ControlSocket { login_name: None };
     let server = Server::new(router, anonymous, stop);
     loop {
-        let Some((permit, (stream, _))) = server.next(|| listener.accept()).await else {
+        let Some((permit, (stream, _))) = server.accept_next(|| listener.accept()).await else {
             break;
         };
         let mut server = server.clone();
@@ -109,7 +109,7 @@ impl Server {
     }
 
     /// Waits for a free connection permit, then accepts a connection. Returns `None` on shutdown.
-    async fn next<T, F: Future<Output = io::Result<T>>>(
+    async fn accept_next<T, F: Future<Output = io::Result<T>>>(
         &self,
         accept: impl Fn() -> F,
     ) -> Option<(OwnedSemaphorePermit, T)> {
@@ -142,17 +142,17 @@ impl Server {
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(HEADER_TIMEOUT)
-            .max_buf_size(HEADERS_MAX)
+            .max_buf_size(HEADER_BYTES_MAX)
             .serve_connection(TokioIo::new(stream), service);
         tokio::pin!(connection);
-        let ended = tokio::select! {
-            ended = connection.as_mut() => ended,
+        let result = tokio::select! {
+            result = connection.as_mut() => result,
             () = self.stop.cancelled() => {
                 connection.as_mut().graceful_shutdown();
                 connection.await
             }
         };
-        if let Err(error) = ended {
+        if let Err(error) = result {
             tracing::debug!(%error, "connection closed with an error");
         }
     }
@@ -204,16 +204,16 @@ mod tests {
             .await
             .expect("failed to write the request");
         let reader = async {
-            let (mut received, mut part) = (0, vec![0; 32 * 1_024]);
+            let (mut received, mut buffer) = (0, vec![0; 32 * 1_024]);
             loop {
                 sleep(limit / 20).await;
                 match client
-                    .read(&mut part)
+                    .read(&mut buffer)
                     .await
                     .expect("failed to read the response")
                 {
                     0 => return received,
-                    more => received += more,
+                    count => received += count,
                 }
             }
         };

@@ -18,7 +18,7 @@ pub struct WriteTimeout<S> {
     stream: S,
     limit: Duration,
     /// The timer that runs while a write is pending.
-    stalled: Option<Pin<Box<Sleep>>>,
+    stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> WriteTimeout<S> {
@@ -26,7 +26,7 @@ impl<S> WriteTimeout<S> {
         Self {
             stream,
             limit,
-            stalled: None,
+            stall_timer: None,
         }
     }
 
@@ -38,14 +38,16 @@ impl<S> WriteTimeout<S> {
         written: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
         if written.is_ready() {
-            self.stalled = None;
+            self.stall_timer = None;
             return written;
         }
         let limit = self.limit;
-        let stalled = self.stalled.get_or_insert_with(|| Box::pin(sleep(limit)));
-        stalled.as_mut().poll(context).map(|()| {
-            let why = "timed out waiting for the client to read the response";
-            Err(io::Error::new(io::ErrorKind::TimedOut, why))
+        let timer = self
+            .stall_timer
+            .get_or_insert_with(|| Box::pin(sleep(limit)));
+        timer.as_mut().poll(context).map(|()| {
+            let message = "timed out waiting for the client to read the response";
+            Err(io::Error::new(io::ErrorKind::TimedOut, message))
         })
     }
 }

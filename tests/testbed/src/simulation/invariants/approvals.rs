@@ -37,13 +37,13 @@ pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Re
         return Ok(());
     }
     let author = history.authors.get(&plan.id);
-    let counted = history.tokens.iter().filter(|(id, holder)| {
+    let valid_approvals = history.tokens.iter().filter(|(id, holder)| {
         let given = (plan.id, plan.revision, (*id).clone());
         let is_valid = !holder.is_revoked() && wall_ms < holder.until_wall_ms;
         is_valid && author != Some(id) && history.approvals.contains(&given)
     });
-    let (by, keys): (BTreeSet<_>, BTreeSet<_>) =
-        counted.map(|(id, entry)| (id, &entry.key)).unzip();
+    let (approver_ids, keys): (BTreeSet<_>, BTreeSet<_>) =
+        valid_approvals.map(|(id, entry)| (id, &entry.key)).unzip();
     let (given, needed) = (keys.len(), history.approvals_needed);
     if given < needed {
         return Err(format!(
@@ -51,8 +51,8 @@ pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Re
             plan.id
         ));
     }
-    let mut participants = participants(history, plan).into_iter();
-    let missing = participants.find(|id| !by.contains(id) && author != Some(id));
+    let mut required_approvers = scope_approvers(history, plan).into_iter();
+    let missing = required_approvers.find(|id| !approver_ids.contains(id) && author != Some(id));
     missing.map_or(Ok(()), |missing| {
         Err(format!("{} started without {missing}'s approval", plan.id))
     })
@@ -60,11 +60,11 @@ pub fn check_approved(history: &CommandHistory, plan: &Plan, wall_ms: u64) -> Re
 
 /// Checks that the token `by` is allowed to approve the plan.
 pub fn check_approver(history: &CommandHistory, plan: &Plan, by: &String) -> Result<(), String> {
-    let participants = participants(history, plan);
+    let allowed_approvers = scope_approvers(history, plan);
     if history.authors.get(&plan.id) == Some(by) {
         return Err(format!("{by} approved {}, but is its author", plan.id));
     }
-    if participants.is_empty() || participants.contains(by) {
+    if allowed_approvers.is_empty() || allowed_approvers.contains(by) {
         Ok(())
     } else {
         Err(format!(
@@ -75,7 +75,7 @@ pub fn check_approver(history: &CommandHistory, plan: &Plan, by: &String) -> Res
 }
 
 /// Returns the approvers of every scope that shares a node with the plan.
-fn participants<'a>(history: &'a CommandHistory, plan: &Plan) -> BTreeSet<&'a String> {
+fn scope_approvers<'a>(history: &'a CommandHistory, plan: &Plan) -> BTreeSet<&'a String> {
     let is_selected = |name| {
         plan.requested_nodes
             .as_ref()
@@ -100,14 +100,15 @@ fn check_admin_replacement(
         let is_unexpired = step.after.head.clock.wall_ms < holder.until_wall_ms;
         holder.key.is_some() && is_unexpired && !(belongs_to_old || is_revoked || holder.is_ousted)
     });
-    let all: Vec<&String> = eligible.map(|(id, _)| id).collect();
-    let text = keys::replacement(step.before.unwrap_or(step.after), old, &replace.new);
-    let signed = all.iter().map(|id| keys::signature(id, &text));
-    let signed = signed.filter(|one| replace.signatures.contains(one));
+    let eligible_ids: Vec<&String> = eligible.map(|(id, _)| id).collect();
+    let text = keys::replacement_statement(step.before.unwrap_or(step.after), old, &replace.new);
+    let signed = eligible_ids.iter().map(|id| keys::signature(id, &text));
+    let signed =
+        signed.filter(|expected_signature| replace.signatures.contains(expected_signature));
     match signed.count() {
-        signed if 2 * signed > all.len() => Ok(()),
+        signed if 2 * signed > eligible_ids.len() => Ok(()),
         signed => Err(format!(
-            "{old} was replaced with only {signed} signatures from {all:?}"
+            "{old} was replaced with only {signed} signatures from {eligible_ids:?}"
         )),
     }
 }

@@ -21,9 +21,9 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
     let has_started =
         |node: &Progress| is_updated(node) || matches!(node.status, Status::Updating { .. });
     match others.filter(|(_, node)| has_started(node)).count() {
-        before if before < canaries => Ok(()),
-        before => Err(format!(
-            "{} was granted after {before} of {canaries} canary nodes, but no operator resumed the plan",
+        started_count if started_count < canaries => Ok(()),
+        started_count => Err(format!(
+            "{} was granted after {started_count} of {canaries} canary nodes, but no operator resumed the plan",
             grant.node
         )),
     }

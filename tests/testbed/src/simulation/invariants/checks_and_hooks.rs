@@ -22,34 +22,36 @@ pub const CHECK_FAILURE: &str = "the simulated check failed";
 
 /// Checks that a host's result agrees with `checked`, the newest outcome of its checks for the same
 /// update. `None` means that they have not run.
-pub fn check_result(answer: &IntentResult, checked: Option<CheckOutcome>) -> Result<(), String> {
-    let wanted = match answer {
+pub fn check_result(result: &IntentResult, checked: Option<CheckOutcome>) -> Result<(), String> {
+    let expected = match result {
         IntentResult::Updated { .. } => CheckOutcome::Passed,
         IntentResult::Failed { detail, .. } if detail.contains(CHECK_FAILURE) => {
             CheckOutcome::Failed
         }
         _ => return Ok(()),
     };
-    if checked == Some(wanted) {
+    if checked == Some(expected) {
         Ok(())
     } else {
         Err(format!(
-            "reports {answer:?}, but its check returned {checked:?}"
+            "reports {result:?}, but its check returned {checked:?}"
         ))
     }
 }
 
 /// Checks that a host runs exactly the configured hooks for an update, and none for a rollback.
 pub fn check_hooks(
-    run: &[NodeName],
+    executed: &[NodeName],
     configured: &[NodeName],
     is_rollback: bool,
 ) -> Result<(), String> {
-    let wanted = if is_rollback { &[] } else { configured };
-    if run == wanted {
+    let expected = if is_rollback { &[] } else { configured };
+    if executed == expected {
         Ok(())
     } else {
-        Err(format!("runs the hooks {run:?} instead of {wanted:?}"))
+        Err(format!(
+            "runs the hooks {executed:?} instead of {expected:?}"
+        ))
     }
 }
 

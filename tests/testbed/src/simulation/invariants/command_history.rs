@@ -92,9 +92,9 @@ impl CommandHistory {
             return;
         };
         if matches!(step.actor, Principal::Token { .. }) && *reply != Reply::Unchanged {
-            let by = step.actor_id();
-            self.record_plan_command(step, reply, &by);
-            self.record_cluster_command(step, by);
+            let operator_id = step.actor_id();
+            self.record_plan_command(step, reply, &operator_id);
+            self.record_cluster_command(step, operator_id);
         }
         if let Command::Grant(grant) = step.command {
             self.granted.insert(grant.plan);
@@ -114,7 +114,7 @@ impl CommandHistory {
     }
 
     /// Records an operator's command that concerns one plan. `actor_id` is the operator's token ID.
-    fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, by: &str) {
+    fn record_plan_command(&mut self, step: &Step<'_>, reply: &Reply, actor_id: &str) {
         let head = &step.after.head;
         let expiry_after = |ms: u64| {
             // A drain expires by run time (the replicated clock for deadlines), or by wall time on
@@ -124,7 +124,7 @@ impl CommandHistory {
         };
         match (step.command, reply) {
             (Command::CreatePlan(spec), Reply::Plan { id, .. }) => {
-                self.authors.insert(*id, by.to_owned());
+                self.authors.insert(*id, actor_id.to_owned());
                 let release = spec.release.as_ref();
                 self.release_digests
                     .extend(release.map(|release| (*id, release.sha256)));
@@ -137,7 +137,7 @@ impl CommandHistory {
                         self.release_digests.insert(edit.plan, source.sha256)
                     && previous_digest != source.sha256
                 {
-                    self.authors.insert(edit.plan, by.to_owned());
+                    self.authors.insert(edit.plan, actor_id.to_owned());
                 }
             }
             (Command::UndrainNode(undrain), Reply::Plan { id, .. }) => {
@@ -145,7 +145,7 @@ impl CommandHistory {
             }
             (Command::ApprovePlan(approve), _) => {
                 self.approvals
-                    .insert((approve.plan, approve.revision, by.to_owned()));
+                    .insert((approve.plan, approve.revision, actor_id.to_owned()));
             }
             (Command::OverrideGate(command), _) if command.withdrawn => {
                 self.overridden.remove(&(command.plan, command.gate));
@@ -169,15 +169,17 @@ impl CommandHistory {
 
     /// Records an operator's command that concerns the whole cluster. `actor_id` is the operator's
     /// token ID.
-    fn record_cluster_command(&mut self, step: &Step<'_>, by: String) {
+    fn record_cluster_command(&mut self, step: &Step<'_>, actor_id: String) {
         let head = &step.after.head;
         match step.command {
             Command::HoldRolls(hold) => {
-                self.holds.insert(by, head.clock.wall_ms + hold.ttl_ms);
+                self.holds
+                    .insert(actor_id, head.clock.wall_ms + hold.ttl_ms);
             }
             Command::ReleaseHold(release) => {
-                let owner = release.holder.clone().unwrap_or(by);
-                self.holds.retain(|of, _| !release.all && *of != owner);
+                let owner = release.holder.clone().unwrap_or(actor_id);
+                self.holds
+                    .retain(|hold_owner, _| !release.all && *hold_owner != owner);
             }
             Command::LabelNode(command) => {
                 let member = step.after.nodes[&command.node].member;
@@ -193,13 +195,13 @@ impl CommandHistory {
                 let holder = self.tokens.entry(token.id.clone()).or_default();
                 holder.hash = Some(token.hash);
                 holder.until_wall_ms = head.clock.wall_ms + token.ttl_ms;
-                if by != token.id {
-                    holder.issued_by = by;
+                if actor_id != token.id {
+                    holder.issued_by = actor_id;
                 }
             }
             Command::CreateToken(token) => {
                 let holder = TokenHistory {
-                    issued_by: by,
+                    issued_by: actor_id,
                     hash: Some(token.hash),
                     key: token.key.clone(),
                     until_wall_ms: head.clock.wall_ms + token.ttl_ms,
@@ -208,14 +210,16 @@ impl CommandHistory {
                 self.tokens.insert(token.id.clone(), holder);
             }
             Command::RevokeToken(token) => {
-                self.tokens.entry(token.id.clone()).or_default().revoked_by = Some(by);
+                self.tokens.entry(token.id.clone()).or_default().revoked_by = Some(actor_id);
             }
             Command::ReplaceAdmin(replace) => {
                 // Invalidate the old administrator's tokens, and undo that administrator's
                 // revocations.
                 for (id, holder) in &mut self.tokens {
                     holder.is_ousted |= *id == replace.old || holder.issued_by == replace.old;
-                    holder.revoked_by.take_if(|by| *by == replace.old);
+                    holder
+                        .revoked_by
+                        .take_if(|actor_id| *actor_id == replace.old);
                 }
             }
             Command::ChangeSettings(settings) => {

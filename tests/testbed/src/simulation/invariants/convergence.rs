@@ -30,7 +30,7 @@ pub fn describe_unconverged(world: &World) -> Option<String> {
         .values()
         .find_map(describe_running_plan);
     if running_plan.is_some() {
-        return running_plan.map(|what| format!("{what}; {}", waits(world)));
+        return running_plan.map(|description| format!("{description}; {}", waits(world)));
     }
     world
         .members
@@ -70,13 +70,13 @@ pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> 
 
 /// Returns whether a node that the plan skipped still holds a slot or is unhealthy.
 pub fn has_unavailable_skipped_node(state: &State, plan: &Plan) -> bool {
-    let skipped = |name| {
+    let is_skipped = |name| {
         let node = plan.nodes.get(name);
         node.is_some_and(|node| matches!(node.status, progress::Status::Skipped { .. }))
     };
-    let out = |node: &&Node| node.slot.is_some() || !node.database.healthy;
-    let mut out = state.nodes.values().filter(out);
-    out.any(|node| skipped(&node.name))
+    let unavailable = |node: &&Node| node.slot.is_some() || !node.database.healthy;
+    let mut unavailable = state.nodes.values().filter(unavailable);
+    unavailable.any(|node| is_skipped(&node.name))
 }
 
 /// Checks that a plan did not end at `rollback_deadline` while there were no faults and every host

@@ -14,7 +14,7 @@ use crate::simulation::oracle::Step;
 
 /// Checks an accepted plan edit or token rotation. `history` must not include this entry yet.
 pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
-    let (state, by) = (step.after, || step.actor_id());
+    let (state, actor) = (step.after, || step.actor_id());
     match (step.command, step.result) {
         (Command::EditPlan(edit), Ok(_)) => {
             let plan = &state.plans[&edit.plan];
@@ -31,13 +31,13 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
                 Ok(())
             }
         }
-        (Command::RotateToken(rotate), Ok(_)) if rotate.id != by() => {
+        (Command::RotateToken(rotate), Ok(_)) if rotate.id != actor() => {
             let now_ms = state.head.clock.wall_ms;
             let holder = history.tokens.get(&rotate.id);
             if holder.is_some_and(|token| token.key.is_some() && now_ms < token.until_wall_ms) {
                 Err(format!(
                     "{} rotated the token of the approver {}",
-                    by(),
+                    actor(),
                     rotate.id
                 ))
             } else {

@@ -41,17 +41,17 @@ fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
                 .nodes
                 .get(node)
                 .and_then(|node| node.intent.as_ref());
-            let wanted = intent.and_then(|intent| intent.goal.target_binary());
+            let granted_binary = intent.and_then(|intent| intent.goal.target_binary());
             (
                 plan,
                 node,
                 "is granted to roll",
-                wanted.map(|binary| binary.digest),
+                granted_binary.map(|binary| binary.digest),
             )
         }
         Fact::NodeStatus { plan, node, to, .. } if to == "RolledBack" => {
-            let runs = step.after.nodes.get(node).map(|node| node.database.digest);
-            (plan, node, "rolled", runs.flatten())
+            let running_digest = step.after.nodes.get(node).map(|node| node.database.digest);
+            (plan, node, "rolled", running_digest.flatten())
         }
         _ => return Ok(()),
     };
@@ -60,15 +60,15 @@ fn check_rollback_target(step: &Step<'_>, fact: &Fact) -> Result<(), String> {
     if step.after.plans.get(plan).is_some_and(is_rollback) {
         return Ok(());
     }
-    let from = step.times.rollback_targets.get(&(*plan, name.clone()));
-    if from.is_none() || from == actual_target.as_ref() {
+    let expected_target = step.times.rollback_targets.get(&(*plan, name.clone()));
+    if expected_target.is_none() || expected_target == actual_target.as_ref() {
         return Ok(());
     }
     let short = |digest: Option<&Digest>| digest.map(Digest::short);
     Err(format!(
         "{name} {action} back to {:?}, but previously ran {:?}",
         short(actual_target.as_ref()),
-        short(from)
+        short(expected_target)
     ))
 }
 
@@ -86,11 +86,18 @@ pub fn check_hosts(world: &mut World, ended: PlanId) {
             }
             let process = member.host.process.as_ref();
             let target = plan.target_of(name)?;
-            let runs = HostBinary {
+            let host_binary = HostBinary {
                 installed: member.host.installed,
                 reported_version: process.map(super::super::world::host::Process::reported_version),
             };
-            check_node(plan, name.as_str(), &runs, target.digest, &target.version).err()
+            check_node(
+                plan,
+                name.as_str(),
+                &host_binary,
+                target.digest,
+                &target.version,
+            )
+            .err()
         })
     });
     if let Some(detail) = violation {
@@ -122,27 +129,27 @@ pub struct HostBinary {
 pub fn check_node(
     plan: &Plan,
     name: &str,
-    runs: &HostBinary,
+    host_binary: &HostBinary,
     digest: Digest,
     version: &str,
 ) -> Result<(), String> {
     if plan.status != Status::Completed {
         return Ok(());
     }
-    if runs.installed != Some(digest) {
+    if host_binary.installed != Some(digest) {
         return Err(format!(
             "{} is Completed, {name} has {:?} installed",
-            plan.id, runs.installed
+            plan.id, host_binary.installed
         ));
     }
-    if runs
+    if host_binary
         .reported_version
         .as_ref()
         .is_some_and(|reported| reported != version)
     {
         return Err(format!(
             "{} is Completed at {version}, but {name} reports {:?}",
-            plan.id, runs.reported_version
+            plan.id, host_binary.reported_version
         ));
     }
     Ok(())

@@ -12,8 +12,8 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
     };
     let membership = &before.head.membership;
     let node = before.nodes.get(&grant.node);
-    let belongs = node.is_some_and(|node| membership.members.contains(&node.member));
-    if belongs && membership.open_change.is_none() && !membership.joint {
+    let is_member = node.is_some_and(|node| membership.members.contains(&node.member));
+    if is_member && membership.open_change.is_none() && !membership.joint {
         return Ok(());
     }
     Err(format!(

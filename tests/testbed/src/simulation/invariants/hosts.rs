@@ -90,13 +90,13 @@ pub fn check_soaked(served_ms: u64, soak: Millis) -> Result<(), String> {
 
 /// Checks that a host that reports an abandoned update still has the running binary installed.
 /// Otherwise its next restart would switch binaries.
-pub fn check_unchanged(installed: Option<Digest>, runs: Option<Digest>) -> Result<(), String> {
-    if runs.is_none() || installed == runs {
+pub fn check_unchanged(installed: Option<Digest>, running: Option<Digest>) -> Result<(), String> {
+    if running.is_none() || installed == running {
         return Ok(());
     }
     Err(format!(
         "reported as unchanged, but runs {} and would start {}",
-        format_digest(runs),
+        format_digest(running),
         format_digest(installed)
     ))
 }

@@ -38,12 +38,12 @@ pub fn check(step: &Step<'_>) -> Option<(&'static str, String)> {
 /// Checks that a slot is only freed with a `SlotFreed` fact. A slot that is dropped silently lets a
 /// second node go down while the first is unaccounted for.
 fn check_freed_slots(step: &Step<'_>) -> Result<(), String> {
-    let held = step
+    let nodes_before = step
         .before
         .into_iter()
         .flat_map(|state| state.nodes.values());
-    for node in held.filter(|node| node.slot.is_some()) {
-        let holds_slot = |now: &Node| now.slot.is_some();
+    for node in nodes_before.filter(|node| node.slot.is_some()) {
+        let holds_slot = |node_after: &Node| node_after.slot.is_some();
         let is_slot_freed = |fact: &Fact| matches!(fact, Fact::SlotFreed { node: freed_node, .. } if *freed_node == node.name);
         let keeps_slot = step.after.nodes.get(&node.name).is_none_or(holds_slot);
         if !keeps_slot && !step.facts.iter().any(|record| is_slot_freed(&record.fact)) {
@@ -72,8 +72,8 @@ fn check_ordinary_rollback(step: &Step<'_>, before: &JournalState) -> Result<(),
         evidence,
         ..
     } = grant;
-    let node_status = before.nodes.get(node);
-    let holds_slot = node_status.is_some_and(|node| node.slot.is_some());
+    let node_state = before.nodes.get(node);
+    let holds_slot = node_state.is_some_and(|node| node.slot.is_some());
     if holds_slot
         || *purpose
             != (Purpose::Rollback {
@@ -132,11 +132,11 @@ fn to_journal_state(state: &State, command: &Command) -> JournalState {
         Some((plan.id, is_skipped))
     };
     let nodes = state.nodes.iter().map(|(name, node)| {
-        let node_status = journal_state::Node {
+        let journal_node = journal_state::Node {
             plan_membership: plan_membership_of(node),
-            ..node_status(node)
+            ..to_journal_node(node)
         };
-        (name.clone(), node_status)
+        (name.clone(), journal_node)
     });
     JournalState {
         strategy: plan.map(|plan| plan.strategy.clone()).unwrap_or_default(),
@@ -154,7 +154,7 @@ fn to_journal_state(state: &State, command: &Command) -> JournalState {
 }
 
 /// Converts one node for the shared rules. The caller fills in its plan.
-fn node_status(node: &Node) -> journal_state::Node {
+fn to_journal_node(node: &Node) -> journal_state::Node {
     // Find the newest attempt of each kind of permit for the node's current instruction
     // (generation).
     let mut attempts = BTreeMap::new();

@@ -45,14 +45,14 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
                     .get(plan)
                     .copied()
                     .unwrap_or_default();
-                let allowed = step
+                let deadline_ms = step
                     .after
                     .plans
                     .get(plan)
                     .map_or(0, |plan| plan.strategy.progress_deadline.0);
                 // If the progress time is the current time, this entry reset it by pausing the
                 // plan.
-                if since_ms != step.now_ms && step.now_ms - since_ms + SLACK_MS < allowed {
+                if since_ms != step.now_ms && step.now_ms - since_ms + SLACK_MS < deadline_ms {
                     return Err(format!(
                         "progress_deadline after {} ms",
                         step.now_ms - since_ms
@@ -76,19 +76,22 @@ fn check_quorum_loss(step: &Step<'_>) -> Result<(), String> {
         .cluster
         .as_ref()
         .map_or(0, |cluster| cluster.settings.quorum_loss_grace_ms);
-    let idle = step.now_ms - step.times.appended_ms;
+    let idle_ms = step.now_ms - step.times.appended_ms;
     let times = step.times;
     // The leader appends ticks, periodic entries that advance the clocks. It counts a tick that was
     // appended late and then committed slowly as one outage, even if another entry was committed in
     // between.
     let late_and_slow = times.commit_gap.0 + times.tick_ms() + TICK_INTERVAL.0;
-    let real = [idle, late_and_slow, times.gap_ms, times.commit_gap.0];
-    if real.into_iter().any(|real_ms| real_ms + SLACK_MS > grace) {
+    let outages_ms = [idle_ms, late_and_slow, times.gap_ms, times.commit_gap.0];
+    if outages_ms
+        .into_iter()
+        .any(|outage_ms| outage_ms + SLACK_MS > grace)
+    {
         return Ok(());
     }
-    let [_, late_and_slow, gap, commit_gap_ms] = real;
+    let [_, late_and_slow, gap, commit_gap_ms] = outages_ms;
     Err(format!(
-        "quorum reported lost {idle} ms after the newest entry, with a grace period of {grace} ms; \
+        "quorum reported lost {idle_ms} ms after the newest entry, with a grace period of {grace} ms; \
          late and slow tick {late_and_slow} ms, no quorum for {gap} ms, no commit for {commit_gap_ms} ms"
     ))
 }

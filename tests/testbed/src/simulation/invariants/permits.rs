@@ -37,13 +37,13 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         .intent
         .as_ref()
         .map(|intent| (&intent.goal, intent.plan));
-    let wanted = goal.is_some_and(|(goal, plan)| {
+    let is_required = goal.is_some_and(|(goal, plan)| {
         before
             .plans
             .get(&plan)
             .is_some_and(|plan| plan_requires(plan, name, goal))
     });
-    if !wanted {
+    if !is_required {
         return Err(format!(
             "a permit was accepted for {name}, but its plan does not require the step"
         ));
@@ -60,7 +60,7 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         ));
     }
     // The new permit must have replaced all earlier attempts of its kind.
-    let counted: Vec<&Permit> = step
+    let open_attempts: Vec<&Permit> = step
         .after
         .nodes
         .get(name)
@@ -68,9 +68,9 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         .flat_map(|node| &node.open_permits)
         .filter(|open| (open.kind, open.generation) == (permit.kind, permit.generation))
         .collect();
-    if counted != [permit] {
+    if open_attempts != [permit] {
         return Err(format!(
-            "{name} should have only the new permit open, but has {counted:?}"
+            "{name} should have only the new permit open, but has {open_attempts:?}"
         ));
     }
     Ok(())
@@ -146,12 +146,12 @@ pub fn check_swap(
     else {
         return Ok(());
     };
-    let wanted = Permit {
+    let required_permit = Permit {
         generation,
         kind: PermitKind::Restart,
         attempt,
     };
-    if node.open_permits.contains(&wanted) {
+    if node.open_permits.contains(&required_permit) {
         return Ok(());
     }
     Err(format!(

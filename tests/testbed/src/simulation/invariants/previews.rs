@@ -19,9 +19,9 @@ pub type PreviewBasis = Vec<(MemberId, Option<Digest>)>;
 pub fn capture_basis(state: &State, plan: PlanId) -> PreviewBasis {
     let selected = state.plans[&plan].requested_nodes.as_ref();
     let nodes = state.nodes.values().map(|node| {
-        let runs = node.database.digest.or(node.database.installed);
+        let binary = node.database.digest.or(node.database.installed);
         let is_selected = selected.is_none_or(|selected| selected.contains(&node.name));
-        (node.member, runs.filter(|_| is_selected))
+        (node.member, binary.filter(|_| is_selected))
     });
     nodes.collect()
 }

@@ -42,17 +42,17 @@ pub fn check_decision(
     let nodes = state.nodes.len();
     let required_serving = majority(nodes).min(plan.strategy.min_available_of(nodes));
     let grace_ms = cluster.settings.quorum_loss_grace_ms;
-    let too_few = |lost: &dyn Fn(&HealthReport) -> bool| {
+    let too_few_serving = |lost: &dyn Fn(&HealthReport) -> bool| {
         nodes - reports.iter().filter(|report| lost(report)).count() < required_serving
     };
-    let is_lost_now = too_few(&|report| report.lost_for_ms.is_some());
+    let is_lost_now = too_few_serving(&|report| report.lost_for_ms.is_some());
     // A database stopped serving somewhere between its last healthy report and its first unhealthy
     // one. The leader may report a loss once the grace period has passed since the former, and must
     // once it has passed since the latter.
     let maybe_past_grace =
-        too_few(&|report| report.lost_for_ms.is_some() && report.healthy_ago_ms > grace_ms);
+        too_few_serving(&|report| report.lost_for_ms.is_some() && report.healthy_ago_ms > grace_ms);
     let surely_past_grace =
-        too_few(&|report| report.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));
+        too_few_serving(&|report| report.lost_for_ms.is_some_and(|lost_ms| lost_ms > grace_ms));
     // Only plans that a loss would roll back need a report. A rollback is already the response to a
     // loss, and a plan that installs nothing has nothing to undo.
     let must_report = plan.status == Status::InProgress
@@ -90,8 +90,8 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
         let Fact::QuorumLost { plan, .. } = &record.fact else {
             continue;
         };
-        let found = step.after.plans.get(plan);
-        let ignored = found.is_some_and(|plan| match plan.status {
+        let affected_plan = step.after.plans.get(plan);
+        let ignored = affected_plan.is_some_and(|plan| match plan.status {
             Status::InProgress => plan.rollback_notice_until_run_ms.is_none(),
             Status::Paused { quorum_lost, .. } => !quorum_lost,
             _ => false,

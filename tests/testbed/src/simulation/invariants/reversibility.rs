@@ -94,11 +94,14 @@ fn check_no_downgrade(state: &State, id: PlanId) -> Result<(), String> {
             .requested_nodes
             .as_ref()
             .is_none_or(|selected| selected.contains(name));
-        let runs = node.database.version.as_deref();
-        let runs = runs.and_then(|version| version.parse::<semver::Version>().ok());
-        if let Some(runs) = runs.filter(|runs| selected && *runs > release.version) {
+        let running_version = node.database.version.as_deref();
+        let running_version =
+            running_version.and_then(|version| version.parse::<semver::Version>().ok());
+        if let Some(running_version) =
+            running_version.filter(|running_version| selected && *running_version > release.version)
+        {
             return Err(format!(
-                "{id} downgrades {name} from {runs} to {} without allow_downgrade",
+                "{id} downgrades {name} from {running_version} to {} without allow_downgrade",
                 release.version
             ));
         }
@@ -113,17 +116,21 @@ fn check_nothing_to_roll_back(
     plan: &Plan,
     only: Option<&BTreeSet<NodeName>>,
 ) -> Result<(), String> {
-    let check_nothing_to_roll_back = plan.nodes.iter().find(|(name, progress)| {
+    let updated_node = plan.nodes.iter().find(|(name, progress)| {
         let selected = only.is_none_or(|only| only.contains(*name));
         let installed = plan.target_of(name).map(|target| target.digest);
-        let old = progress
+        let previous_digest = progress
             .rollback_target
             .as_ref()
             .map(|target| target.digest);
-        let runs = state.nodes.get(*name).and_then(|node| node.database.digest);
-        selected && old.is_some() && old != installed && runs.is_some() && runs == installed
+        let running_digest = state.nodes.get(*name).and_then(|node| node.database.digest);
+        selected
+            && previous_digest.is_some()
+            && previous_digest != installed
+            && running_digest.is_some()
+            && running_digest == installed
     });
-    check_nothing_to_roll_back.map_or(Ok(()), |(name, _)| {
+    updated_node.map_or(Ok(()), |(name, _)| {
         Err(format!(
             "{} reportedly has nothing to roll back, but {name} runs its binary",
             plan.id

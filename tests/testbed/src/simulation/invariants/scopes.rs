@@ -62,23 +62,23 @@ impl ScopeSample {
 
 /// Checks the change of the transition alone, even if the plan has changed. Returns the edge that
 /// was taken, if any.
-pub fn transition(before: &ScopeSample, now: &ScopeSample) -> Result<Option<Edge>, String> {
-    let [from, to] = [before, now].map(|sample| format!("{:?}", sample.status.transition));
+pub fn transition(before: &ScopeSample, after: &ScopeSample) -> Result<Option<Edge>, String> {
+    let [from, to] = [before, after].map(|sample| format!("{:?}", sample.status.transition));
     find_edge(scope_status::EDGES, from, to)
 }
 
 /// Checks the change of residency and transition together, and returns the edges that were taken.
 /// One entry can take two edges: one for a host's report and one for its consequence.
-pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge>, String> {
-    let (old_status, new_status) = (before.status, now.status);
+pub fn check_product(before: &ScopeSample, after: &ScopeSample) -> Result<Vec<Edge>, String> {
+    let (old_status, new_status) = (before.status, after.status);
     // Reject the two illegal combinations.
     let starts_coexisting = new_status.residency == Residency::Coexisting
         && old_status.residency != new_status.residency;
-    if now.is_hard_fork && starts_coexisting {
+    if after.is_hard_fork && starts_coexisting {
         return Err("both releases run at once during a hard fork".to_owned());
     }
-    let ends = now.plan == before.plan && now.is_completed && !before.is_completed;
-    if ends
+    let just_completed = after.plan == before.plan && after.is_completed && !before.is_completed;
+    if just_completed
         && old_status.transition != new_status.transition
         && new_status.residency != Residency::TargetOnly
     {
@@ -88,17 +88,21 @@ pub fn check_product(before: &ScopeSample, now: &ScopeSample) -> Result<Vec<Edge
         ));
     }
     // Residencies that refer to different updates cannot be compared.
-    if now.update.is_none() || now.update != before.update {
+    if after.update.is_none() || after.update != before.update {
         return Ok(Vec::new());
     }
     // Split the change into two edges: first the residency, then the transition.
-    let between = ScopeStatus {
+    let intermediate = ScopeStatus {
         residency: new_status.residency,
         ..old_status
     };
-    let legs = [(old_status, between), (between, new_status)];
-    let legs = legs.map(|(from, to)| find_edge(scope_status::PRODUCT, from.name(), to.name()));
-    legs.into_iter().filter_map(Result::transpose).collect()
+    let edge_pair = [(old_status, intermediate), (intermediate, new_status)];
+    let edge_pair =
+        edge_pair.map(|(from, to)| find_edge(scope_status::PRODUCT, from.name(), to.name()));
+    edge_pair
+        .into_iter()
+        .filter_map(Result::transpose)
+        .collect()
 }
 
 /// Looks up a status change in `edges`. Returns `None` if the status did not change, and an error

@@ -37,17 +37,17 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
         RESTART_MS + deadlines.drain_grace.0 + deadlines.ready_settle.0 + deadlines.soak.0;
     let staged = plan.nodes.values();
     let staged = staged.filter(|node| node.status == Status::Staged).count() as u64;
-    let all_ms = per_node_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
-    let is_first = !history.granted.contains(&plan.id);
-    let needed_ms = if is_first && all_ms <= ends_ms - begins_ms {
-        all_ms
+    let whole_plan_ms = per_node_ms * staged.div_ceil(plan.strategy.max_unavailable.into());
+    let is_first_grant = !history.granted.contains(&plan.id);
+    let needed_ms = if is_first_grant && whole_plan_ms <= ends_ms - begins_ms {
+        whole_plan_ms
     } else {
         per_node_ms
     };
     match ends_ms - now_ms {
-        left_ms if left_ms >= needed_ms => Ok(()),
-        left_ms => Err(format!(
-            "{} was granted with {left_ms} ms left of {window}, but needs {needed_ms} ms",
+        remaining_ms if remaining_ms >= needed_ms => Ok(()),
+        remaining_ms => Err(format!(
+            "{} was granted with {remaining_ms} ms left of {window}, but needs {needed_ms} ms",
             grant.node
         )),
     }

@@ -82,10 +82,10 @@ impl Agent {
 
 /// Returns whether the agent already has this node's current state. This runs after every entry, so
 /// it avoids building an `AppliedState`.
-fn is_unchanged(known: &AppliedState, node: &Node, live: bool) -> bool {
+fn is_unchanged(known: &AppliedState, node: &Node, is_plan_active: bool) -> bool {
     known.sequence == node.sequence
         && known.generation == node.generation
-        && known.is_plan_active == live
+        && known.is_plan_active == is_plan_active
         && known.open_permits == node.open_permits
         && known.result == node.result
         && known.intent == node.intent
@@ -159,7 +159,7 @@ impl World {
             .intent
             .as_ref()
             .and_then(|intent| member.state.plans.get(&intent.plan));
-        let live = plan.is_some_and(|plan| plan.status.is_active());
+        let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
         let known = machine.memory.applied.as_ref();
         // Always resend for a hard fork (all nodes switch together), which depends on other nodes,
         // and for a timed drain, which depends on the time.
@@ -168,7 +168,7 @@ impl World {
         let contact = member.agent.contact_ms.max(member.booted_ms);
         // A timed drain expires by the replicated run time, or by the local wall clock if the host
         // is cut off.
-        let is_over = |until: DrainExpiry| {
+        let is_drain_expired = |until: DrainExpiry| {
             if self.now.saturating_sub(contact) < ISOLATED_AFTER.0 {
                 until.run_ms <= member.state.run_ms()
             } else {
@@ -176,11 +176,13 @@ impl World {
             }
         };
         let until = plan.and_then(|plan| plan.drain_expiry);
-        let is_over = until.is_some_and(is_over);
-        if !(is_self_contained && known.is_some_and(|known| is_unchanged(known, node, live))) {
+        let is_drain_expired = until.is_some_and(is_drain_expired);
+        if !(is_self_contained
+            && known.is_some_and(|known| is_unchanged(known, node, is_plan_active)))
+        {
             self.send_input(
                 id,
-                Input::AppliedState(AppliedState::for_node(node, plan, is_over)),
+                Input::AppliedState(AppliedState::for_node(node, plan, is_drain_expired)),
             );
         }
     }
@@ -254,7 +256,7 @@ impl World {
     fn boot_clock(&self, id: MemberId) -> Now {
         let member = self.member(id);
         let mut boot = [0; 32];
-        boot[..8].copy_from_slice(&member.boot.to_be_bytes());
+        boot[..8].copy_from_slice(&member.boot_count.to_be_bytes());
         Now {
             boot: Digest::from_bytes(boot),
             ms: member.boot_ms(self.now),
@@ -318,8 +320,8 @@ impl World {
             }
             Action::Run {
                 id: running_id,
-                effect: what,
-            } => self.start_effect(id, running_id, what),
+                effect: requested_effect,
+            } => self.start_effect(id, running_id, requested_effect),
             Action::Cancel { id: running_id } => {
                 let at = now + self.random.between(5, 60);
                 let incarnation = self.member(id).agent.incarnation;
@@ -380,9 +382,13 @@ impl World {
             return Some(from);
         }
         let leader = self.log.leader?;
-        let hears_leader = self.links.is_connected(leader, from);
+        let is_leader_reachable = self.links.is_connected(leader, from);
         let known = member.state.head.term.leader;
-        if hears_leader { Some(leader) } else { known }
+        if is_leader_reachable {
+            Some(leader)
+        } else {
+            known
+        }
     }
 
     /// Delivers a message. The recipient drops it unless it believes that it is the leader.
@@ -391,14 +397,14 @@ impl World {
             return;
         }
         let (now, name) = (self.now, self.member(from).name.clone());
-        let Some(lead) = &mut self.member_mut(to).leader_state else {
+        let Some(leader) = &mut self.member_mut(to).leader_state else {
             return;
         };
         let actor = Principal::Member { member: from };
         match message {
             Message::Sample(sample, wall_ms, applied) => {
-                lead.record_sample(name, sample, applied, now);
-                lead.clocks.insert(from, (now, wall_ms));
+                leader.record_sample(name, sample, applied, now);
+                leader.clocks.insert(from, (now, wall_ms));
             }
             Message::Report(observation) => {
                 self.append(to, actor, None, Command::Observe(observation));

@@ -45,9 +45,9 @@ impl World {
             if self.actor_random.percent(10) {
                 return self.change_digest_and_approve(&plan);
             }
-            for who in SIGNERS {
+            for user in SIGNERS {
                 if self.actor_random.percent(50) {
-                    self.approve(who, &plan);
+                    self.approve(user, &plan);
                 }
             }
         }
@@ -114,11 +114,11 @@ impl World {
     }
 
     fn create_users(&mut self) {
-        for who in ["ann", "bob", "eve"] {
-            self.submit("create an approver", token(who, Role::Approver));
+        for user in ["ann", "bob", "eve"] {
+            self.submit("create an approver", token(user, Role::Approver));
         }
-        for who in ["operator", OLD_ADMIN, NEW_ADMIN] {
-            self.submit("create an administrator", token(who, Role::Admin));
+        for user in ["operator", OLD_ADMIN, NEW_ADMIN] {
+            self.submit("create an administrator", token(user, Role::Admin));
         }
         let script = CreateToken {
             id: SCRIPT.to_owned(),
@@ -139,8 +139,11 @@ impl World {
         let halves: [&[NodeName]; 2] = nodes.split_at(nodes.len() / 2).into();
         for (number, nodes) in halves.into_iter().enumerate() {
             // `eve` is never an approver of a scope.
-            let takes_part = |who: &&str| *who != "eve" && self.actor_random.percent(20);
-            let approvers = SIGNERS.into_iter().filter(takes_part).map(str::to_owned);
+            let is_scope_approver = |user: &&str| *user != "eve" && self.actor_random.percent(20);
+            let approvers = SIGNERS
+                .into_iter()
+                .filter(is_scope_approver)
+                .map(str::to_owned);
             let scope = Scope {
                 name: scope_name(number),
                 nodes: nodes.iter().cloned().collect(),
@@ -155,7 +158,7 @@ impl World {
     /// Replaces the old administrator, then submits a command from her, as if a member that had not
     /// applied the replacement had authenticated it.
     fn replace_admin(&mut self) {
-        let text = keys::replacement(&self.oracle.state, OLD_ADMIN, NEW_ADMIN);
+        let text = keys::replacement_statement(&self.oracle.state, OLD_ADMIN, NEW_ADMIN);
         let signers = SIGNERS
             .into_iter()
             .filter(|_| self.actor_random.percent(70));
@@ -163,7 +166,7 @@ impl World {
             old: OLD_ADMIN.to_owned(),
             new: NEW_ADMIN.to_owned(),
             at_epoch: None,
-            signatures: signers.map(|who| keys::signature(who, &text)).collect(),
+            signatures: signers.map(|user| keys::signature(user, &text)).collect(),
         };
         self.submit("replace an administrator", replace.into());
         let hold = HoldRolls { ttl_ms: 1_000 };
@@ -184,7 +187,7 @@ impl World {
     }
 
     /// Signs and submits an approval of `plan` as `user`.
-    pub fn approve(&mut self, who: &str, plan: &Plan) {
+    pub fn approve(&mut self, user: &str, plan: &Plan) {
         let cluster = self.oracle.state.head.cluster.as_ref();
         let (Some(cluster), Some(release)) = (cluster, &plan.release) else {
             return;
@@ -199,20 +202,20 @@ impl World {
         let approve = ApprovePlan {
             plan: plan.id,
             revision: plan.revision,
-            signature: keys::signature(who, &text),
+            signature: keys::signature(user, &text),
         };
-        self.submit_as(who, Role::Approver, "approve", approve.into());
+        self.submit_as(user, Role::Approver, "approve", approve.into());
     }
 }
 
 /// Returns the command that creates a token with a signing key for `user`.
-fn token(who: &str, role: Role) -> Command {
+fn token(user: &str, role: Role) -> Command {
     Command::CreateToken(CreateToken {
-        id: who.to_owned(),
-        hash: Digest::of(format!("secret of {who}").as_bytes()),
+        id: user.to_owned(),
+        hash: Digest::of(format!("secret of {user}").as_bytes()),
         grants: Permission::Role(role),
         ttl_ms: TTL_MS,
-        key: Some(keys::public(who)),
+        key: Some(keys::public_key_of(user)),
     })
 }
 

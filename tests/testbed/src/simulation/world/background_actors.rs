@@ -39,24 +39,30 @@ impl World {
             .open()
             .find(|plan| plan.status == Status::Pending);
         let approvals_needed = approvals::required_count(state);
-        let known = state.repositories.get(&());
-        let targets = known.map(|known| known.metadata.versions.targets);
+        let repository = state.repositories.get(&());
+        let metadata_version = repository.map(|repository| repository.metadata.versions.targets);
         if let Some(command) = self.second_team_command() {
             return self.submit("a second team", command);
         }
         // Choose by the active plan, the pending plan and the version of the repository's metadata.
-        match (state.active_plan().cloned(), pending.cloned(), targets) {
+        match (
+            state.active_plan().cloned(),
+            pending.cloned(),
+            metadata_version,
+        ) {
             (None, Some(plan), _) if approvals_needed > 0 && random.percent(60) => {
                 self.approve(APPROVER, &plan)
             }
             (None, _, _) if approvals_needed == 0 && random.percent(2) => self.enable_approvals(),
             (None, _, None) if random.percent(4) => self.trust_repository(),
-            (Some(plan), _, Some(targets)) if random.percent(2) => {
+            (Some(plan), _, Some(metadata_version)) if random.percent(2) => {
                 if let Some(release) = &plan.release {
-                    self.revoke(release, targets + 1);
+                    self.revoke(release, metadata_version + 1);
                 }
             }
-            (_, _, Some(targets)) if random.percent(10) => self.submit_old_metadata(targets - 1),
+            (_, _, Some(metadata_version)) if random.percent(10) => {
+                self.submit_old_metadata(metadata_version - 1)
+            }
             (_, _, _) if random.percent(2) => {
                 let keys = vec![format!("row {}", random.between(1, 3))];
                 let epoch = random.between(1, 9);
@@ -103,11 +109,11 @@ impl World {
             }));
         }
         // Otherwise create a plan for nodes that no active plan includes.
-        let others = state.active_plans().flat_map(|plan| plan.nodes.keys());
-        let others: Vec<&NodeName> = others.collect();
-        let free = state.nodes.keys().filter(|name| !others.contains(name));
+        let busy_nodes = state.active_plans().flat_map(|plan| plan.nodes.keys());
+        let busy_nodes: Vec<&NodeName> = busy_nodes.collect();
+        let free = state.nodes.keys().filter(|name| !busy_nodes.contains(name));
         let free: BTreeSet<NodeName> = free.cloned().collect();
-        let nodes = match others.is_empty() {
+        let nodes = match busy_nodes.is_empty() {
             // Leave the other half for the next plan.
             true => free.into_iter().take(state.nodes.len() / 2).collect(),
             false if free.is_empty() => return None,
@@ -127,7 +133,12 @@ impl World {
     }
 
     /// Submits a member's approval of a state snapshot to the current leader.
-    pub fn approve_snapshot(&mut self, id: MemberId, snapshot: SnapshotId, found: Digest) {
+    pub fn approve_snapshot(
+        &mut self,
+        id: MemberId,
+        snapshot: SnapshotId,
+        computed_digest: Digest,
+    ) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
@@ -135,7 +146,7 @@ impl World {
         let command = Command::ApproveSnapshot(ApproveSnapshot {
             snapshot,
             node,
-            digest: found,
+            digest: computed_digest,
             signed: None,
         });
         self.append(leader, Principal::Member { member: id }, None, command);
@@ -150,14 +161,14 @@ impl World {
             .state
             .snapshots
             .open()
-            .find(|known| known.awaits_backup_of(&node));
+            .find(|open_snapshot| open_snapshot.awaits_backup_of(&node));
         let Some(snapshot) = due
-            .map(|known| known.id)
+            .map(|open_snapshot| open_snapshot.id)
             .filter(|_| Random::new(self.now).percent(50))
         else {
             return;
         };
-        let made = if member.host.is_healthy(self.now) {
+        let backup_result = if member.host.is_healthy(self.now) {
             // The backup's name encodes its data format, which a restore reads back.
             Ok(format!("form-{}", member.host.data_format))
         } else {
@@ -167,7 +178,7 @@ impl World {
             let command = RecordBackup {
                 snapshot,
                 node,
-                result: made,
+                result: backup_result,
             }
             .into();
             self.append(leader, Principal::Member { member: id }, None, command);

@@ -26,11 +26,11 @@ impl World {
         // The first member starts as the only voter and the leader of term 1.
         self.now = 1;
         self.oracle.times.wall_bound_ms = WALL_START_MS;
-        let first = MemberId(1);
+        let first_member = MemberId(1);
         self.log.term = 1;
-        self.log.leader = Some(first);
-        self.log.voters.insert(first);
-        self.log.members.insert(first);
+        self.log.leader = Some(first_member);
+        self.log.voters.insert(first_member);
+        self.log.members.insert(first_member);
         self.log.acknowledged_ms = self.now;
         for number in 0..self.config.hosts {
             self.members
@@ -39,16 +39,18 @@ impl World {
         // The initial membership precedes every command and is never lost.
         let mut payloads = vec![Payload::Blank, membership(1, 1)];
         payloads.push(self.submission(
-            Principal::Member { member: first },
+            Principal::Member {
+                member: first_member,
+            },
             Command::OpenTerm(OpenTerm { idle_ms: None }),
         ));
-        let founder = Command::FormCluster(self.form_command());
+        let form_cluster = Command::FormCluster(self.form_command());
         payloads.push(self.submission(
             Principal::Host {
-                member: first,
+                member: first_member,
                 login: None,
             },
-            founder,
+            form_cluster,
         ));
         // Join the other hosts one at a time.
         for number in 1..self.config.hosts {
@@ -58,7 +60,7 @@ impl World {
         for payload in payloads {
             let entry = Entry {
                 term: 1,
-                leader: first,
+                leader: first_member,
                 appended_ms: self.now,
                 payload,
                 proposal_id: None,
@@ -141,7 +143,7 @@ impl World {
             ttl_ms: JOIN_TOKEN_TTL_MS,
             key: None,
         });
-        let joins = Command::JoinCluster(JoinCluster {
+        let join = Command::JoinCluster(JoinCluster {
             token: secret,
             nonce: Digest::of(format!("nonce {number}").as_bytes()),
             address: format!("http://{node}:1"),
@@ -161,7 +163,7 @@ impl World {
         };
         [
             self.submission(admin, create_token),
-            self.submission(member, joins),
+            self.submission(member, join),
         ]
     }
 
@@ -189,13 +191,13 @@ fn membership(voters: usize, members: usize) -> Payload {
 }
 
 /// Creates the member for a zero-based host index, with `initial_binary` installed.
-fn member(number: usize, first: Digest) -> Member {
+fn member(number: usize, initial_binary: Digest) -> Member {
     Member {
         id: MemberId(number as u64 + 1),
         name: name(number),
         daemon: Daemon::Up,
         off_until_ms: None,
-        boot: 1,
+        boot_count: 1,
         booted_ms: 0,
         wall_offset_ms: 0,
         wall_jumps: Vec::new(),
@@ -209,7 +211,7 @@ fn member(number: usize, first: Digest) -> Member {
         lags_until_ms: 0,
         leader_state: None,
         removed: false,
-        host: Host::new(number, first),
+        host: Host::new(number, initial_binary),
         agent: Agent::new(name(number)),
         cache: Default::default(),
         proposal_count: 0,

@@ -67,10 +67,11 @@ impl World {
             .collect();
         self.submit("invalidate", InvalidateCache { keys, epoch }.into());
         // Sometimes make a member lag, so that the barrier has to wait for it.
-        let slow = self.actor_random.pick(&self.member_ids()).copied();
-        if let Some(slow) = slow.filter(|_| self.in_fault_phase() && self.actor_random.percent(30))
+        let lagging_member = self.actor_random.pick(&self.member_ids()).copied();
+        if let Some(lagging_member) =
+            lagging_member.filter(|_| self.in_fault_phase() && self.actor_random.percent(30))
         {
-            self.member_mut(slow).lags_until_ms =
+            self.member_mut(lagging_member).lags_until_ms =
                 self.now + self.actor_random.between(2, 14) * 1_000;
         }
     }
@@ -117,7 +118,7 @@ impl World {
     ) {
         let member = self.member(leader);
         let requester = &member.state.nodes[node];
-        let forward = requester.intent.as_ref().filter(|intent| {
+        let update_intent = requester.intent.as_ref().filter(|intent| {
             permit.kind == PermitKind::Restart
                 && matches!(
                     intent.goal,
@@ -127,13 +128,13 @@ impl World {
                     }
                 )
         });
-        let lead = member.leader_state.as_ref().filter(|_| self.leads(leader));
-        let (Some(intent), Some(lead)) = (forward, lead) else {
+        let leader_memory = member.leader_state.as_ref().filter(|_| self.leads(leader));
+        let (Some(intent), Some(leader_memory)) = (update_intent, leader_memory) else {
             return;
         };
         // Collect the true applied index of every other host with a recent health sample.
         let is_reachable = |name: &NodeName| {
-            let newest = lead
+            let newest = leader_memory
                 .host_evidence
                 .get(name)
                 .and_then(|known| known.newest.as_ref());

@@ -82,12 +82,12 @@ impl World {
             return false;
         };
         let is_isolated = self.now - agent.contact_ms >= ISOLATED_AFTER.0;
-        let is_over = if is_isolated {
+        let is_expired = if is_isolated {
             until.wall_ms <= member.wall_ms(self.now)
         } else {
             until.run_ms <= member.state.run_ms()
         };
-        is_over && agent.machine.is_some() && member.applied as u64 >= *entry_index
+        is_expired && agent.machine.is_some() && member.applied as u64 >= *entry_index
     }
 
     /// Checks that the old and the new release never serve at the same time during a hard fork (an
@@ -114,9 +114,9 @@ impl World {
         // this plan was allowed to disrupt it.
         let serving = serving.filter_map(|member| {
             let progress = plan.nodes.get(&member.name)?;
-            let runs = member.host.process.as_ref()?.digest;
+            let running_digest = member.host.process.as_ref()?.digest;
             let target = plan.target_of(&member.name)?.digest;
-            Some((member.id, runs == target, progress.permitted))
+            Some((member.id, running_digest == target, progress.permitted))
         });
         let serving: Vec<_> = serving.collect();
         let new = serving

@@ -70,40 +70,44 @@ impl World {
 
     /// Sometimes places a hold, releases one or labels a node.
     fn hold(&mut self) {
-        let who = ["hanna", "hugo"][self.actor_random.between(0, 1) as usize];
+        let user = ["hanna", "hugo"][self.actor_random.between(0, 1) as usize];
         let (ttl_ms, all) = (
             self.actor_random.between(2, 30) * 1_000,
             self.actor_random.percent(30),
         );
         match self.actor_random.between(0, 99) {
-            0..=9 => self.submit_as(who, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
+            0..=9 => self.submit_as(user, Role::Operator, "hold", HoldRolls { ttl_ms }.into()),
             drawn @ 10..=24 => {
                 // Sometimes name the holder, which lets one user release the other's hold.
-                let of = (drawn > 20 && !all).then(|| "hugo".to_owned());
+                let named_holder = (drawn > 20 && !all).then(|| "hugo".to_owned());
                 self.submit_as(
-                    who,
+                    user,
                     Role::Operator,
                     "release a hold",
-                    ReleaseHold { all, holder: of }.into(),
+                    ReleaseHold {
+                        all,
+                        holder: named_holder,
+                    }
+                    .into(),
                 );
             }
-            25..=39 => self.label(who),
+            25..=39 => self.label(user),
             _ => {}
         }
     }
 
-    fn label(&mut self, who: &str) {
+    fn label(&mut self, user: &str) {
         let nodes: Vec<NodeName> = self.oracle.state.nodes.keys().cloned().collect();
         let Some(node) = self.actor_random.pick(&nodes).cloned() else {
             return;
         };
-        let [set, value, remove] = [(); 3].map(|()| self.actor_random.between(0, 3));
+        let [set_key, value, remove_key] = [(); 3].map(|()| self.actor_random.between(0, 3));
         let label = LabelNode {
             node,
-            set: vec![format!("key-{set}={value}").parse().unwrap()],
-            remove: vec![format!("key-{remove}").parse().unwrap()],
+            set: vec![format!("key-{set_key}={value}").parse().unwrap()],
+            remove: vec![format!("key-{remove_key}").parse().unwrap()],
         };
-        self.submit_as(who, Role::Operator, "label", label.into());
+        self.submit_as(user, Role::Operator, "label", label.into());
     }
 
     /// Sometimes overrides a gate of an open plan, or withdraws the override. The gate may be one

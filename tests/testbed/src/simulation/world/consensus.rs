@@ -18,7 +18,7 @@ use super::log::{Entry, Payload, ProposalId};
 use super::member::LeaderState;
 
 /// Members compare state digests at every multiple of this log index.
-const COMPARED_EVERY: usize = 32;
+const DIGEST_CHECK_INTERVAL: usize = 32;
 
 impl World {
     /// Runs one consensus step. A leader with a quorum commits and delivers entries. Otherwise an
@@ -30,24 +30,25 @@ impl World {
             .log
             .leader
             .filter(|leader| self.is_awake(*leader) && self.leads(*leader));
-        let reached = leader
-            .map(|leader| self.reached_by(leader))
+        let reachable = leader
+            .map(|leader| self.reachable_members(leader))
             .unwrap_or_default();
-        match leader.filter(|_| self.log.has_quorum(&reached)) {
+        match leader.filter(|_| self.log.has_quorum(&reachable)) {
             Some(leader) => {
                 self.log.acknowledged_ms = self.now;
                 // Tell the oracle how long the quorum was recently lost, if at all.
                 self.oracle.times.gap_ms = self.truth.record_quorum(self.now);
                 let now = self.now;
-                if let Some(lead) = &mut self.member_mut(leader).leader_state {
-                    lead.acknowledged_ms = now;
-                    lead.last_response_ms
-                        .extend(reached.iter().map(|member| (*member, now)));
+                if let Some(leadership) = &mut self.member_mut(leader).leader_state {
+                    leadership.acknowledged_ms = now;
+                    leadership
+                        .last_response_ms
+                        .extend(reachable.iter().map(|member| (*member, now)));
                 }
-                for member in &reached {
+                for member in &reachable {
                     self.member_mut(*member).agent.contact_ms = now;
                 }
-                self.commit(leader, &reached);
+                self.commit(leader, &reachable);
             }
             None if self.now - self.log.acknowledged_ms > self.config.election_ms => {
                 self.elect_any()
@@ -58,35 +59,35 @@ impl World {
 
     /// Returns the running voters and learners that this member can reach in both directions,
     /// including itself.
-    pub fn reached_by(&self, from: MemberId) -> Vec<MemberId> {
-        let linked = |to: MemberId| {
+    pub fn reachable_members(&self, from: MemberId) -> Vec<MemberId> {
+        let is_linked = |to: MemberId| {
             to == from || (self.links.is_connected(from, to) && self.links.is_connected(to, from))
         };
-        let awake = |member: &&super::member::Member| {
+        let is_running_member = |member: &&super::member::Member| {
             member.is_awake() && self.log.members.contains(&member.id)
         };
         self.members
             .iter()
-            .filter(awake)
+            .filter(is_running_member)
             .map(|member| member.id)
-            .filter(|to| linked(*to))
+            .filter(|to| is_linked(*to))
             .collect()
     }
 
     /// Makes leaders of old terms step down once they can reach the current leader.
     fn step_down(&mut self) {
         let (term, leader) = (self.log.term, self.log.leader);
-        for at in 0..self.members.len() {
-            let member = &self.members[at];
-            let old = member
+        for member_index in 0..self.members.len() {
+            let member = &self.members[member_index];
+            let is_stale_leader = member
                 .leader_state
                 .as_ref()
-                .is_some_and(|lead| lead.term < term);
-            if old
+                .is_some_and(|leadership| leadership.term < term);
+            if is_stale_leader
                 && member.is_awake()
-                && leader.is_some_and(|leader| self.reached_by(member.id).contains(&leader))
+                && leader.is_some_and(|leader| self.reachable_members(member.id).contains(&leader))
             {
-                self.members[at].leader_state = None;
+                self.members[member_index].leader_state = None;
             }
         }
     }
@@ -94,8 +95,8 @@ impl World {
     fn elect_any(&mut self) {
         let mut candidates: Vec<_> = self.log.voters.iter().copied().collect();
         while !candidates.is_empty() {
-            let at = self.random.between(0, candidates.len() as u64 - 1) as usize;
-            let candidate = candidates.swap_remove(at);
+            let candidate_index = self.random.between(0, candidates.len() as u64 - 1) as usize;
+            let candidate = candidates.swap_remove(candidate_index);
             if self.elect(candidate) {
                 return;
             }
@@ -105,7 +106,11 @@ impl World {
     /// Elects the candidate if it is running, has every committed entry and reaches a majority.
     /// Returns true on success.
     pub fn elect(&mut self, candidate: MemberId) -> bool {
-        if !self.is_awake(candidate) || !self.log.may_lead(candidate, &self.reached_by(candidate)) {
+        if !self.is_awake(candidate)
+            || !self
+                .log
+                .may_lead(candidate, &self.reachable_members(candidate))
+        {
             return false;
         }
         let lost = self.log.elect(candidate, self.now, &mut self.random);
@@ -125,15 +130,15 @@ impl World {
 
     /// Commits the entries that are ready and passes them to the oracle. The leader applies them at
     /// once, and each reachable follower usually does.
-    fn commit(&mut self, leader: MemberId, reached: &[MemberId]) {
-        let before = self.log.len();
-        let count = self.log.advance(reached, self.now, &mut self.random);
-        for at in before..before + count {
-            let (position, entry) = self.log.entry(at);
+    fn commit(&mut self, leader: MemberId, reachable: &[MemberId]) {
+        let first_offset = self.log.len();
+        let count = self.log.advance(reachable, self.now, &mut self.random);
+        for offset in first_offset..first_offset + count {
+            let (position, entry) = self.log.entry(offset);
             let (position, entry) = (position, entry.clone());
             self.notify_oracle(position, &entry);
         }
-        for member in reached {
+        for member in reachable {
             // A follower that is not lagging receives the entries in 80% of the steps.
             let delivered = *member == leader || (!self.lags(*member) && self.random.percent(80));
             if delivered && self.member(*member).applied < self.log.len() {
@@ -144,14 +149,15 @@ impl World {
 
     /// Returns whether this member believes that it leads the current term.
     pub fn leads(&self, id: MemberId) -> bool {
-        let lead = self.member(id).leader_state.as_ref();
-        lead.is_some_and(|lead| lead.term == self.log.term)
+        let leadership = self.member(id).leader_state.as_ref();
+        leadership.is_some_and(|leadership| leadership.term == self.log.term)
     }
 
     /// Returns when this voter last responded to this leader.
     pub fn last_response_ms(&self, leader: MemberId, voter: MemberId) -> u64 {
-        let lead = self.member(leader).leader_state.as_ref();
-        lead.and_then(|lead| lead.last_response_ms.get(&voter))
+        let leadership = self.member(leader).leader_state.as_ref();
+        leadership
+            .and_then(|leadership| leadership.last_response_ms.get(&voter))
             .copied()
             .unwrap_or(0)
     }
@@ -167,12 +173,12 @@ impl World {
         let length = self.log.len();
         self.log.mark_stored(id, length);
         let now = self.now;
-        let at = self.index_of(id);
+        let member_index = self.index_of(id);
         let mut tick_ms = None;
         let mut snapshot_digests = Vec::new();
-        while self.members[at].applied < length {
-            let (position, entry) = self.log.entry(self.members[at].applied);
-            let member = &mut self.members[at];
+        while self.members[member_index].applied < length {
+            let (position, entry) = self.log.entry(self.members[member_index].applied);
+            let member = &mut self.members[member_index];
             match &entry.payload {
                 Payload::Blank => {
                     apply_first_of_term(&mut member.state, position);
@@ -204,27 +210,29 @@ impl World {
             (member.applied_ms, member.stamped_ms) = (now, now);
             // If this is the leader's own tick, record its total delay. The next tick reports that
             // delay, unless this one already reported nearly all of it.
-            if let (Some(ticket), Some(lead)) = (entry.proposal_id, &mut member.leader_state) {
-                lead.in_flight.remove(&ticket);
-                if let Some(tick) = lead.tick.take_if(|tick| tick.proposal_id == ticket) {
+            if let (Some(proposal), Some(leadership)) =
+                (entry.proposal_id, &mut member.leader_state)
+            {
+                leadership.in_flight.remove(&proposal);
+                if let Some(tick) = leadership.tick.take_if(|tick| tick.proposal_id == proposal) {
                     let total_ms = now - tick.due_ms;
                     // The leader sees the commit only when it applies it, so apply lag counts too.
                     tick_ms = Some(now - entry.appended_ms);
-                    let reported =
+                    let was_reported =
                         tick.reported_ms > 0 && total_ms - tick.reported_ms <= TICK_INTERVAL.0;
-                    lead.unreported_ms = if reported { 0 } else { total_ms };
-                    lead.tick_due_ms = lead.tick_due_ms.map(|due_ms| due_ms.max(now));
+                    leadership.unreported_ms = if was_reported { 0 } else { total_ms };
+                    leadership.tick_due_ms = leadership.tick_due_ms.map(|due_ms| due_ms.max(now));
                 }
             }
-            if member.applied.is_multiple_of(COMPARED_EVERY) {
+            if member.applied.is_multiple_of(DIGEST_CHECK_INTERVAL) {
                 let digest = persistence::digest(&member.state);
                 let index = member.applied;
                 self.oracle
                     .check_digest(id, index, digest.map_err(|error| error.to_string()));
             }
         }
-        if let Some(took_ms) = tick_ms {
-            self.oracle.times.record_tick(took_ms, now);
+        if let Some(latency_ms) = tick_ms {
+            self.oracle.times.record_tick(latency_ms, now);
         }
         self.send_applied_state(id);
         self.back_up_database(id);
@@ -243,21 +251,21 @@ impl World {
         command: Command,
     ) -> Option<ProposalId> {
         let now = self.now;
-        let at = self.index_of(id);
-        let term = self.members[at]
+        let member_index = self.index_of(id);
+        let term = self.members[member_index]
             .leader_state
             .as_ref()
-            .map(|lead| lead.term)?;
-        let opening = matches!(command, Command::OpenTerm(_));
-        let member = &mut self.members[at];
-        let applied = &member.state.head.term;
-        let open = applied.opened && applied.number == term;
-        if !(opening || open) {
+            .map(|leadership| leadership.term)?;
+        let is_open_term_command = matches!(command, Command::OpenTerm(_));
+        let member = &mut self.members[member_index];
+        let applied_term = &member.state.head.term;
+        let is_term_open = applied_term.opened && applied_term.number == term;
+        if !(is_open_term_command || is_term_open) {
             // The leader accepts no other writes until it has applied its `OpenTerm`.
             return None;
         }
         member.proposal_count += 1;
-        let ticket = ProposalId {
+        let proposal = ProposalId {
             member: id,
             number: member.proposal_count,
         };
@@ -278,28 +286,28 @@ impl World {
         if term != self.log.term || self.log.leader != Some(id) {
             // This leader is deposed, so the entry will never reach a majority.
             self.coverage.proposals_lost += 1;
-            return Some(ticket);
+            return Some(proposal);
         }
         self.update_wall_bound(id);
-        if !opening {
-            self.members[at].appended = Some(self.members[at].moment(now));
+        if !is_open_term_command {
+            self.members[member_index].appended = Some(self.members[member_index].moment(now));
         }
         let entry = Entry {
             term,
             leader: id,
             appended_ms: now,
             payload: Payload::Submission(Box::new(submission)),
-            proposal_id: Some(ticket),
+            proposal_id: Some(proposal),
         };
         // Choose the commit latency in milliseconds. An injected fault makes it much longer.
-        let slow = self.now < self.slow_commits_until_ms;
-        let delay = if slow {
+        let is_slow = self.now < self.slow_commits_until_ms;
+        let delay = if is_slow {
             self.random.between(200, 2_500)
         } else {
             self.random.between(1, 40)
         };
-        self.coverage.proposals_late += u64::from(slow);
+        self.coverage.proposals_late += u64::from(is_slow);
         self.log.append(entry, now + delay);
-        Some(ticket)
+        Some(proposal)
     }
 }

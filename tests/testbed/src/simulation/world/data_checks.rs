@@ -54,14 +54,14 @@ impl World {
         let member = self.member(id);
         // The ledger is the host's durable record of the update in progress.
         let ledger = &member.agent.disk;
-        let is_checked = ledger
+        let has_data_checks = ledger
             .work
             .as_ref()
             .is_some_and(|work| work.intent.data_policy.is_some());
         let checks = &member.host.data_checks;
         let violation = match ledger
             .step()
-            .filter(|_| is_checked && ledger.recovery.is_none())
+            .filter(|_| has_data_checks && ledger.recovery.is_none())
         {
             Some(Step::Restarting) if is_stop && !checks.holds_writes => {
                 Some("is stopped while no writes are stored")
@@ -78,7 +78,7 @@ impl World {
         self.truth.record_check(
             "data",
             id,
-            violation.map_or(Ok(()), |what| Err(what.to_owned())),
+            violation.map_or(Ok(()), |detail| Err(detail.to_owned())),
         );
     }
 }

@@ -77,7 +77,7 @@ impl World {
             // This start does not run the plan's target binary.
             goal if goal
                 .target_binary()
-                .is_none_or(|wanted| wanted.digest != digest) =>
+                .is_none_or(|target| target.digest != digest) =>
             {
                 Ok(())
             }
@@ -102,8 +102,8 @@ impl World {
     /// a restart.
     pub fn handle_database_exit(&mut self, id: MemberId, run: u64) {
         let now = self.now;
-        let at = self.index_of(id);
-        let host = &mut self.members[at].host;
+        let member_index = self.index_of(id);
+        let host = &mut self.members[member_index].host;
         if host
             .process
             .as_ref()
@@ -112,14 +112,14 @@ impl World {
             return;
         }
         let uptime_ms = host.end_process(now);
-        let name = self.members[at].name.clone();
+        let name = self.members[member_index].name.clone();
         self.trace
             .record(now, format_args!("{name} run {run} ends"));
-        let restarts = &mut self.members[at].crash_restarts;
+        let restarts = &mut self.members[member_index].crash_restarts;
         // A process that ran for more than 10 s resets the backoff.
         *restarts = if uptime_ms > 10_000 { 0 } else { *restarts + 1 };
-        let wait = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
-        self.schedule(now + wait, Event::SupervisorRestart { member: id });
+        let backoff_ms = (BACKOFF_MS << (*restarts).min(5)).min(BACKOFF_MAX_MS);
+        self.schedule(now + backoff_ms, Event::SupervisorRestart { member: id });
     }
 
     /// Restarts a database that exited unexpectedly, as the supervisor does.

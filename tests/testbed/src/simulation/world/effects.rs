@@ -27,11 +27,13 @@ use crate::simulation::invariants::{hosts, permits, reversibility};
 
 impl World {
     /// Starts an effect and schedules the moment at which it is applied.
-    pub fn start_effect(&mut self, id: MemberId, act: u64, what: Effect) {
+    pub fn start_effect(&mut self, id: MemberId, action_id: u64, operation: Effect) {
         let (now, name) = (self.now, self.member(id).name.clone());
-        self.trace
-            .record(now, format_args!("{name} runs {act} {}", what.name()));
-        self.check_still_unhealthy(id, &what);
+        self.trace.record(
+            now,
+            format_args!("{name} runs {action_id} {}", operation.name()),
+        );
+        self.check_still_unhealthy(id, &operation);
         let generation = self.member(id).agent.disk.newest_generation;
         self.truth.record_effect_start(
             id,
@@ -43,22 +45,22 @@ impl World {
                 .map(|running| running.id),
         );
         let incarnation = self.member(id).agent.incarnation;
-        let effect = now + self.random.between(1, 60);
+        let apply_at_ms = now + self.random.between(1, 60);
         let process = self.member(id).host.process.as_ref();
         let process = process.map(|process| process.digest);
         self.member_mut(id).agent.running = Some(RunningEffect {
-            id: act,
-            effect: what,
+            id: action_id,
+            effect: operation,
             process,
             incarnation,
             effect_done: false,
             orphan: false,
         });
         self.schedule(
-            effect,
+            apply_at_ms,
             Event::ApplyEffect {
                 member: id,
-                effect_id: act,
+                effect_id: action_id,
                 incarnation,
             },
         );
@@ -66,11 +68,11 @@ impl World {
 
     /// If a node is rolled back for being unhealthy, checks that it is drained only while its
     /// host's health probe still shows that.
-    fn check_still_unhealthy(&mut self, id: MemberId, act: &Effect) {
+    fn check_still_unhealthy(&mut self, id: MemberId, effect: &Effect) {
         let member = self.member(id);
         let disk = &member.agent.disk;
         let goal = disk.work.as_ref().map(|work| &work.intent.goal);
-        if !matches!(act, Effect::Drain { .. })
+        if !matches!(effect, Effect::Drain { .. })
             || !matches!(
                 goal,
                 Some(Goal::Rollback {
@@ -91,27 +93,27 @@ impl World {
     }
 
     /// Applies a running effect to the host and schedules its completion.
-    pub fn apply_effect(&mut self, id: MemberId, act: u64, incarnation: u64) {
-        let Some(running) = self.in_flight(id, act, incarnation) else {
+    pub fn apply_effect(&mut self, id: MemberId, action_id: u64, incarnation: u64) {
+        let Some(running) = self.in_flight(id, action_id, incarnation) else {
             return;
         };
-        let what = running.effect.clone();
-        let (mut low, mut high) = duration_ms(&what);
+        let operation = running.effect.clone();
+        let (mut min_ms, mut max_ms) = duration_ms(&operation);
         if self.now < self.slow_disk_until_ms {
-            low *= 4;
-            high *= 4;
+            min_ms *= 4;
+            max_ms *= 4;
         }
-        let mut ends_ms = self.now + self.random.between(low, high);
-        let result = self.execute_effect(id, &what, &mut ends_ms);
+        let mut ends_ms = self.now + self.random.between(min_ms, max_ms);
+        let result = self.execute_effect(id, &operation, &mut ends_ms);
         if let Some(running) = &mut self.member_mut(id).agent.running {
             running.effect_done = true;
         }
-        self.results.insert((id, act, incarnation), result);
+        self.results.insert((id, action_id, incarnation), result);
         self.schedule(
             ends_ms,
             Event::FinishEffect {
                 member: id,
-                effect_id: act,
+                effect_id: action_id,
                 incarnation,
                 cancelled: false,
             },
@@ -120,13 +122,19 @@ impl World {
 
     /// Completes or cancels an effect and reports the result to the agent. An orphaned effect only
     /// releases the executor's lock.
-    pub fn finish_effect(&mut self, id: MemberId, act: u64, incarnation: u64, cancelled: bool) {
-        let Some(running) = self.in_flight(id, act, incarnation) else {
+    pub fn finish_effect(
+        &mut self,
+        id: MemberId,
+        action_id: u64,
+        incarnation: u64,
+        cancelled: bool,
+    ) {
+        let Some(running) = self.in_flight(id, action_id, incarnation) else {
             return;
         };
-        let (orphan, acted) = (running.orphan, running.effect_done);
+        let (orphan, was_applied) = (running.orphan, running.effect_done);
         if cancelled
-            && acted
+            && was_applied
             && !matches!(
                 running.effect,
                 Effect::WaitDrained { .. } | Effect::Stage { .. }
@@ -136,7 +144,7 @@ impl World {
             return;
         }
         self.member_mut(id).agent.running = None;
-        let result = self.results.remove(&(id, act, incarnation));
+        let result = self.results.remove(&(id, action_id, incarnation));
         let result = match (cancelled, result) {
             (false, Some(result)) => result,
             _ => Err(Failure::new(FailureKind::Cancelled, "cancelled")),
@@ -145,7 +153,7 @@ impl World {
         self.trace.record(
             now,
             format_args!(
-                "{name} ended {act}: {}",
+                "{name} ended {action_id}: {}",
                 match &result {
                     Ok(_) => "ok".to_owned(),
                     Err(failure) => format!("{:?} {}", failure.kind, failure.detail),
@@ -155,14 +163,20 @@ impl World {
         if orphan {
             self.take_lock(id);
         } else {
-            self.send_input(id, Input::EffectDone(EffectDone { id: act, result }));
+            self.send_input(
+                id,
+                Input::EffectDone(EffectDone {
+                    id: action_id,
+                    result,
+                }),
+            );
         }
     }
 
     /// Returns the effect if it is still running.
-    fn in_flight(&self, id: MemberId, act: u64, incarnation: u64) -> Option<&RunningEffect> {
+    fn in_flight(&self, id: MemberId, effect_id: u64, incarnation: u64) -> Option<&RunningEffect> {
         let running = self.member(id).agent.running.as_ref();
-        running.filter(|running| running.id == act && running.incarnation == incarnation)
+        running.filter(|running| running.id == effect_id && running.incarnation == incarnation)
     }
 
     /// Changes the model host and returns the effect's result. May move `ends_ms`, its completion
@@ -170,11 +184,11 @@ impl World {
     fn execute_effect(
         &mut self,
         id: MemberId,
-        act: &Effect,
+        operation: &Effect,
         ends_ms: &mut u64,
     ) -> Result<EffectOutput, Failure> {
         let now = self.now;
-        match act {
+        match operation {
             Effect::Stage {
                 target, timeout, ..
             } => self.stage(id, target.digest, timeout.0, ends_ms),
@@ -207,11 +221,11 @@ impl World {
             Effect::Flush { .. } => Ok(EffectOutput::Nothing),
             Effect::BackUp { digest, .. } => {
                 let host = &mut self.member_mut(id).host;
-                let runs = host
+                let is_running = host
                     .process
                     .as_ref()
                     .is_some_and(|process| process.digest == *digest);
-                if runs || host.installed == Some(*digest) {
+                if is_running || host.installed == Some(*digest) {
                     host.backups.insert(*digest);
                 }
                 require(host.backups.contains(digest), "nothing to back up from")
@@ -231,7 +245,7 @@ impl World {
                 self.check_data_invariant(id, true);
                 self.stop(id, timeout.0, ends_ms)
             }
-            Effect::Start { .. } => self.start(id, act),
+            Effect::Start { .. } => self.start(id, operation),
             Effect::Check { hooks, .. } => self.run_host_checks(id, hooks),
             Effect::Data(effect) => self.data_effect(id, effect),
             Effect::AskPeers { .. } => Ok(EffectOutput::Peers(self.peer_reports(id))),
@@ -247,12 +261,12 @@ impl World {
         from: &BinarySource,
     ) -> Result<EffectOutput, Failure> {
         let host = &mut self.member_mut(id).host;
-        let runs = host.process.as_ref().map(|process| process.digest);
+        let running_digest = host.process.as_ref().map(|process| process.digest);
         let is_available = match from {
             // A rollback plan stages nothing, because its target is a saved binary.
             BinarySource::Staged => host.staged.contains(&digest) || host.backups.contains(&digest),
             BinarySource::Backup => host.backups.contains(&digest),
-            BinarySource::Running => runs == Some(digest),
+            BinarySource::Running => running_digest == Some(digest),
         };
         host.prepared = is_available.then_some(digest).or(host.prepared);
         let is_verified = is_available || !host.corrupt_downloads.contains(&digest);
@@ -304,13 +318,13 @@ impl World {
         locked: bool,
     ) -> Result<EffectOutput, Failure> {
         let (now, name) = (self.now, self.member(id).name.clone());
-        let clock = self.member(id).boot_ms(now);
+        let boot_clock_ms = self.member(id).boot_ms(now);
         let generation = self.member(id).agent.disk.newest_generation;
         let host = &mut self.member_mut(id).host;
         if host.installed == Some(digest) {
             return Ok(EffectOutput::Nothing);
         }
-        if not_after_ms.is_some_and(|limit| clock > limit) {
+        if not_after_ms.is_some_and(|limit| boot_clock_ms > limit) {
             return Err(Failure::new(
                 FailureKind::LeaseExpired,
                 "the permit's lease is over",
@@ -341,7 +355,13 @@ impl World {
                 || member.agent.disk.work.as_ref().is_some_and(|work| {
                     work.is_rollback() && work.intent.backup_to_restore.is_none()
                 });
-        if is_rollback && self.config.releases.iter().any(|asked| asked.irreversible) {
+        if is_rollback
+            && self
+                .config
+                .releases
+                .iter()
+                .any(|requested_release| requested_release.irreversible)
+        {
             let max_format = self
                 .config
                 .catalog
@@ -361,11 +381,18 @@ impl World {
         let Some(intent) = disk.work.as_ref().map(|work| &work.intent) else {
             return;
         };
-        let wanted = intent.goal.target_binary().map(|binary| binary.digest);
+        let target_digest = intent.goal.target_binary().map(|binary| binary.digest);
         // A revert reinstalls the running binary, whose process may have exited since the effect
         // began.
-        let ran = member.agent.running.as_ref().and_then(|act| act.process);
-        if disk.recovery.is_some() || wanted != Some(digest) || ran == Some(digest) {
+        let digest_at_start = member
+            .agent
+            .running
+            .as_ref()
+            .and_then(|effect| effect.process);
+        if disk.recovery.is_some()
+            || target_digest != Some(digest)
+            || digest_at_start == Some(digest)
+        {
             return;
         }
         let state = &self.oracle.state;
@@ -399,8 +426,8 @@ impl World {
     /// results are not checked, because the database may have become unhealthy and recovered since.
     pub fn check_reported_result(&mut self, id: MemberId, report: &Report) {
         let Report::Finished {
-            outcome: answer,
-            used_restart_permit: acted,
+            outcome: reported_outcome,
+            used_restart_permit: has_used_permit,
         } = report
         else {
             return;
@@ -413,15 +440,15 @@ impl World {
         let (ready_ms, soak) = (history.ready_ms, history.soak);
         let member = self.member(id);
         let host = &member.host;
-        let runs = host.process.as_ref().map(|process| process.digest);
-        let result = match answer {
+        let running_digest = host.process.as_ref().map(|process| process.digest);
+        let result = match reported_outcome {
             IntentResult::Updated { .. } => hosts::check_soaked(self.now - ready_ms, soak),
             IntentResult::GrantReturned { .. }
             | IntentResult::Reverted
             | IntentResult::Failed { .. }
-                if !acted =>
+                if !has_used_permit =>
             {
-                hosts::check_unchanged(host.installed, runs)
+                hosts::check_unchanged(host.installed, running_digest)
             }
             _ => Ok(()),
         };
@@ -444,9 +471,9 @@ impl World {
         let disk = &self.member(id).agent.disk;
         let restarts = disk.recovery.is_none() && disk.step() == Some(Step::Restarting);
         let restarts = disk.work.as_ref().filter(|_| restarts);
-        if let Some(wanted) = restarts.and_then(|work| work.intent.goal.target_binary()) {
+        if let Some(target) = restarts.and_then(|work| work.intent.goal.target_binary()) {
             let result =
-                hosts::check_installed_before_stop(self.member(id).host.installed, wanted.digest);
+                hosts::check_installed_before_stop(self.member(id).host.installed, target.digest);
             self.truth.record_check("restarts", id, result);
         }
         let host = &mut self.member_mut(id).host;
@@ -475,29 +502,29 @@ impl World {
     }
 
     /// Copies or restores the data if the effect requests it, then starts the installed binary.
-    fn start(&mut self, id: MemberId, act: &Effect) -> Result<EffectOutput, Failure> {
+    fn start(&mut self, id: MemberId, effect: &Effect) -> Result<EffectOutput, Failure> {
         let Effect::Start {
             digest,
-            launch_config: with,
+            launch_config: launch,
             copy,
             restore,
             ..
-        } = act
+        } = effect
         else {
             return Ok(EffectOutput::Nothing);
         };
         let digest = *digest;
-        let fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
+        let restore_fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
         let host = &mut self.member_mut(id).host;
-        let lost = host.prepare_data(digest, *with, copy.as_ref());
-        self.check_lost_writes(id, lost);
+        let lost_writes = host.prepare_data(digest, *launch, copy.as_ref());
+        self.check_lost_writes(id, lost_writes);
         let host = &mut self.member_mut(id).host;
         if let Some(restore) = restore.as_ref().filter(|_| host.process.is_none()) {
-            require(!fails, "its backup was not restored")?;
+            require(!restore_fails, "its backup was not restored")?;
             // A simulated backup is named `form-N`, where N is its data format.
             host.data_format = restore.backup.trim_start_matches("form-").parse().unwrap();
-            let lost = std::mem::take(&mut host.writes);
-            self.check_lost_writes(id, lost);
+            let lost_writes = std::mem::take(&mut host.writes);
+            self.check_lost_writes(id, lost_writes);
         }
         self.member_mut(id).host.locked = false;
         if self.member(id).host.process.is_none() {
@@ -529,8 +556,8 @@ impl World {
 }
 
 /// Returns the minimum and maximum milliseconds from applying an effect to its completion.
-const fn duration_ms(act: &Effect) -> (u64, u64) {
-    match act {
+const fn duration_ms(effect: &Effect) -> (u64, u64) {
+    match effect {
         Effect::Stage { .. } => (50, 800),
         Effect::WaitDrained { .. } => (10, 500),
         Effect::BackUp { .. } | Effect::Prepare { .. } => (5, 150),

@@ -56,7 +56,7 @@ pub struct HostHistory {
     /// The time and binary of every database start.
     pub starts: Vec<(u64, Digest)>,
     /// The newest generation for which an effect has started.
-    pub newest_acting: Generation,
+    pub newest_started_generation: Generation,
     /// How often each generation installed each binary.
     pub swaps: BTreeMap<(Generation, Digest), u32>,
     /// How often each generation stopped the database.
@@ -136,8 +136,8 @@ impl GroundTruth {
         if !out_of_rotation && !has_ended {
             host.ready_ms = now_ms;
         }
-        let served = host.healthy_at_last_probe;
-        self.update_down_by_plan(id, members, now_ms, (out_of_rotation, served));
+        let was_healthy = host.healthy_at_last_probe;
+        self.update_down_by_plan(id, members, now_ms, (out_of_rotation, was_healthy));
     }
 
     /// Records a newly persisted result, and checks it against the verdict of the post-soak checks.
@@ -148,12 +148,12 @@ impl GroundTruth {
             return;
         }
         host.soak = intent.deadlines.soak;
-        let checked = host
+        let current_check = host
             .last_check
             .filter(|(checked_generation, _)| *checked_generation == intent.generation);
         if let Phase::Answered { answer, .. } = &work.phase {
             let result =
-                checks_and_hooks::check_result(answer, checked.map(|(_, verdict)| verdict));
+                checks_and_hooks::check_result(answer, current_check.map(|(_, verdict)| verdict));
             self.record_check("checks", id, result);
         }
     }
@@ -170,8 +170,8 @@ impl GroundTruth {
         now_ms: u64,
         out_of_rotation: bool,
     ) {
-        let served = self.host(id).healthy_at_effect_start;
-        self.update_down_by_plan(id, members, now_ms, (out_of_rotation, served));
+        let was_healthy = self.host(id).healthy_at_effect_start;
+        self.update_down_by_plan(id, members, now_ms, (out_of_rotation, was_healthy));
     }
 
     /// Updates whether the host counts as taken down by a plan. It counts only if its database was
@@ -181,16 +181,16 @@ impl GroundTruth {
         id: MemberId,
         members: &[Member],
         now_ms: u64,
-        (out_of_rotation, served): (bool, bool),
+        (out_of_rotation, was_healthy): (bool, bool),
     ) {
         let history = self.host(id);
-        if out_of_rotation && served && !history.down_by_plan {
+        if out_of_rotation && was_healthy && !history.down_by_plan {
             (history.down_by_plan, history.down_since_ms) = (true, now_ms);
         }
-        let returned =
+        let is_back_in_rotation =
             |member: &Member| member.id == id && member.host.ready && !member.host.drained;
-        let untouched = history.stopped_ms < history.down_since_ms;
-        if !out_of_rotation && untouched && members.iter().any(returned) {
+        let was_never_stopped = history.stopped_ms < history.down_since_ms;
+        if !out_of_rotation && was_never_stopped && members.iter().any(is_back_in_rotation) {
             // The plan released the database without stopping it, so any outage now is not the
             // plan's.
             history.down_by_plan = false;
@@ -223,7 +223,7 @@ impl GroundTruth {
 
     /// Stops counting a host as down, because an operator released its slot (its right to be down)
     /// or removed it.
-    pub fn write_off(&mut self, id: MemberId) {
+    pub fn stop_counting_as_down(&mut self, id: MemberId) {
         self.host(id).down_by_plan = false;
     }
 
@@ -237,9 +237,12 @@ impl GroundTruth {
     ) {
         let history = self.host(id);
         history.healthy_at_effect_start = history.healthy_at_last_probe;
-        let result =
-            single_generation::check_action_start(generation, history.newest_acting, running);
-        history.newest_acting = history.newest_acting.max(generation);
+        let result = single_generation::check_action_start(
+            generation,
+            history.newest_started_generation,
+            running,
+        );
+        history.newest_started_generation = history.newest_started_generation.max(generation);
         if let Err(detail) = result {
             self.violations
                 .push(("I7", format!("member {id}: {detail}")));
@@ -255,9 +258,9 @@ impl GroundTruth {
         to: Digest,
         isolated: bool,
     ) {
-        let times = self.host(id).swaps.entry((generation, to)).or_default();
-        *times += 1;
-        let result = at_most_once::check_effect_count("swap", *times, 1, isolated);
+        let count = self.host(id).swaps.entry((generation, to)).or_default();
+        *count += 1;
+        let result = at_most_once::check_effect_count("swap", *count, 1, isolated);
         self.record_check("I8", id, result);
     }
 
@@ -268,15 +271,15 @@ impl GroundTruth {
         id: MemberId,
         now_ms: u64,
         generation: Generation,
-        allowed: u32,
+        max_stops: u32,
         isolated: bool,
     ) {
         self.host(id).stopped_ms = now_ms;
         let result = checks_and_hooks::check_stop(self.host(id).hook_failed == Some(generation));
         self.record_check("hooks", id, result);
-        let times = self.host(id).stops.entry(generation).or_default();
-        *times += 1;
-        let result = at_most_once::check_effect_count("stop", *times, allowed, isolated);
+        let count = self.host(id).stops.entry(generation).or_default();
+        *count += 1;
+        let result = at_most_once::check_effect_count("stop", *count, max_stops, isolated);
         self.record_check("I8", id, result);
     }
 

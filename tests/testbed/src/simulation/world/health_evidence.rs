@@ -20,11 +20,11 @@ impl World {
     /// Returns what this leader has received about the health of each database.
     pub fn health_evidence(&self, id: MemberId) -> Vec<HealthReport> {
         let member = self.member(id);
-        let observed = member.leader_state.iter().flat_map(|lead| {
+        let reports = member.leader_state.iter().flat_map(|leadership| {
             let names = member.state.nodes.keys();
-            names.map(|name| lead.evidence(name, self.now))
+            names.map(|name| leadership.evidence(name, self.now))
         });
-        observed.collect()
+        reports.collect()
     }
 
     /// Checks that the leader has evidence when it fails a node for being unhealthy.
@@ -38,10 +38,10 @@ impl World {
         else {
             return;
         };
-        let lead = self.member(id).leader_state.as_ref();
-        if let (true, Some(lead)) = (detail.starts_with("unhealthy for"), lead)
+        let leadership = self.member(id).leader_state.as_ref();
+        if let (true, Some(leadership)) = (detail.starts_with("unhealthy for"), leadership)
             && let Err(detail) =
-                health_reports::check_reported_unhealthy(&lead.evidence(node, self.now))
+                health_reports::check_reported_unhealthy(&leadership.evidence(node, self.now))
         {
             self.oracle
                 .record_violation("hearsay", format!("{node}: {detail}"));
@@ -51,7 +51,7 @@ impl World {
     /// Returns when each reachable, healthy peer last saw this host's database, rounded down to a
     /// heartbeat.
     pub fn peer_reports(&self, id: MemberId) -> BTreeMap<String, Option<u64>> {
-        let observed = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
+        let last_seen_ms = self.truth.stopped_and_seen_ms(id).1 / HEARTBEAT_MS * HEARTBEAT_MS;
         self.members
             .iter()
             .filter(|other| other.id != id && !other.removed && other.has_power())
@@ -59,7 +59,7 @@ impl World {
                 self.links.is_connected(other.id, id) && self.links.is_connected(id, other.id)
             })
             .filter(|other| other.host.is_healthy(self.now))
-            .map(|other| (other.name.to_string(), Some(observed)))
+            .map(|other| (other.name.to_string(), Some(last_seen_ms)))
             .collect()
     }
 

@@ -171,10 +171,10 @@ pub struct DataChecks {
 }
 
 impl Host {
-    pub fn new(number: usize, first: Digest) -> Self {
+    pub fn new(number: usize, initial_binary: Digest) -> Self {
         Self {
             number,
-            installed: Some(first),
+            installed: Some(initial_binary),
             locked: false,
             prepared: None,
             staged: BTreeSet::new(),
@@ -215,8 +215,8 @@ impl Host {
         let crashes = self.crashes.iter().rev();
         let mut crashes = crashes.filter(|(_, digest)| *digest == process.digest);
         match (crashes.next(), crashes.next()) {
-            (Some((last, _)), Some((before, _))) => {
-                last - before <= CRASH_LOOP_WINDOW_MS && now_ms - last < CRASH_LOOP_WINDOW_MS
+            (Some((last, _)), Some((previous, _))) => {
+                last - previous <= CRASH_LOOP_WINDOW_MS && now_ms - last < CRASH_LOOP_WINDOW_MS
             }
             _ => false,
         }
@@ -258,7 +258,7 @@ impl Host {
     pub fn prepare_data(
         &mut self,
         digest: Digest,
-        with: LaunchConfig,
+        launch_config: LaunchConfig,
         copy: Option<&DataCopy>,
     ) -> u64 {
         if self.process.is_some() {
@@ -266,26 +266,29 @@ impl Host {
         }
         match copy {
             Some(&DataCopy {
-                binary: of, plan, ..
+                binary: copied_binary,
+                plan,
+                ..
             }) => {
-                let is_known = |saved: &DataDirCopy| saved.plan == plan && saved.binary == of;
-                if !self.copies.iter().any(is_known) {
+                let is_same_copy =
+                    |saved: &DataDirCopy| saved.plan == plan && saved.binary == copied_binary;
+                if !self.copies.iter().any(is_same_copy) {
                     // Keep one copy per binary, and at most two including the new one.
-                    self.copies.retain(|saved| saved.binary != of);
+                    self.copies.retain(|saved| saved.binary != copied_binary);
                     let surplus = self.copies.len().saturating_sub(1);
                     self.copies.drain(..surplus);
                     let (data_format, writes) = (self.data_format, self.writes);
                     self.copies.push(DataDirCopy {
                         plan,
-                        binary: of,
+                        binary: copied_binary,
                         data_format,
                         writes,
                     });
                 }
             }
-            None if matches!(with, LaunchConfig::Previous { .. }) => {
-                if let Some(at) = self.copies.iter().position(|saved| saved.binary == digest) {
-                    let saved = self.copies.remove(at);
+            None if matches!(launch_config, LaunchConfig::Previous { .. }) => {
+                if let Some(index) = self.copies.iter().position(|saved| saved.binary == digest) {
+                    let saved = self.copies.remove(index);
                     self.data_format = saved.data_format;
                     let writes_before = std::mem::replace(&mut self.writes, saved.writes);
                     return writes_before.saturating_sub(saved.writes);

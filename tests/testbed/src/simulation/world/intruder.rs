@@ -29,20 +29,24 @@ impl World {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
-        let newest = self.log.len().saturating_sub(RECENT_ENTRIES)..self.log.len();
+        let recent_offsets = self.log.len().saturating_sub(RECENT_ENTRIES)..self.log.len();
         let (_, entry) = self.log.entry(
             self.actor_random
-                .between(newest.start as u64, newest.end as u64 - 1) as usize,
+                .between(recent_offsets.start as u64, recent_offsets.end as u64 - 1)
+                as usize,
         );
         let Payload::Submission(submission) = &entry.payload else {
             return;
         };
-        let owner = match authorization::allowed_proposer(&submission.command) {
+        let allowed_node = match authorization::allowed_proposer(&submission.command) {
             Some(authorization::AllowedProposer::Leader) => &self.member(leader).name,
             Some(authorization::AllowedProposer::Host(node)) => node,
             None => return,
         };
-        let others = self.members.iter().filter(|member| member.name != *owner);
+        let others = self
+            .members
+            .iter()
+            .filter(|member| member.name != *allowed_node);
         let mut actors: Vec<Principal> = others
             .map(|member| Principal::Member { member: member.id })
             .collect();

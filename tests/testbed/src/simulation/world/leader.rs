@@ -35,21 +35,22 @@ impl World {
     /// Runs one iteration of the loop, if this member believes that it is the leader.
     pub fn step_leader(&mut self, id: MemberId) {
         let now = self.now;
-        let at = self.index_of(id);
-        let member = &mut self.members[at];
-        let Some(lead) = member.leader_state.as_mut() else {
+        let member_index = self.index_of(id);
+        let member = &mut self.members[member_index];
+        let Some(leadership) = member.leader_state.as_mut() else {
             return;
         };
-        lead.in_flight
+        leadership
+            .in_flight
             .retain(|_, sent_ms| now - *sent_ms < PROPOSAL_TIMEOUT_MS);
         let head = &member.state.head;
         // Wait until the first entry of this term is applied.
-        if head.term.number != lead.term || head.term.leader != Some(id) {
+        if head.term.number != leadership.term || head.term.leader != Some(id) {
             return;
         }
         // A new leader must commit `OpenTerm` before any other command.
         if !head.term.opened {
-            if lead.in_flight.is_empty() {
+            if leadership.in_flight.is_empty() {
                 // `OpenTerm` reports the longest gap since the last proposed entry. Each election
                 // proves a quorum, so it ends a gap.
                 let elections = member.elected_before.into_iter().chain(member.elected);
@@ -69,28 +70,34 @@ impl World {
             return;
         }
         // Make one decision at a time.
-        let in_flight = self.members[at]
+        let in_flight = self.members[member_index]
             .leader_state
             .as_ref()
-            .is_some_and(|lead| !lead.in_flight.is_empty());
+            .is_some_and(|leadership| !leadership.in_flight.is_empty());
         if in_flight {
             return;
         }
         let view = self.view(id);
-        let decision = decide(&self.members[at].state, &view);
-        let has_several_plans = self.members[at].state.active_plans().count() > 1;
+        let decision = decide(&self.members[member_index].state, &view);
+        let has_several_plans = self.members[member_index].state.active_plans().count() > 1;
         self.coverage.concurrent_plan_steps += u64::from(has_several_plans);
         // Check that the rollback of an unhealthy node does not wait for the limit on unavailable
         // nodes (I11), and that the decision agrees with the evidence about lost databases.
-        let result = convergence::check_slot_waits(&self.members[at].state, &view, &decision.waits);
+        let result = convergence::check_slot_waits(
+            &self.members[member_index].state,
+            &view,
+            &decision.waits,
+        );
         if let Err(detail) = result {
             self.oracle.record_violation("I11", detail);
         }
         let evidence = self.health_evidence(id);
-        let decided = decision.proposal.as_ref();
-        if let Err(detail) =
-            quorum_loss::check_decision(&self.members[at].state, &evidence, decided)
-        {
+        let proposed_command = decision.proposal.as_ref();
+        if let Err(detail) = quorum_loss::check_decision(
+            &self.members[member_index].state,
+            &evidence,
+            proposed_command,
+        ) {
             self.oracle.record_violation("losses", detail);
         }
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
@@ -143,14 +150,14 @@ impl World {
     /// Proposes one of the leader's own decisions. In the fault phase, the append is sometimes
     /// delayed.
     fn propose(&mut self, id: MemberId, command: Command) {
-        let late = self.in_fault_phase() && self.random.percent(4);
+        let is_delayed = self.in_fault_phase() && self.random.percent(4);
         let now = self.now;
-        let at = self.index_of(id);
-        let Some(lead) = self.members[at].leader_state.as_mut() else {
+        let member_index = self.index_of(id);
+        let Some(leadership) = self.members[member_index].leader_state.as_mut() else {
             return;
         };
-        if late {
-            let term = lead.term;
+        if is_delayed {
+            let term = leadership.term;
             self.coverage.decisions_late += 1;
             // A delayed decision is not in flight, so the next step may make it again.
             let delay = self.random.between(300, 4_000);
@@ -165,10 +172,10 @@ impl World {
             return;
         }
         let actor = Principal::Member { member: id };
-        if let Some(ticket) = self.append(id, actor, None, command)
-            && let Some(lead) = self.members[at].leader_state.as_mut()
+        if let Some(proposal) = self.append(id, actor, None, command)
+            && let Some(leadership) = self.members[member_index].leader_state.as_mut()
         {
-            lead.in_flight.insert(ticket, now);
+            leadership.in_flight.insert(proposal, now);
         }
     }
 
@@ -178,7 +185,7 @@ impl World {
             .member(id)
             .leader_state
             .as_ref()
-            .is_some_and(|lead| lead.term == term)
+            .is_some_and(|leadership| leadership.term == term)
         {
             self.append(id, Principal::Member { member: id }, None, command);
         }
@@ -187,7 +194,7 @@ impl World {
     /// Builds the input to `decide` from this leader's health samples and replication state.
     pub fn view(&self, id: MemberId) -> ClusterView {
         let member = self.member(id);
-        let Some(lead) = &member.leader_state else {
+        let Some(leadership) = &member.leader_state else {
             return ClusterView::default();
         };
         let head = &member.state.head;
@@ -195,9 +202,9 @@ impl World {
             .state
             .nodes
             .keys()
-            .map(|name| (name.clone(), lead.host_view(name, self.now)))
+            .map(|name| (name.clone(), leadership.host_view(name, self.now)))
             .collect();
-        let deposed = lead.term != self.log.term;
+        let deposed = leadership.term != self.log.term;
         let voter = |voter: &MemberId| {
             // A voter may be up to 128 entries behind and still count as caught up.
             let is_close_to_head =
@@ -213,9 +220,9 @@ impl World {
         };
         ClusterView {
             local_member: Some(id),
-            is_leader: head.term.number == lead.term && head.term.opened,
-            term: lead.term,
-            quorum_ack_age: Some(Millis(self.now - lead.acknowledged_ms)),
+            is_leader: head.term.number == leadership.term && head.term.opened,
+            term: leadership.term,
+            quorum_ack_age: Some(Millis(self.now - leadership.acknowledged_ms)),
             membership_changing: head.membership.is_changing(),
             voters: head.membership.voters.iter().map(voter).collect(),
             hosts,
@@ -251,22 +258,22 @@ impl World {
         for (name, host) in names {
             let reachable = self.links.is_connected(id, host) && self.links.is_connected(host, id);
             let serves = reachable && self.member(host).host.is_healthy(now);
-            let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
+            let Some(leadership) = self.member_mut(id).leader_state.as_mut() else {
                 return;
             };
-            let known = lead.host_evidence.entry(name).or_default();
-            let is_unreachable = known
+            let evidence = leadership.host_evidence.entry(name).or_default();
+            let is_unreachable = evidence
                 .newest
                 .as_ref()
-                .is_none_or(|(at, _)| now - at > HEALTH_AGE_MAX.0);
+                .is_none_or(|(at_ms, _)| now - at_ms > HEALTH_AGE_MAX.0);
             // Probe at most once a second, and only after hosts have had time to send this leader a
             // sample.
-            let due = known.probed.is_none_or(|(at, _)| now - at > 1_000);
-            if is_unreachable && due && now - lead.since_ms > HEALTH_AGE_MAX.0 {
-                known.probed = Some((now, serves));
+            let is_probe_due = evidence.probed.is_none_or(|(at_ms, _)| now - at_ms > 1_000);
+            if is_unreachable && is_probe_due && now - leadership.since_ms > HEALTH_AGE_MAX.0 {
+                evidence.probed = Some((now, serves));
                 if serves {
-                    (known.healthy_ms, known.served_ms) = (Some(now), Some(now));
-                    known.unhealthy_since_ms = None;
+                    (evidence.healthy_ms, evidence.served_ms) = (Some(now), Some(now));
+                    evidence.unhealthy_since_ms = None;
                 }
             }
         }
@@ -279,29 +286,29 @@ impl World {
     fn tick(&mut self, id: MemberId) {
         let now = self.now;
         let has_deadline = self.member(id).state.has_pending_deadline();
-        let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
+        let Some(leadership) = self.member_mut(id).leader_state.as_mut() else {
             return;
         };
         if !has_deadline {
-            (lead.tick_due_ms, lead.unreported_ms) = (Some(now + TICK_INTERVAL.0), 0);
+            (leadership.tick_due_ms, leadership.unreported_ms) = (Some(now + TICK_INTERVAL.0), 0);
             return;
         }
-        let due_ms = *lead.tick_due_ms.get_or_insert(now);
-        if lead.tick.is_some() || now < due_ms {
+        let due_ms = *leadership.tick_due_ms.get_or_insert(now);
+        if leadership.tick.is_some() || now < due_ms {
             return;
         }
         let late_ms = now - due_ms;
-        let previous_ms = lead.unreported_ms.max(late_ms);
-        let ticket = self.append(
+        let previous_ms = leadership.unreported_ms.max(late_ms);
+        let proposal = self.append(
             id,
             Principal::Member { member: id },
             None,
             Command::Tick(Tick { previous_ms }),
         );
-        if let Some(lead) = self.member_mut(id).leader_state.as_mut() {
-            lead.tick_due_ms = Some(now + TICK_INTERVAL.0);
-            lead.tick = ticket.map(|ticket| PendingTick {
-                proposal_id: ticket,
+        if let Some(leadership) = self.member_mut(id).leader_state.as_mut() {
+            leadership.tick_due_ms = Some(now + TICK_INTERVAL.0);
+            leadership.tick = proposal.map(|proposal| PendingTick {
+                proposal_id: proposal,
                 due_ms,
                 reported_ms: late_ms,
             });
@@ -312,12 +319,12 @@ impl World {
         let now = self.now;
         self.trace
             .record(now, format_args!("member {id} hands over to {target}"));
-        if let Some(lead) = self.member_mut(id).leader_state.as_mut() {
-            lead.handoff = Some((target, now));
+        if let Some(leadership) = self.member_mut(id).leader_state.as_mut() {
+            leadership.handoff = Some((target, now));
         }
-        let at = now + self.random.between(5, 300);
+        let transfer_at_ms = now + self.random.between(5, 300);
         self.schedule(
-            at,
+            transfer_at_ms,
             Event::Transfer {
                 from: id,
                 to: target,
@@ -332,9 +339,9 @@ impl World {
                 .member(from)
                 .leader_state
                 .as_ref()
-                .is_some_and(|lead| lead.term == self.log.term);
+                .is_some_and(|leadership| leadership.term == self.log.term);
         let fails = self.in_fault_phase() && self.random.percent(30);
-        if leads && !fails && self.reached_by(from).contains(&to) && self.elect(to) {
+        if leads && !fails && self.reachable_members(from).contains(&to) && self.elect(to) {
             self.coverage.handoffs += 1;
             self.member_mut(from).leader_state = None;
         } else if fails {
@@ -345,16 +352,16 @@ impl World {
     /// Returns true while a handoff is in progress. Proposes `RecordHandoffFailure` if it has timed out.
     fn poll_handoff(&mut self, id: MemberId) -> bool {
         let now = self.now;
-        let Some(lead) = self.member_mut(id).leader_state.as_mut() else {
+        let Some(leadership) = self.member_mut(id).leader_state.as_mut() else {
             return false;
         };
-        let Some((target, since_ms)) = lead.handoff else {
+        let Some((target, since_ms)) = leadership.handoff else {
             return false;
         };
         if now - since_ms < HANDOFF_TIMEOUT_MS {
             return true;
         }
-        lead.handoff = None;
+        leadership.handoff = None;
         let reason = "it did not take over in time".to_owned();
         self.propose(
             id,
@@ -376,10 +383,10 @@ impl World {
         let Some(removed_member) = member.state.nodes.get(&node).map(|node| node.member) else {
             return;
         };
-        let Some(lead) = &member.leader_state else {
+        let Some(leadership) = &member.leader_state else {
             return;
         };
-        if lead.term != self.log.term
+        if leadership.term != self.log.term
             || self
                 .log
                 .pending()
@@ -400,15 +407,15 @@ impl World {
                 joint: false,
             };
             let entry = Entry {
-                term: lead.term,
+                term: leadership.term,
                 leader: id,
                 appended_ms: self.now,
                 payload,
                 proposal_id: None,
             };
-            let ready = self.now + self.random.between(5, 60);
-            self.log.append(entry, ready);
-        } else if lead.in_flight.is_empty() {
+            let commit_at_ms = self.now + self.random.between(5, 60);
+            self.log.append(entry, commit_at_ms);
+        } else if leadership.in_flight.is_empty() {
             self.propose(id, Command::CloseMembership(CloseMembership { done: true }));
         }
     }

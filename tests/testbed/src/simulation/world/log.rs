@@ -106,17 +106,17 @@ impl Log {
 
     /// Commits the entries that are ready and returns their number. Does nothing unless
     /// `reachable`, the members that the leader can reach, form a quorum.
-    pub fn advance(&mut self, reached: &[MemberId], now_ms: u64, random: &mut Random) -> usize {
+    pub fn advance(&mut self, reachable: &[MemberId], now_ms: u64, random: &mut Random) -> usize {
         let Some(leader) = self.leader else { return 0 };
-        if !self.has_quorum(reached) {
+        if !self.has_quorum(reachable) {
             return 0;
         }
-        let ready = self
+        let ready_count = self
             .pending
             .iter()
             .take_while(|pending| pending.ready_ms <= now_ms)
             .count();
-        for pending in self.pending.drain(..ready) {
+        for pending in self.pending.drain(..ready_count) {
             if let Payload::Membership {
                 voters, members, ..
             } = &pending.entry.payload
@@ -128,41 +128,41 @@ impl Log {
         }
         // Store the new entries on the leader, on enough random voters for a majority, and possibly
         // on more members.
-        if ready > 0 {
+        if ready_count > 0 {
             let length = self.committed.len();
             self.mark_stored(leader, length);
-            let mut others: Vec<_> = reached
+            let mut others: Vec<_> = reachable
                 .iter()
                 .copied()
                 .filter(|member| *member != leader)
                 .collect();
             let needed = majority(self.voters.len()).saturating_sub(1);
-            let mut voters_with_it = 0;
-            while !others.is_empty() && (voters_with_it < needed || random.percent(70)) {
-                let at = random.between(0, others.len() as u64 - 1) as usize;
-                let member = others.swap_remove(at);
-                voters_with_it += usize::from(self.voters.contains(&member));
+            let mut voters_stored = 0;
+            while !others.is_empty() && (voters_stored < needed || random.percent(70)) {
+                let index = random.between(0, others.len() as u64 - 1) as usize;
+                let member = others.swap_remove(index);
+                voters_stored += usize::from(self.voters.contains(&member));
                 self.mark_stored(member, length);
             }
         }
-        ready
+        ready_count
     }
 
-    pub fn has_quorum(&self, reached: &[MemberId]) -> bool {
+    pub fn has_quorum(&self, reachable: &[MemberId]) -> bool {
         let voters = self
             .voters
             .iter()
-            .filter(|voter| reached.contains(voter))
+            .filter(|voter| reachable.contains(voter))
             .count();
         voters >= majority(self.voters.len())
     }
 
     /// Returns whether the candidate can be elected: it is a voter with every committed entry, and
     /// the members in `reachable` form a majority.
-    pub fn may_lead(&self, candidate: MemberId, reached: &[MemberId]) -> bool {
+    pub fn may_lead(&self, candidate: MemberId, reachable: &[MemberId]) -> bool {
         self.voters.contains(&candidate)
             && self.stored.get(&candidate).copied().unwrap_or(0) >= self.committed.len()
-            && self.has_quorum(reached)
+            && self.has_quorum(reachable)
     }
 
     /// Starts a new term. A random prefix of the uncommitted entries survives, as if the new leader

@@ -43,7 +43,7 @@ pub struct Member {
     /// When power returns, if the host is off. `u64::MAX` means that it is permanently lost.
     pub off_until_ms: Option<u64>,
     /// How often the host has booted.
-    pub boot: u64,
+    pub boot_count: u64,
     pub booted_ms: u64,
     /// How far the host's wall clock is from the correct time.
     pub wall_offset_ms: i64,
@@ -149,7 +149,7 @@ impl Member {
 
     pub fn moment(&self, now_ms: u64) -> Moment {
         Moment {
-            boot: self.boot,
+            boot: self.boot_count,
             boot_ms: self.boot_ms(now_ms),
         }
     }
@@ -173,40 +173,43 @@ impl LeaderState {
     }
 
     pub fn record_sample(&mut self, node: NodeName, sample: Sample, applied: u64, now_ms: u64) {
-        let known = self.host_evidence.entry(node).or_default();
-        known.applied = Some(applied);
-        known.unhealthy_since_ms = if sample.healthy {
+        let record = self.host_evidence.entry(node).or_default();
+        record.applied = Some(applied);
+        record.unhealthy_since_ms = if sample.healthy {
             None
         } else {
-            known.unhealthy_since_ms.or(Some(now_ms))
+            record.unhealthy_since_ms.or(Some(now_ms))
         };
         if sample.healthy {
-            known.healthy_ms = Some(now_ms);
+            record.healthy_ms = Some(now_ms);
         }
-        (known.probed, known.served_ms) = (None, None);
-        known.newest = Some((now_ms, sample));
+        (record.probed, record.served_ms) = (None, None);
+        record.newest = Some((now_ms, sample));
     }
 
     /// Summarizes the health information received about one database, for the invariant checks.
     pub fn evidence(&self, name: &NodeName, now_ms: u64) -> HealthReport {
         let empty = HostEvidence::default();
-        let known = self.host_evidence.get(name).unwrap_or(&empty);
+        let record = self.host_evidence.get(name).unwrap_or(&empty);
         let is_fresh = |at_ms: u64| now_ms - at_ms <= HEALTH_AGE_MAX.0;
-        let last_ms = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
+        let last_ms = record
+            .newest
+            .as_ref()
+            .map_or(self.since_ms, |(time_ms, _)| *time_ms);
         // A fresh sample shows since when the database is down. Without one, a fresh failed probe
         // means that it has been down since the last sample or healthy probe.
-        let lost_since_ms = match &known.newest {
-            Some((at, sample)) if is_fresh(*at) => {
-                known.unhealthy_since_ms.filter(|_| !sample.healthy)
+        let lost_since_ms = match &record.newest {
+            Some((time_ms, sample)) if is_fresh(*time_ms) => {
+                record.unhealthy_since_ms.filter(|_| !sample.healthy)
             }
             _ => {
-                let probed = known.probed.filter(|(at, _)| is_fresh(*at));
-                let since_ms = last_ms.max(known.healthy_ms.unwrap_or(0));
+                let probed = record.probed.filter(|(time_ms, _)| is_fresh(*time_ms));
+                let since_ms = last_ms.max(record.healthy_ms.unwrap_or(0));
                 probed.and_then(|(_, serves)| (!serves).then_some(since_ms))
             }
         };
         HealthReport {
-            healthy_ago_ms: now_ms - known.healthy_ms.unwrap_or(self.since_ms),
+            healthy_ago_ms: now_ms - record.healthy_ms.unwrap_or(self.since_ms),
             lost_for_ms: lost_since_ms.map(|since_ms| now_ms - since_ms),
         }
     }
@@ -214,30 +217,33 @@ impl LeaderState {
     /// Builds the view of one host that the leader's decision function, `decide`, receives.
     pub fn host_view(&self, name: &NodeName, now_ms: u64) -> HostView {
         let empty = HostEvidence::default();
-        let known = self.host_evidence.get(name).unwrap_or(&empty);
-        let since = |at: u64| Millis(now_ms.saturating_sub(at));
-        let host_liveness = match &known.newest {
+        let record = self.host_evidence.get(name).unwrap_or(&empty);
+        let age_of = |time_ms: u64| Millis(now_ms.saturating_sub(time_ms));
+        let host_liveness = match &record.newest {
             None => Liveness::Unknown,
-            Some((at, _)) if since(*at) > HEALTH_AGE_MAX => {
-                Liveness::Unreachable { age: since(*at) }
-            }
-            Some((at, sample)) => Liveness::Recent {
-                age: since(*at),
+            Some((time_ms, _)) if age_of(*time_ms) > HEALTH_AGE_MAX => Liveness::Unreachable {
+                age: age_of(*time_ms),
+            },
+            Some((time_ms, sample)) => Liveness::Recent {
+                age: age_of(*time_ms),
                 sample: sample.clone().into(),
             },
         };
-        let last = known.newest.as_ref().map_or(self.since_ms, |(at, _)| *at);
+        let last_sample_ms = record
+            .newest
+            .as_ref()
+            .map_or(self.since_ms, |(time_ms, _)| *time_ms);
         HostView {
             liveness: host_liveness,
-            unreachable_for: since(last),
-            unhealthy_for: known.unhealthy_since_ms.map(since),
-            probe_result: known
+            unreachable_for: age_of(last_sample_ms),
+            unhealthy_for: record.unhealthy_since_ms.map(age_of),
+            probe_result: record
                 .probed
-                .filter(|(at, _)| since(*at) <= HEALTH_AGE_MAX)
+                .filter(|(time_ms, _)| age_of(*time_ms) <= HEALTH_AGE_MAX)
                 .map(|(_, serves)| serves),
-            since_last_serving: known.served_ms.map(since),
+            since_last_serving: record.served_ms.map(age_of),
             ca_rotation_step: None,
-            applied: known.applied,
+            applied: record.applied,
         }
     }
 }

@@ -162,7 +162,7 @@ pub struct World {
     previewed: BTreeMap<PlanId, (u64, Digest)>,
     queue: BinaryHeap<Reverse<Scheduled>>,
     /// The number of events scheduled so far.
-    scheduled: u64,
+    scheduled_count: u64,
 }
 
 /// How long the cluster may take to settle after the fault phase. It covers staging, updating and
@@ -193,13 +193,13 @@ impl World {
             results: BTreeMap::new(),
             previewed: BTreeMap::new(),
             queue: BinaryHeap::new(),
-            scheduled: 0,
+            scheduled_count: 0,
         }
     }
 
     pub fn schedule(&mut self, at_ms: u64, event: Event) {
-        self.scheduled += 1;
-        let number = self.scheduled;
+        self.scheduled_count += 1;
+        let number = self.scheduled_count;
         self.queue.push(Reverse(Scheduled {
             at_ms,
             number,
@@ -218,7 +218,7 @@ impl World {
         self.run_until_settled(self.now + SETTLE_TIMEOUT_MS);
     }
 
-    fn run_until_settled(&mut self, end: u64) {
+    fn run_until_settled(&mut self, deadline_ms: u64) {
         let mut settled_since = None;
         while let Some(Reverse(next)) = self.queue.pop() {
             self.now = next.at_ms.max(self.now);
@@ -228,7 +228,7 @@ impl World {
             if self.oracle.has_violation() {
                 return;
             }
-            if self.now > end {
+            if self.now > deadline_ms {
                 break;
             }
             // To save time, test for convergence only after every 16th event.
@@ -358,7 +358,7 @@ impl World {
     /// the host.
     fn notify_oracle(&mut self, position: Position, entry: &Entry) {
         self.coverage.entries += 1;
-        let refused = self.oracle.apply_entry(
+        let rejection = self.oracle.apply_entry(
             self.now,
             position,
             entry,
@@ -367,16 +367,16 @@ impl World {
         );
         for member in self.oracle.take_removed_members() {
             self.members[(member.0 - 1) as usize].removed = true;
-            self.truth.write_off(member);
+            self.truth.stop_counting_as_down(member);
         }
-        if let Some(written_off) = self.oracle.take_slot_released() {
-            self.truth.write_off(written_off);
+        if let Some(released_member) = self.oracle.take_slot_released() {
+            self.truth.stop_counting_as_down(released_member);
         }
         if let Some(plan) = self.oracle.plan_ended() {
             final_status::check_hosts(self, plan);
             self.check_rollback_deadline(plan);
         }
-        if let (Some((to, input)), Some(leader)) = (refused, self.log.leader) {
+        if let (Some((to, input)), Some(leader)) = (rejection, self.log.leader) {
             self.respond(leader, to, input);
         }
     }
@@ -391,11 +391,11 @@ impl World {
             .iter()
             .all(|member| member.removed || member.has_power());
         let state = &self.oracle.state;
-        let found = state.plans.get(&plan);
-        let detail = found.and_then(|plan| plan.detail.clone());
+        let ended_plan = state.plans.get(&plan);
+        let detail = ended_plan.and_then(|plan| plan.detail.clone());
         // A skipped node that is down is the operator's to repair, and the other nodes wait for it.
-        let skipped =
-            found.is_some_and(|plan| convergence::has_unavailable_skipped_node(state, plan));
+        let waits_for_skipped_node =
+            ended_plan.is_some_and(|plan| convergence::has_unavailable_skipped_node(state, plan));
         // The previous release may be bad too. Then no node can safely be taken down.
         let all_stable = self.members.iter().all(|member| {
             let process = member.host.process.as_ref();
@@ -404,7 +404,7 @@ impl World {
         let detail = detail.unwrap_or_default();
         if let Err(detail) = convergence::check_rollback_deadline(
             &detail,
-            long_after_faults && all_powered && all_stable && !skipped,
+            long_after_faults && all_powered && all_stable && !waits_for_skipped_node,
         ) {
             self.oracle.record_violation("I11", detail);
         }
@@ -413,12 +413,12 @@ impl World {
     /// Reloads a member's state from its serialized rows, as a restarted daemon does, and checks
     /// that it is unchanged (I14).
     pub fn reload_state(&mut self, id: MemberId) {
-        let at = self.index_of(id);
-        let before = &self.members[at].state;
+        let member_index = self.index_of(id);
+        let before = &self.members[member_index].state;
         let restored =
             persistence::all_rows(before).and_then(|rows| persistence::restore(rows.into_iter()));
         match restored {
-            Ok(state) if state == *before => self.members[at].state = state,
+            Ok(state) if state == *before => self.members[member_index].state = state,
             Ok(_) => self.oracle.record_violation(
                 "I14",
                 format!("member {id}: the reloaded state differs from the original"),
@@ -462,8 +462,8 @@ impl World {
     }
 
     pub fn member_mut(&mut self, id: MemberId) -> &mut Member {
-        let at = self.index_of(id);
-        &mut self.members[at]
+        let member_index = self.index_of(id);
+        &mut self.members[member_index]
     }
 
     pub fn is_awake(&self, id: MemberId) -> bool {

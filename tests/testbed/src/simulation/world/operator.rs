@@ -46,7 +46,7 @@ impl World {
             .rfind(|plan| plan.status == Status::Pending)
         {
             let plan = pending.id;
-            let (revision, basis) = self.previewed.remove(&plan).unzip();
+            let (revision, previewed_digest) = self.previewed.remove(&plan).unzip();
             let revision = revision.or(Some(pending.revision));
             if self.config.operator_intervenes && self.random.percent(3) {
                 return self.submit("cancel", Command::CancelPlan(CancelPlan { plan }));
@@ -56,14 +56,14 @@ impl World {
                 Command::ExecutePlan(ExecutePlan {
                     plan,
                     revision,
-                    preview_digest: basis,
+                    preview_digest: previewed_digest,
                 }),
             );
         }
         // No plan is active or pending. Sometimes restore the last update's database backups, roll
         // back the last plan or lift a quarantine (a ban on a release).
         let plan_count = state.plans.len();
-        let last = state
+        let last_plan = state
             .plans
             .values()
             .next_back()
@@ -75,7 +75,7 @@ impl World {
         {
             return self.submit("restore", RestoreBackups { plan }.into());
         }
-        if let Some((plan, status)) = last
+        if let Some((plan, status)) = last_plan
             && matches!(status, Status::Completed | Status::Failed)
             && self.config.operator_intervenes
             && self.random.percent(25)
@@ -118,19 +118,21 @@ impl World {
         let id = plan.id;
         // A paused plan is resumed, repaired or cancelled.
         if let Status::Paused {
-            direction: of,
+            direction: paused_direction,
             quorum_lost,
         } = plan.status
         {
             match self.random.between(0, 99) {
                 0..=44 => {
-                    let back = of == Direction::Back || self.random.percent(20);
-                    let chosen = if back {
+                    let should_roll_back =
+                        paused_direction == Direction::Back || self.random.percent(20);
+                    let new_direction = if should_roll_back {
                         Direction::Back
                     } else {
                         Direction::Forward
                     };
-                    let direction = (quorum_lost || self.random.percent(50)).then_some(chosen);
+                    let direction =
+                        (quorum_lost || self.random.percent(50)).then_some(new_direction);
                     self.submit(
                         "resume",
                         Command::ResumePlan(ResumePlan {
@@ -195,8 +197,8 @@ impl World {
     /// Edits a plan's deadlines. Half of the edits also change the release URL, and some of those
     /// try to change the digest.
     fn edit(&mut self, plan: &Plan, deadlines: Deadlines) {
-        let moved = plan.release.as_ref().filter(|_| self.now % 4 < 2);
-        let source = moved.map(|release| Source {
+        let release_to_move = plan.release.as_ref().filter(|_| self.now % 4 < 2);
+        let source = release_to_move.map(|release| Source {
             url: format!("{}-mirror", release.url),
             sha256: match self.now % 5 {
                 0 => Digest::of(b"another file"),
@@ -267,9 +269,9 @@ impl World {
 
     /// Creates a plan for the release at `release_index` in the configuration. `label` names the
     /// command in the trace.
-    pub fn create_plan(&mut self, label: &'static str, chosen: usize) {
+    pub fn create_plan(&mut self, label: &'static str, release_index: usize) {
         let (release, strategy) = (
-            self.config.releases[chosen].clone(),
+            self.config.releases[release_index].clone(),
             self.config.strategy.clone(),
         );
         let spec = Spec {
@@ -295,18 +297,18 @@ impl World {
 
     /// Retries the first failed or skipped node.
     fn retry(&mut self, plan: &Plan) {
-        let stuck = |status: &progress::Status| {
+        let is_retryable = |status: &progress::Status| {
             matches!(
                 status,
                 progress::Status::Failed { .. } | progress::Status::Skipped { .. }
             )
         };
-        let found = plan
+        let retryable_node = plan
             .nodes
             .iter()
-            .find(|(_, node)| stuck(&node.status))
+            .find(|(_, node)| is_retryable(&node.status))
             .map(|(name, _)| name.clone());
-        if let Some(node) = found {
+        if let Some(node) = retryable_node {
             // Sometimes request a rollback before the retried node has started.
             if self.random.percent(20) {
                 let gap = self.random.between(1, 300);
@@ -324,7 +326,7 @@ impl World {
 
     /// Skips a random node, or a random failed node if `failed_only` is set.
     fn skip(&mut self, plan: &Plan, failed_only: bool) {
-        let failed = |status: &progress::Status| {
+        let is_failed = |status: &progress::Status| {
             matches!(
                 status,
                 progress::Status::Failed { .. } | progress::Status::NeedsOperator { .. }
@@ -333,7 +335,7 @@ impl World {
         let names: Vec<NodeName> = plan
             .nodes
             .iter()
-            .filter(|(_, node)| !failed_only || failed(&node.status))
+            .filter(|(_, node)| !failed_only || is_failed(&node.status))
             .map(|(name, _)| name.clone())
             .collect();
         if let Some(node) = self.random.pick(&names).cloned() {
@@ -360,13 +362,13 @@ impl World {
             .collect();
         if let Some((node, member)) = self.random.pick(&slot_holders).cloned() {
             let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
-            let heard = self.is_reachable_from_leader(&node);
+            let is_host_reachable = self.is_reachable_from_leader(&node);
             self.submit(
                 "release-slot",
                 Command::ReleaseSlot(ReleaseSlot {
                     node,
                     host_is_off,
-                    is_reachable: heard,
+                    is_reachable: is_host_reachable,
                 }),
             );
         }
@@ -393,12 +395,13 @@ impl World {
     }
 
     fn is_reachable_from_leader(&self, node: &NodeName) -> bool {
-        let lead = self
+        let leadership = self
             .log
             .leader
             .and_then(|leader| self.member(leader).leader_state.as_ref());
-        lead.and_then(|lead| lead.host_evidence.get(node))
-            .and_then(|known| known.newest.as_ref())
+        leadership
+            .and_then(|leadership| leadership.host_evidence.get(node))
+            .and_then(|evidence| evidence.newest.as_ref())
             .is_some_and(|(at, _)| self.now - at <= RECONNECT_GRACE.0)
     }
 
@@ -408,17 +411,17 @@ impl World {
         self.submit_as("operator", Role::Operator, label, command);
     }
 
-    pub fn submit_as(&mut self, who: &str, role: Role, label: &'static str, command: Command) {
+    pub fn submit_as(&mut self, user: &str, role: Role, label: &'static str, command: Command) {
         let Some(leader) = self.log.leader.filter(|leader| self.is_awake(*leader)) else {
             return;
         };
         let opened = self.member(leader).state.head.term.opened;
         if opened && self.member(leader).leader_state.is_some() {
             let now = self.now;
-            self.trace.record(now, format_args!("{who}: {label}"));
+            self.trace.record(now, format_args!("{user}: {label}"));
             *self.coverage.user_commands.entry(label).or_default() += 1;
             let actor = Principal::Token {
-                id: who.to_owned(),
+                id: user.to_owned(),
                 role,
             };
             self.append(leader, actor, Some("a reason".to_owned()), command);

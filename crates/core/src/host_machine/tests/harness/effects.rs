@@ -39,9 +39,9 @@ impl Harness {
                         Some(digest),
                         "the binary must be prepared before the swap"
                     );
-                    let leased = not_after_ms.is_some();
+                    let has_lease = not_after_ms.is_some();
                     assert!(
-                        self.verified || !leased,
+                        self.verified || !has_lease,
                         "the binary must be verified before the permit's lease starts"
                     );
                 }
@@ -57,16 +57,16 @@ impl Harness {
             Effect::Start {
                 digest,
                 copy,
-                launch_config: with,
+                launch_config: config,
                 ..
             } => {
-                self.launch_config = Some(with);
+                self.launch_config = Some(config);
                 // The stop must keep the database down exactly if a data copy follows.
                 assert_eq!(copy.is_some(), std::mem::take(&mut self.stays_down));
                 self.data_copies.extend(copy.map(|copy| copy.binary));
                 if self.running.is_none() {
                     self.pid += 1;
-                    self.starts += 1;
+                    self.start_count += 1;
                     self.running = Some(self.installed);
                 }
                 assert_eq!(

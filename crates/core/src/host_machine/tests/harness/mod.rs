@@ -96,7 +96,7 @@ pub struct Harness {
     /// The kinds of permit that the leader grants. It rejects the others.
     pub allowed_permits: BTreeSet<PermitKind>,
     /// Requests for this kind of permit get no response.
-    pub unanswered: Option<PermitKind>,
+    pub ignored_permit: Option<PermitKind>,
     /// The binary of the running process, or `None` if the database is down.
     pub running: Option<Digest>,
     /// The database can serve clients before its peers have seen it rejoin.
@@ -138,7 +138,7 @@ pub struct Harness {
     /// The reports that the log accepted, in order.
     pub reports: Vec<Report>,
     /// The number of database processes that the machine started.
-    pub starts: u32,
+    pub start_count: u32,
     /// The binary that an update last saved for a rollback.
     pub backed_up: Option<Digest>,
     /// The binaries whose data was copied between a stop and a start.
@@ -146,7 +146,7 @@ pub struct Harness {
     /// Whether the latest stop asked for the database to stay down.
     stays_down: bool,
     /// New intents belong to a restart plan.
-    pub restart: bool,
+    pub is_restart_plan: bool,
     /// The launch configuration of the latest start.
     pub launch_config: Option<LaunchConfig>,
     /// Binaries that were saved outside any work.
@@ -162,7 +162,7 @@ impl Harness {
     /// Creates a host whose database is healthy on the old binary.
     pub fn new() -> Self {
         let ledger = Ledger::new("node-1".parse().expect("a valid node name"));
-        let mut rig = Self {
+        let mut harness = Self {
             host: Host::new(ledger.clone()),
             disk: ledger,
             now: Now {
@@ -183,7 +183,7 @@ impl Harness {
             },
             contact: true,
             allowed_permits: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),
-            unanswered: None,
+            ignored_permit: None,
             running: Some(old().digest),
             serves_alone: false,
             manager: ManagerStatus::default(),
@@ -206,20 +206,20 @@ impl Harness {
             freeze_ms_before: None,
             effects: Vec::new(),
             reports: Vec::new(),
-            starts: 0,
+            start_count: 0,
             backed_up: None,
             data_copies: Vec::new(),
             stays_down: false,
-            restart: false,
+            is_restart_plan: false,
             launch_config: None,
             saved_binaries: Vec::new(),
             permit_requests: Vec::new(),
             proposed: Vec::new(),
             cancelled: Vec::new(),
         };
-        rig.send(Input::Restarted);
-        rig.run_for(1_000);
-        rig
+        harness.send(Input::Restarted);
+        harness.run_for(1_000);
+        harness
     }
 
     /// Returns the short timeouts that every intent in these tests uses.
@@ -255,7 +255,7 @@ impl Harness {
             grant: None,
             hard_fork: false,
             hooks: Vec::new(),
-            restart: self.restart,
+            restart: self.is_restart_plan,
             backup_to_restore: None,
             data_policy: Default::default(),
         });
@@ -296,8 +296,8 @@ impl Harness {
         for _ in 0..ms.div_ceil(250) {
             self.now.ms += 250;
             // Each peer's `last_seen` time advances while it can see the database.
-            for seen in self.peers.values_mut().flatten() {
-                *seen += u64::from(self.running.is_some() && !self.unseen_by_peers);
+            for last_seen in self.peers.values_mut().flatten() {
+                *last_seen += u64::from(self.running.is_some() && !self.unseen_by_peers);
             }
             if self.contact {
                 let at_ms = self.now.ms;
@@ -312,8 +312,8 @@ impl Harness {
     /// Runs until the log has the answer to the newest generation, and returns it.
     pub fn finish(&mut self) -> IntentResult {
         for _ in 0..2_000 {
-            if let Some(answered) = &self.applied.result {
-                return answered.outcome.clone();
+            if let Some(reported) = &self.applied.result {
+                return reported.outcome.clone();
             }
             self.run_for(250);
         }
@@ -326,7 +326,7 @@ impl Harness {
         self.applied
             .result
             .as_ref()
-            .is_some_and(|answered| answered.used_restart_permit)
+            .is_some_and(|reported| reported.used_restart_permit)
     }
 
     /// Kills and restarts the daemon. Only the persisted ledger survives.
@@ -342,17 +342,17 @@ impl Harness {
         let before = self.host.ledger.clone();
         let actions = advance(&mut self.host, input, self.now);
         // Compare the ledgers without their outboxes, which are checked separately.
-        let mut changed = self.host.ledger.clone();
-        let only_acknowledged = before.outbox.ends_with(&changed.outbox);
-        changed.outbox.clone_from(&before.outbox);
+        let mut after = self.host.ledger.clone();
+        let only_acknowledged = before.outbox.ends_with(&after.outbox);
+        after.outbox.clone_from(&before.outbox);
         // `Persist` must appear once and first, unless the only change is that reports were
         // acknowledged.
-        let persists = actions
+        let persist_index = actions
             .iter()
             .rposition(|action| *action == Action::Persist);
         assert_eq!(
-            persists,
-            (changed != before || !only_acknowledged).then_some(0)
+            persist_index,
+            (after != before || !only_acknowledged).then_some(0)
         );
         for action in actions {
             match action {
@@ -378,25 +378,25 @@ impl Harness {
     /// host.
     fn apply_report(&mut self, observation: Observation) {
         self.proposed.push((observation.sequence, self.now.ms));
-        let reachable = self.contact && observation.sequence > self.applied.sequence;
-        if !reachable || observation.generation != self.applied.generation {
+        let is_deliverable = self.contact && observation.sequence > self.applied.sequence;
+        if !is_deliverable || observation.generation != self.applied.generation {
             return;
         }
         self.applied.sequence = observation.sequence;
         if let Report::Finished {
             outcome: answer,
-            used_restart_permit: acted,
+            used_restart_permit: is_committed,
         } = &observation.report
         {
             let lacks_data = self.host.ledger.missing_data.is_some();
             assert!(
-                self.ready || *acted || lacks_data,
+                self.ready || *is_committed || lacks_data,
                 "the node must be ready before an uncommitted result is reported"
             );
             self.applied.open_permits.clear();
             self.applied.result = Some(ReportedResult {
                 outcome: answer.clone(),
-                used_restart_permit: *acted,
+                used_restart_permit: *is_committed,
             });
         }
         self.reports.push(observation.report);
@@ -405,7 +405,7 @@ impl Harness {
     /// Models the leader, which grants, rejects or ignores the request.
     fn handle_permit_request(&mut self, permit: Permit) {
         self.permit_requests.push(permit.clone());
-        if !self.contact || self.unanswered == Some(permit.kind) {
+        if !self.contact || self.ignored_permit == Some(permit.kind) {
             return;
         }
         if self.allowed_permits.contains(&permit.kind)
@@ -424,8 +424,8 @@ impl Harness {
         // Saving the running binary is background cleanup, so it is recorded separately and never
         // fails.
         if let Effect::BackUp { digest, .. } = effect
-            && let Some(flight) = &self.host.ledger.in_flight
-            && flight.owner == EffectOwner::Cleanup
+            && let Some(running_effect) = &self.host.ledger.in_flight
+            && running_effect.owner == EffectOwner::Cleanup
         {
             self.saved_binaries.push(digest);
             let result = Ok(EffectOutput::Nothing);
@@ -455,8 +455,8 @@ impl Harness {
             self.running.get_or_insert(self.installed);
         }
         // Run the effect, unless a failure is queued for it.
-        let planned = self.failures.iter().position(|(at, _)| *at == name);
-        let result = match planned {
+        let failure_index = self.failures.iter().position(|(at, _)| *at == name);
+        let result = match failure_index {
             Some(at) => Err(self.failures.remove(at).1),
             None => self.apply_effect(effect),
         };

@@ -102,12 +102,12 @@ pub fn check_no_takeover(
     // Only an approver's token has a key.
     let is_privileged = token.key.is_some() || token.permission == Permission::Role(Role::Admin);
     let is_past_undo_window =
-        |ended: &TokenEvent| ended.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
+        |event: &TokenEvent| event.wall_ms.saturating_add(ADMIN_UNDO_WINDOW.0) <= now;
     // A revoked token without a `revocation` record was revoked by `ReplaceAdmin`.
-    let is_gone = token.expires_wall_ms <= now
+    let is_protection_over = token.expires_wall_ms <= now
         || (token.revoked && token.revocation.as_ref().is_none_or(is_past_undo_window));
     match context.actor {
-        Principal::Token { id, .. } if *id != token.id && is_privileged && !is_gone => {
+        Principal::Token { id, .. } if *id != token.id && is_privileged && !is_protection_over => {
             let id = token.id.clone();
             Err(Refusal::TokenOfAnother { id })
         }
@@ -121,15 +121,17 @@ pub fn check_no_takeover(
 /// table is full.
 fn tokens_to_evict(state: &State, now: u64) -> Result<Vec<String>, Refusal> {
     let invalid_ids = |is_candidate: fn(&Token) -> bool| -> Vec<String> {
-        let found = state.tokens.values();
-        let found = found.filter(|token| is_candidate(token) && !token.is_valid_at(now));
-        found.map(|token| token.id.clone()).collect()
+        let tokens_iter = state.tokens.values();
+        let tokens_iter =
+            tokens_iter.filter(|token| is_candidate(token) && !token.is_valid_at(now));
+        tokens_iter.map(|token| token.id.clone()).collect()
     };
     let makes_room =
         |invalid_ids: &Vec<String>| state.tokens.len() - invalid_ids.len() < TOKENS_MAX;
     // Try evicting only the invalid join tokens first, then all invalid tokens.
-    let kinds: [fn(&Token) -> bool; 2] = [|token| token.permission == Permission::Join, |_| true];
-    kinds
+    let eviction_filters: [fn(&Token) -> bool; 2] =
+        [|token| token.permission == Permission::Join, |_| true];
+    eviction_filters
         .into_iter()
         .map(invalid_ids)
         .find(makes_room)

@@ -63,9 +63,9 @@ impl TokenLineage {
                 .values()
                 .filter(|token| lineage.made_change(&token.created));
             let ids: BTreeSet<String> = created.map(|token| token.id.clone()).collect();
-            let before = lineage.ids.len();
+            let previous_len = lineage.ids.len();
             lineage.ids.extend(ids);
-            if lineage.ids.len() == before {
+            if lineage.ids.len() == previous_len {
                 return lineage;
             }
         }
@@ -84,8 +84,8 @@ impl TokenLineage {
 
     /// Returns whether the token would be valid without this lineage's recent changes.
     fn is_valid_without_changes(&self, token: &Token) -> bool {
-        let is_ended = token.revoked && !self.made_change(&token.revocation);
-        !self.ids.contains(&token.id) && !is_ended && self.now < token.expires_wall_ms
+        let stays_revoked = token.revoked && !self.made_change(&token.revocation);
+        !self.ids.contains(&token.id) && !stays_revoked && self.now < token.expires_wall_ms
     }
 }
 
@@ -102,32 +102,34 @@ impl Apply for ReplaceAdmin {
         let Self { old, new, .. } = self;
         let lineage = TokenLineage::collect(state, old, state.head.clock.wall_ms);
         // Both tokens must be valid administrator tokens.
-        let admin = |id: &String| {
+        let admin_token = |id: &String| {
             let token = state.tokens.get(id);
             token.filter(|token| token.permission == Permission::Role(Role::Admin))
         };
-        let outgoing = admin(old).filter(|token| token.is_valid_at(lineage.now));
+        let outgoing = admin_token(old).filter(|token| token.is_valid_at(lineage.now));
         let outgoing = outgoing.ok_or_else(|| Refusal::NoAdmin { id: old.clone() })?;
-        if !admin(new).is_some_and(|token| lineage.is_valid_without_changes(token)) {
+        if !admin_token(new).is_some_and(|token| lineage.is_valid_without_changes(token)) {
             return Err(Refusal::NoAdmin { id: new.clone() });
         }
         // A majority of the approvers' keys must have signed. The outgoing administrator's key does
         // not count.
         let tokens = state.tokens.values();
-        let others = tokens
+        let eligible_tokens = tokens
             .filter(|token| lineage.is_valid_without_changes(token) && token.key != outgoing.key);
-        let keys: BTreeSet<&Base64> = others.filter_map(|token| token.key.as_ref()).collect();
-        let (needed, signed) = (majority(keys.len()), self.signed_by(state, &keys)?);
-        if signed.len() < needed {
-            let holder = |key: &Base64| {
+        let keys: BTreeSet<&Base64> = eligible_tokens
+            .filter_map(|token| token.key.as_ref())
+            .collect();
+        let (needed, signer_keys) = (majority(keys.len()), self.signed_by(state, &keys)?);
+        if signer_keys.len() < needed {
+            let token_with_key = |key: &Base64| {
                 state
                     .tokens
                     .values()
                     .find(|token| token.key.as_ref() == Some(key))
             };
-            let by = signed
+            let by = signer_keys
                 .into_iter()
-                .filter_map(holder)
+                .filter_map(token_with_key)
                 .map(|token| token.id.clone())
                 .collect();
             let (old, new) = (old.clone(), new.clone());
@@ -141,15 +143,15 @@ impl Apply for ReplaceAdmin {
         // Queue the replacement for `settle`. If no future epoch was named, start a new one so that
         // it takes effect in this entry.
         state.head.admins_replaced += 1;
-        let is_later = |epoch: &u64| *epoch > state.head.identity_epoch;
-        let epoch = self.at_epoch.filter(is_later).inspect(|&epoch| {
+        let is_future_epoch = |epoch: &u64| *epoch > state.head.identity_epoch;
+        let epoch = self.at_epoch.filter(is_future_epoch).inspect(|&epoch| {
             let (old, new) = (old.clone(), new.clone());
             context
                 .facts
                 .push(Fact::AdminReplacementScheduled { old, new, epoch });
         });
         state.head.identity_epoch += u64::from(epoch.is_none());
-        state.head.replacements.retain(|known| known.old != *old);
+        state.head.replacements.retain(|queued| queued.old != *old);
         state.head.replacements.push(Replacement {
             old: old.clone(),
             new: new.clone(),
@@ -163,9 +165,11 @@ impl Apply for ReplaceAdmin {
 /// Carries out the replacements whose identity epoch has started. Runs in the entry that starts the
 /// epoch.
 pub fn settle(state: &mut State, context: &mut Context<'_>) {
-    let now = state.head.identity_epoch;
+    let current_epoch = state.head.identity_epoch;
     let waiting = &mut state.head.replacements;
-    let due: Vec<Replacement> = waiting.extract_if(.., |item| item.epoch <= now).collect();
+    let due: Vec<Replacement> = waiting
+        .extract_if(.., |replacement| replacement.epoch <= current_epoch)
+        .collect();
     for Replacement {
         old,
         new,
@@ -175,19 +179,19 @@ pub fn settle(state: &mut State, context: &mut Context<'_>) {
     {
         // Revoke the lineage's tokens, and restore the tokens that it revoked.
         let lineage = TokenLineage::collect(state, &old, wall_ms);
-        let mut undone = Vec::new();
+        let mut undo_facts = Vec::new();
         for token in state.tokens.values_mut() {
             let id = token.id.clone();
             if lineage.ids.contains(&id) {
                 token.revoked = true;
-                undone.extend((id != old).then_some(Fact::TokenRevoked { id }));
+                undo_facts.extend((id != old).then_some(Fact::TokenRevoked { id }));
             } else if token.revoked && lineage.made_change(&token.revocation) {
                 (token.revoked, token.revocation) = (false, None);
-                undone.push(Fact::TokenRestored { id });
+                undo_facts.push(Fact::TokenRestored { id });
             }
         }
         context.facts.push(Fact::AdminReplaced { old, new, epoch });
-        context.facts.extend(undone);
+        context.facts.extend(undo_facts);
     }
 }
 
@@ -199,13 +203,20 @@ impl ReplaceAdmin {
         keys: &BTreeSet<&'a Base64>,
     ) -> Result<Vec<&'a Base64>, Refusal> {
         let cluster = state.head.cluster.as_ref().ok_or(Refusal::NotFormed)?;
-        let replaced = state.head.admins_replaced;
-        let message = statement(&cluster.id, &self.old, &self.new, replaced, self.at_epoch);
-        let signed = |key: &&&Base64| {
+        let replacement_count = state.head.admins_replaced;
+        let message = statement(
+            &cluster.id,
+            &self.old,
+            &self.new,
+            replacement_count,
+            self.at_epoch,
+        );
+        let has_signed = |key: &&&Base64| {
             let mut signatures = self.signatures.iter();
-            signatures
-                .any(|item| verify_signature(key.as_bytes(), message.as_bytes(), item.as_bytes()))
+            signatures.any(|signature| {
+                verify_signature(key.as_bytes(), message.as_bytes(), signature.as_bytes())
+            })
         };
-        Ok(keys.iter().filter(signed).copied().collect())
+        Ok(keys.iter().filter(has_signed).copied().collect())
     }
 }

@@ -28,7 +28,7 @@ impl Apply for RevokeToken {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let id = &self.id;
-        let ended = TokenEvent {
+        let event = TokenEvent {
             by: state.name_of(context.actor),
             wall_ms: state.head.clock.wall_ms,
         };
@@ -38,7 +38,7 @@ impl Apply for RevokeToken {
         if token.revoked {
             return Ok(Reply::Unchanged);
         }
-        (token.revoked, token.revocation) = (true, Some(ended));
+        (token.revoked, token.revocation) = (true, Some(event));
         let was_admin = token.permission == Permission::Role(Role::Admin);
         state.head.identity_epoch += u64::from(was_admin);
         context.facts.push(Fact::TokenRevoked { id: id.clone() });

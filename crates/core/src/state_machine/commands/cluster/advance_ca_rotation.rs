@@ -30,7 +30,7 @@ impl Apply for AdvanceCaRotation {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { step, ready } = self;
-        let stale = |detail: &str| {
+        let reject_as_stale = |detail: &str| {
             let detail = detail.to_owned();
             Err(Refusal::StaleDecision { detail })
         };
@@ -38,14 +38,14 @@ impl Apply for AdvanceCaRotation {
             .head
             .ca_rotation
             .as_ref()
-            .filter(|it| it.step == *step)
+            .filter(|current| current.step == *step)
         else {
-            return stale("the CA rotation is no longer in this phase");
+            return reject_as_stale("the CA rotation is no longer in this phase");
         };
         // A host may have joined after the leader decided. Advancing would present it with
         // certificates that it does not trust.
         if state.nodes.keys().any(|node| !ready.contains(node)) {
-            return stale("a member has not completed this phase of the CA rotation");
+            return reject_as_stale("a member has not completed this phase of the CA rotation");
         }
         // There is no phase after the last one, which ends the rotation.
         let (authority, phase) = (step.ca_digest, step.phase.next());

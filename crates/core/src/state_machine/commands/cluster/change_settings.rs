@@ -56,7 +56,7 @@ impl Apply for ChangeSettings {
         }
         let cluster = state.head.cluster.as_mut().ok_or(Refusal::NotFormed)?;
         let current = &cluster.settings;
-        let changed = Settings {
+        let new_settings = Settings {
             url_allow: url_allow
                 .clone()
                 .unwrap_or_else(|| current.url_allow.clone()),
@@ -70,25 +70,25 @@ impl Apply for ChangeSettings {
             snapshot_every: snapshot_every.unwrap_or(current.snapshot_every),
         };
         // The release source must be allowed by the resulting allowlist.
-        let validated = Origins::parse(&changed.url_allow).and_then(|origins| {
-            let source = changed.release_source.as_ref();
+        let validated = Origins::parse(&new_settings.url_allow).and_then(|origins| {
+            let source = new_settings.release_source.as_ref();
             source.map_or(Ok(()), |source| source::check(source, &origins))
         });
-        validated.map_err(|refused| Refusal::UrlNotAllowed {
-            url: refused.url,
-            why: refused.why,
+        validated.map_err(|error| Refusal::UrlNotAllowed {
+            url: error.url,
+            why: error.reason,
             allowed: current.url_allow.clone(),
         })?;
-        if changed == *current {
+        if new_settings == *current {
             return Ok(Reply::Unchanged);
         }
-        cluster.settings = changed.clone();
+        cluster.settings = new_settings.clone();
         context.facts.push(Fact::SettingsChanged {
-            url_allow: changed.url_allow,
-            release_source: changed.release_source,
-            voters_max: changed.voters_max,
-            approvals: changed.approvals,
-            snapshot_every: changed.snapshot_every,
+            url_allow: new_settings.url_allow,
+            release_source: new_settings.release_source,
+            voters_max: new_settings.voters_max,
+            approvals: new_settings.approvals,
+            snapshot_every: new_settings.snapshot_every,
         });
         Ok(Reply::Done)
     }

@@ -79,7 +79,7 @@ impl Apply for FormCluster {
             settings: settings.clone(),
         });
         state.head.next_member = member.0.saturating_add(1);
-        let newcomer = NewNode {
+        let first_node = NewNode {
             address,
             api,
             peer,
@@ -87,14 +87,14 @@ impl Apply for FormCluster {
             key: *key,
             observe_only: *observe_only,
         };
-        insert_node(state, node, *member, &newcomer);
+        insert_node(state, node, *member, &first_node);
         if let Some((id, hash)) = token {
             let expires_wall_ms = state.head.clock.wall_ms.saturating_add(TOKEN_TTL.0);
-            let grants = Permission::Role(Role::Admin);
+            let admin_permission = Permission::Role(Role::Admin);
             state.tokens.insert(Token {
                 id: id.clone(),
                 hash: *hash,
-                permission: grants,
+                permission: admin_permission,
                 expires_wall_ms,
                 revoked: false,
                 created: None,

@@ -29,13 +29,13 @@ impl Apply for InvalidateCache {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let epoch = self.epoch;
-        let rises = |key: &&String| state.cache_floor(key) < epoch;
-        let keys: Vec<String> = self.keys.iter().filter(rises).cloned().collect();
-        let is_all = self.keys.is_empty() && state.head.cache_floor < epoch;
-        if keys.is_empty() && !is_all {
+        let raises_key_floor = |key: &&String| state.cache_floor(key) < epoch;
+        let keys: Vec<String> = self.keys.iter().filter(raises_key_floor).cloned().collect();
+        let raises_global_floor = self.keys.is_empty() && state.head.cache_floor < epoch;
+        if keys.is_empty() && !raises_global_floor {
             return Ok(Reply::Unchanged);
         }
-        if is_all {
+        if raises_global_floor {
             raise_global_floor(state, epoch);
         }
         for key in keys.clone() {
@@ -57,6 +57,6 @@ impl Apply for InvalidateCache {
 /// Raises the floor of all keys, and deletes the per-key floors that it covers.
 fn raise_global_floor(state: &mut State, epoch: u64) {
     state.head.cache_floor = state.head.cache_floor.max(epoch);
-    let common = state.head.cache_floor;
-    state.floors.retain(|floor| floor.epoch > common);
+    let global_floor = state.head.cache_floor;
+    state.floors.retain(|floor| floor.epoch > global_floor);
 }

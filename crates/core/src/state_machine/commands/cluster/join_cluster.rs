@@ -45,19 +45,19 @@ impl Apply for JoinCluster {
         let head = &state.head;
         let cluster = head.cluster.as_ref().ok_or(Refusal::NotFormed)?;
         let (cluster, incarnation) = (cluster.id.clone(), cluster.incarnation);
-        let joined = |member| Reply::Joined {
+        let joined_reply = |member| Reply::Joined {
             member,
             incarnation,
             cluster,
         };
         // Recognize a retry. A used token is stored under an ID made from the nonce and node name,
         // so that another host cannot claim this member ID with a fake retry.
-        let spent = format!("{SPENT_PREFIX}{}/{}", self.nonce, self.node);
+        let spent_token_id = format!("{SPENT_PREFIX}{}/{}", self.nonce, self.node);
         let is_same_token = |token: &Token| token.hash == self.token;
-        if state.tokens.get(&spent).is_some_and(is_same_token)
+        if state.tokens.get(&spent_token_id).is_some_and(is_same_token)
             && let Some(node) = state.nodes.get(&self.node)
         {
-            return Ok(joined(node.member));
+            return Ok(joined_reply(node.member));
         }
         // This is a first attempt: check the token, name, addresses and node limit.
         let id = find_unused_token(state, self).ok_or(Refusal::BadJoinToken)?;
@@ -71,7 +71,7 @@ impl Apply for JoinCluster {
             return Err(Refusal::TooManyNodes { limit: NODES_MAX });
         }
         let member = MemberId(head.next_member);
-        let reply = joined(member);
+        let reply = joined_reply(member);
         state.head.next_member += 1;
         let Self {
             token: _,
@@ -99,7 +99,10 @@ impl Apply for JoinCluster {
         );
         // Keep the spent token until it expires, to recognize retries.
         if let Some(token) = state.tokens.remove(&id) {
-            state.tokens.insert(Token { id: spent, ..token });
+            state.tokens.insert(Token {
+                id: spent_token_id,
+                ..token
+            });
         }
         context.facts.push(Fact::NodeJoined {
             node: node.clone(),
@@ -110,10 +113,10 @@ impl Apply for JoinCluster {
 }
 
 /// Returns the ID of the host's join token, if the token is valid and unused.
-fn find_unused_token(state: &State, joiner: &JoinCluster) -> Option<String> {
+fn find_unused_token(state: &State, request: &JoinCluster) -> Option<String> {
     let now = state.head.clock.wall_ms;
     let is_usable = |token: &&Token| {
-        token.hash == joiner.token
+        token.hash == request.token
             && token.permission == Permission::Join
             && token.is_valid_at(now)
             && !token.is_spent()

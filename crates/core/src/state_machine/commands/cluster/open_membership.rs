@@ -75,9 +75,9 @@ pub fn check(state: &State, change: &Change) -> Result<(), Refusal> {
         _ => true,
     };
     let mut holders = state.nodes.values().filter(|node| node.slot.is_some());
-    if let Some(held) = holders.find(blocks_change) {
+    if let Some(blocking_node) = holders.find(blocks_change) {
         return Err(Refusal::SlotHeld {
-            node: held.name.clone(),
+            node: blocking_node.name.clone(),
         });
     }
     check_change(state, change)

@@ -41,7 +41,7 @@ impl Apply for RaiseVersion {
         if state.head.membership.is_changing() {
             return Err(Refusal::MembershipChanging);
         }
-        let newest = supported.values().map(|known| known.newest).max();
+        let newest = supported.values().map(|range| range.newest).max();
         let requested = to.or(newest).unwrap_or(current);
         if requested < current {
             return Err(Refusal::ClusterVersion {
@@ -51,7 +51,7 @@ impl Apply for RaiseVersion {
         }
         let as_unsupported = |node: &NodeName| {
             let supports = supported.get(node).copied();
-            let is_supported = supports.is_some_and(|known| known.includes(requested));
+            let is_supported = supports.is_some_and(|range| range.includes(requested));
             (!is_supported).then(|| UnsupportedMember {
                 node: node.clone(),
                 supports,
@@ -106,7 +106,7 @@ mod tests {
     /// Returns a cluster with two nodes, `a` and `b`.
     fn two_node_cluster() -> State {
         let mut state = State::default();
-        let founder = FormCluster {
+        let form_command = FormCluster {
             cluster: "c".to_owned(),
             node: "a".parse().unwrap(),
             member: MemberId(1),
@@ -124,7 +124,7 @@ mod tests {
             token: None,
             version: None,
         };
-        with_context(|context| founder.apply(&mut state, context))
+        with_context(|context| form_command.apply(&mut state, context))
             .0
             .unwrap();
         let mut other = state.nodes.values().next().unwrap().clone();

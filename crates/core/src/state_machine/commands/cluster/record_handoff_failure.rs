@@ -42,13 +42,16 @@ impl Apply for RecordHandoffFailure {
             tries: term.handoff_tries,
         });
         if term.handoff_failed {
-            let pauses = |plan: &&Plan| {
+            let should_pause = |plan: &&Plan| {
                 plan.status == Status::InProgress
                     && plan.strategy.on_handoff_failure == OnHandoffFailure::Pause
             };
             let text = state.stored_text();
-            let pausing = state.active_plans().filter(pauses).map(|plan| plan.id);
-            for id in pausing.collect::<Vec<_>>() {
+            let plans_to_pause = state
+                .active_plans()
+                .filter(should_pause)
+                .map(|plan| plan.id);
+            for id in plans_to_pause.collect::<Vec<_>>() {
                 transition_plan(state, context, id, |plan| {
                     let quorum_lost = false;
                     plan.pause(quorum_lost)?;

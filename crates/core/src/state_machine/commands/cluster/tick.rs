@@ -130,7 +130,7 @@ fn enforce_rollback_deadline(
     if run_ms.saturating_sub(since) <= plan.strategy.rollback_deadline.0 {
         return Ok(());
     }
-    let done = |status: &progress::Status| {
+    let is_done = |status: &progress::Status| {
         matches!(
             status,
             progress::Status::RolledBack | progress::Status::Skipped { .. }
@@ -141,7 +141,7 @@ fn enforce_rollback_deadline(
         .iter()
         .filter(|(name, node)| {
             // A node whose host never had permission to disrupt it (`permitted`) is unchanged.
-            let is_on_old_binary = !node.permitted || done(&node.status);
+            let is_on_old_binary = !node.permitted || is_done(&node.status);
             let holds_slot = state
                 .nodes
                 .get(*name)

@@ -61,11 +61,11 @@ pub fn check_addresses_unused(
     peer: &str,
 ) -> Result<(), Refusal> {
     let others = || state.nodes.values().filter(|node| node.name != *name);
-    let taken = [
+    let conflicts = [
         (others().find(|node| node.address == address), address),
         (others().find(|node| node.peer == peer), peer),
     ];
-    match taken
+    match conflicts
         .into_iter()
         .find_map(|(node, address)| Some((node?, address)))
     {

@@ -52,12 +52,12 @@ impl Apply for AcceptPermit {
             });
         };
         if permit.kind == PermitKind::Drain
-            && let Some(granted) = &intent.grant
+            && let Some(grant_info) = &intent.grant
         {
-            if granted.term != context.position.term {
+            if grant_info.term != context.position.term {
                 return Err(Refusal::GrantOfOldTerm { node: name.clone() });
             }
-            if state.run_ms().saturating_sub(granted.run_ms) > GRANT_AGE_MAX.0 {
+            if state.run_ms().saturating_sub(grant_info.run_ms) > GRANT_AGE_MAX.0 {
                 return Err(Refusal::GrantTooOld { node: name.clone() });
             }
         }

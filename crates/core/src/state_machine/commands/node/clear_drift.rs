@@ -25,13 +25,13 @@ impl Apply for ClearDrift {
         let node = state.node(name)?;
         let installed = node.database.installed;
         // The installed binary needs accepting only if it differs from the running one (`digest`).
-        let accepted = installed.filter(|_| installed != node.database.digest);
-        if node.drift.is_none() && accepted == node.accepted_digest {
+        let digest_to_accept = installed.filter(|_| installed != node.database.digest);
+        if node.drift.is_none() && digest_to_accept == node.accepted_digest {
             return Ok(Reply::Unchanged);
         }
         let node = state.node_mut(name)?;
         node.drift = None;
-        node.accepted_digest = accepted;
+        node.accepted_digest = digest_to_accept;
         context
             .facts
             .push(Fact::DriftCleared { node: name.clone() });

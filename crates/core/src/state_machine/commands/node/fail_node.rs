@@ -14,7 +14,7 @@ use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::{check_not_stale, mark_failed, progress, stale};
+use crate::state_machine::transitions::{check_not_stale, mark_failed, progress, stale_decision};
 
 /// The leader's decision to fail a node.
 ///
@@ -43,15 +43,15 @@ impl Apply for FailNode {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let failed = self;
-        let (plan, name) = (failed.plan, &failed.node);
-        check_not_stale(state, plan, name, failed.expected_generation)?;
+        let command = self;
+        let (plan, name) = (command.plan, &command.node);
+        check_not_stale(state, plan, name, command.expected_generation)?;
         let progress = progress(state, plan, name)?;
-        if failed
+        if command
             .last_progress_run_ms
-            .is_some_and(|seen_ms| seen_ms != progress.since_run_ms)
+            .is_some_and(|expected_ms| expected_ms != progress.since_run_ms)
         {
-            return Err(stale(format!(
+            return Err(stale_decision(format!(
                 "{name} has made progress since the decision"
             )));
         }
@@ -65,9 +65,9 @@ impl Apply for FailNode {
                 | progress::Status::RollingBack { .. }
         );
         if !can_fail {
-            return Err(stale(format!("{name} is {}", status.name())));
+            return Err(stale_decision(format!("{name} is {}", status.name())));
         }
-        mark_failed(state, context, plan, name, failed.class, &failed.detail)?;
+        mark_failed(state, context, plan, name, command.class, &command.detail)?;
         Ok(Reply::Done)
     }
 }

@@ -23,7 +23,7 @@ use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::gates::ObservedHealth;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::{progress, stale, transition_node};
+use crate::state_machine::transitions::{progress, stale_decision, transition_node};
 use crate::state_machine::{data_checks, gates};
 
 /// The grant carries the health samples that it is based on. Only the leader receives samples, and
@@ -73,9 +73,9 @@ impl Apply for Grant {
             Purpose::Update => plan.strategy.deadlines.clone(),
             Purpose::Rollback { .. } => plan.strategy.deadlines.for_rollback(),
         };
-        let forward = plan.is_advancing();
+        let is_forward = plan.is_advancing();
         let (run_ms, term) = (state.run_ms(), context.position.term);
-        let name = goal.name().to_owned();
+        let goal_name = goal.name().to_owned();
         let intent = Intent {
             generation: self.expected_generation.next(),
             plan: self.plan,
@@ -90,19 +90,19 @@ impl Apply for Grant {
             restart: plan.kind == Kind::Restart,
             hooks: plan.strategy.hooks.clone(),
             backup_to_restore: plan.backup_to_restore(&self.node),
-            data_policy: data_checks::policy(plan, &self.node, !forward),
+            data_policy: data_checks::policy(plan, &self.node, !is_forward),
         };
         // Update the node's status in the plan, then give it the intent and a slot. A node that
         // already holds a slot keeps it.
         transition_node(state, context, self.plan, &self.node, |status| {
-            if forward {
+            if is_forward {
                 status.grant()
             } else {
                 status.grant_rollback()
             }
         })?;
         let node = state.node_mut(&self.node)?;
-        let first = node.slot.is_none();
+        let is_new_slot = node.slot.is_none();
         let slot = Slot {
             plan: self.plan,
             was_healthy,
@@ -117,9 +117,9 @@ impl Apply for Grant {
             plan: self.plan,
             node: self.node.clone(),
             generation: node.generation,
-            goal: name,
+            goal: goal_name,
             leader: context.position.leader,
-            first,
+            first: is_new_slot,
             evidence: self.evidence.clone(),
             others: self.others.clone(),
         });
@@ -152,15 +152,19 @@ impl Grant {
         let node = state.node(&self.node)?;
         if plan.revision != self.revision {
             let (id, revision) = (plan.id, plan.revision);
-            return Err(stale(format!("plan {id} is at revision {revision}")));
+            return Err(stale_decision(format!(
+                "plan {id} is at revision {revision}"
+            )));
         }
         if node.generation != self.expected_generation {
             let (name, generation) = (&node.name, node.generation);
-            return Err(stale(format!("{name} is at generation {generation}")));
+            return Err(stale_decision(format!(
+                "{name} is at generation {generation}"
+            )));
         }
         let status = &progress(state, plan.id, &node.name)?.status;
         if !self.is_wanted(plan, node, status, health) {
-            return Err(stale(format!(
+            return Err(stale_decision(format!(
                 "{} is {} and the plan is {}",
                 node.name,
                 status.name(),
@@ -173,8 +177,8 @@ impl Grant {
             Purpose::Rollback { is_unhealthy } => {
                 // This flag bypasses the slot and database checks, so it counts only if the samples
                 // confirm it. Otherwise it could stop a healthy database outside the budget.
-                let unhealthy = is_unhealthy && health.is_unhealthy(&node.name);
-                gates::for_rollback(state, health, plan, node, unhealthy)
+                let is_confirmed_unhealthy = is_unhealthy && health.is_unhealthy(&node.name);
+                gates::for_rollback(state, health, plan, node, is_confirmed_unhealthy)
             }
         };
         blocked
@@ -193,43 +197,47 @@ impl Grant {
         status: &progress::Status,
         health: &ObservedHealth<'_>,
     ) -> bool {
-        let forward = plan.is_advancing() && plan.all_staged() && !node.is_past_commit_point();
+        let can_advance = plan.is_advancing() && plan.all_staged() && !node.is_past_commit_point();
         match self.purpose {
-            Purpose::Update => forward && status.grant().is_ok(),
+            Purpose::Update => can_advance && status.grant().is_ok(),
             // A plan of kind `Rollback` runs forward, towards each node's previous binary. Its
             // unhealthy nodes use the rollback checks: their current binary may be the cause of the
             // outage, so the update checks might never pass.
             Purpose::Rollback { is_unhealthy } if plan.is_running_rollback_plan() => {
-                is_unhealthy && health.is_unhealthy(&node.name) && forward && status.grant().is_ok()
+                is_unhealthy
+                    && health.is_unhealthy(&node.name)
+                    && can_advance
+                    && status.grant().is_ok()
             }
             Purpose::Rollback { .. } => {
-                let due = plan.status == Status::RollingBack && plan.rolls_back(&node.name);
-                due && status.grant_rollback().is_ok()
+                let is_covered_by_rollback =
+                    plan.status == Status::RollingBack && plan.rolls_back(&node.name);
+                is_covered_by_rollback && status.grant_rollback().is_ok()
             }
         }
     }
 
     /// Returns what the host must do: drain the node, or install the target or the previous binary.
     fn goal(&self, state: &State) -> Result<Goal, Refusal> {
-        let missing = |what: &str| Refusal::Internal {
-            detail: format!("{} of {} has no {what}", self.node, self.plan),
+        let missing_error = |item: &str| Refusal::Internal {
+            detail: format!("{} of {} has no {item}", self.node, self.plan),
         };
         if state.plan(self.plan)?.kind == Kind::Drain {
             return Ok(Goal::Drain);
         }
-        let previous = progress(state, self.plan, &self.node)?
+        let previous_binary = progress(state, self.plan, &self.node)?
             .rollback_target
             .clone();
-        let previous = previous.ok_or_else(|| missing("rollback target"))?;
+        let previous_binary = previous_binary.ok_or_else(|| missing_error("rollback target"))?;
         let plan = state.plan(self.plan)?;
         let target = || {
             let target = plan.target_of(&self.node);
-            target.ok_or_else(|| missing("target"))
+            target.ok_or_else(|| missing_error("target"))
         };
         Ok(match self.purpose {
             Purpose::Update => Goal::Update {
                 target: target()?,
-                rollback_target: previous,
+                rollback_target: previous_binary,
                 back_up_data: plan.backs_up_data(),
                 is_rollback_plan: plan.kind == Kind::Rollback,
                 irreversible: plan.is_irreversible(),
@@ -242,7 +250,7 @@ impl Grant {
                 }
             }
             Purpose::Rollback { is_unhealthy } => Goal::Rollback {
-                target: previous,
+                target: previous_binary,
                 is_unhealthy,
                 // Only an operator's rollback may discard client writes.
                 must_keep_writes: !plan.is_manual_rollback,

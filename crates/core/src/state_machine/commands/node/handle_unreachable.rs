@@ -11,7 +11,7 @@ use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::{
-    check_not_stale, progress, stale, transition_node, transition_plan,
+    check_not_stale, progress, stale_decision, transition_node, transition_plan,
 };
 
 /// Applies only to a plan that is `InProgress`. A plan that is rolling back waits until its
@@ -35,12 +35,15 @@ impl Apply for HandleUnreachable {
         check_not_stale(state, plan, name, expected_generation)?;
         let current_plan = state.plan(plan)?;
         if current_plan.status != Status::InProgress {
-            return Err(stale(format!("plan {plan} is {}", current_plan.status)));
+            return Err(stale_decision(format!(
+                "plan {plan} is {}",
+                current_plan.status
+            )));
         }
         let status = &progress(state, plan, name)?.status;
         // Only tests whether the node can still be skipped.
         if status.skip(String::new()).is_err() {
-            return Err(stale(format!("{name} is {}", status.name())));
+            return Err(stale_decision(format!("{name} is {}", status.name())));
         }
         let text = state.stored_text();
         match current_plan.strategy.on_unreachable {

@@ -27,14 +27,14 @@ impl Apply for LabelNode {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { node, set, remove } = self;
-        let known = &state.node(node)?.labels;
-        let mut labels = known.clone();
+        let current_labels = &state.node(node)?.labels;
+        let mut labels = current_labels.clone();
         labels.retain(|key, _| !remove.contains(key));
         labels.extend(set.iter().cloned().map(|Label { key, value }| (key, value)));
         if labels.len() > LABELS_MAX {
             return Err(Refusal::TooManyLabels { limit: LABELS_MAX });
         }
-        if labels == *known {
+        if labels == *current_labels {
             return Ok(Reply::Unchanged);
         }
         let row = state.node_mut(node)?;

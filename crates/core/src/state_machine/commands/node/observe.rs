@@ -48,9 +48,9 @@ impl Apply for Observation {
                 node: observation.node.clone(),
             });
         }
-        let notice = matches!(observation.report, Report::Noticed(_));
+        let is_notice = matches!(observation.report, Report::Noticed(_));
         if observation.generation > node.generation
-            || (observation.generation < node.generation && !notice)
+            || (observation.generation < node.generation && !is_notice)
         {
             return Err(Refusal::StaleGeneration {
                 node: observation.node.clone(),
@@ -86,30 +86,30 @@ impl Apply for Observation {
             }
             (
                 Report::Finished {
-                    outcome: answer,
-                    used_restart_permit: acted,
+                    outcome: intent_result,
+                    used_restart_permit: did_use_restart_permit,
                 },
                 Some(plan),
             ) => {
                 if awaits_result {
-                    answered(
+                    record_result(
                         state,
                         context,
                         observation,
                         plan,
                         &ReportedResult {
-                            outcome: answer.clone(),
-                            used_restart_permit: *acted,
+                            outcome: intent_result.clone(),
+                            used_restart_permit: *did_use_restart_permit,
                         },
                     )?;
                 }
-                free_slot(state, context, &observation.node, *acted)?;
+                free_slot(state, context, &observation.node, *did_use_restart_permit)?;
             }
             (Report::Data { notes, pause }, Some(plan)) => {
                 data_checks::record(state, context, plan, &observation.node, notes, *pause)?;
             }
-            (Report::Noticed(notice), _) => {
-                record_notice(state, context, &observation.node, notice)?
+            (Report::Noticed(is_notice), _) => {
+                record_notice(state, context, &observation.node, is_notice)?
             }
             _ => {}
         }
@@ -128,8 +128,9 @@ fn record_step(
     let (node, generation) = (observation.node.clone(), observation.generation);
     // A step that does not fit the node's status belongs to another goal. Record it in the journal,
     // but keep the status.
-    let fits = progress(state, plan, &node).is_ok_and(|node| node.status.enter(step).is_ok());
-    if fits && expects_reports(state, plan, &node) {
+    let is_valid_step =
+        progress(state, plan, &node).is_ok_and(|node| node.status.enter(step).is_ok());
+    if is_valid_step && expects_reports(state, plan, &node) {
         transition_node(state, context, plan, &node, |status| status.enter(step))?;
     }
     context.facts.push(Fact::StepEntered {
@@ -161,19 +162,19 @@ fn expects_reports(state: &State, plan: PlanId, node: &NodeName) -> bool {
 }
 
 /// Records the host's final result for its generation, and updates the node's status in the plan.
-fn answered(
+fn record_result(
     state: &mut State,
     context: &mut Context<'_>,
     observation: &Observation,
     plan: PlanId,
-    answered: &ReportedResult,
+    reported: &ReportedResult,
 ) -> Result<(), Refusal> {
     let name = &observation.node;
     let node = state.node_mut(name)?;
-    node.result = Some(answered.clone());
+    node.result = Some(reported.clone());
     node.open_permits.clear();
     node.cutover = None;
-    let detail = match &answered.outcome {
+    let detail = match &reported.outcome {
         IntentResult::Failed {
             step,
             class,
@@ -186,7 +187,7 @@ fn answered(
         plan,
         node: name.clone(),
         generation: observation.generation,
-        answer: answered.outcome.name().to_owned(),
+        answer: reported.outcome.name().to_owned(),
         detail,
         database: observation.database.clone(),
     });
@@ -198,7 +199,7 @@ fn answered(
     let kind = state.plan(plan)?.kind;
     // The transitions are only tested here: is the node staging, or has it been granted an update?
     let (is_staging, is_in_progress) = (status.staged().is_ok(), status.return_grant().is_ok());
-    match &answered.outcome {
+    match &reported.outcome {
         IntentResult::Staged if is_staging => {
             transition_node(state, context, plan, name, |status| status.staged())
         }
@@ -237,7 +238,7 @@ fn answered(
         | IntentResult::Undrained
         | IntentResult::Reverted => {
             let text = state.stored_text();
-            let detail = text.unexpected_response(name, answered.outcome.name());
+            let detail = text.unexpected_response(name, reported.outcome.name());
             mark_failed(state, context, plan, name, Class::VersionMismatch, &detail)
         }
     }
@@ -279,8 +280,8 @@ fn confirm_rollback(
 ///
 /// A reported success counts only with this evidence in the same report. Otherwise a plan could
 /// complete while a node runs the wrong binary (I10).
-fn serves_binary(database: &Database, wanted: Option<Binary>) -> bool {
-    wanted.is_some_and(|wanted| database.serves(&wanted))
+fn serves_binary(database: &Database, expected: Option<Binary>) -> bool {
+    expected.is_some_and(|expected| database.serves(&expected))
 }
 
 /// Frees the node's slot after its host reported the result of the newest generation, so no older
@@ -293,19 +294,19 @@ fn free_slot(
     state: &mut State,
     context: &mut Context<'_>,
     name: &NodeName,
-    acted: bool,
+    used_restart_permit: bool,
 ) -> Result<(), Refusal> {
     let text = state.stored_text();
     let node = state.node_mut(name)?;
     let Some(slot) = &node.slot else {
         return Ok(());
     };
-    let untouched = !acted && node.database.digest == slot.initial_digest;
+    let is_untouched = !used_restart_permit && node.database.digest == slot.initial_digest;
     // A drained database serves no clients, so it counts as down even if it is healthy.
-    let (plan, serves) = (slot.plan, node.database.healthy && !node.database.drained);
-    let how = if serves {
+    let (plan, is_serving) = (slot.plan, node.database.healthy && !node.database.drained);
+    let reason = if is_serving {
         text.slot_freed_healthy()
-    } else if untouched && !node.database.healthy {
+    } else if is_untouched && !node.database.healthy {
         text.slot_freed_untouched()
     } else {
         return Ok(());
@@ -313,9 +314,9 @@ fn free_slot(
     node.slot = None;
     context.facts.push(Fact::SlotFreed {
         node: name.clone(),
-        how,
+        how: reason,
     });
-    if serves {
+    if is_serving {
         let run_ms = state.run_ms();
         state.plan_mut(plan)?.record_back_in_rotation(name, run_ms);
     }
@@ -347,9 +348,9 @@ fn record_notice(
                 node: name.clone(),
                 detail: detail.clone(),
             });
-            let paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
-            let is_active = state.active_plan_of(name).filter(|plan| !paused(plan));
-            if let Some(id) = is_active.map(|plan| plan.id) {
+            let is_paused = |plan: &&Plan| matches!(plan.status, plan::Status::Paused { .. });
+            let running_plan = state.active_plan_of(name).filter(|plan| !is_paused(plan));
+            if let Some(id) = running_plan.map(|plan| plan.id) {
                 let detail = state.stored_text().changed_externally(name, detail);
                 transition_plan(state, context, id, |plan| {
                     // A pending rollback notice means that quorum was lost.

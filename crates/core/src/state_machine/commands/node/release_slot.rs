@@ -46,7 +46,7 @@ impl Apply for ReleaseSlot {
         }
         let plan = node.slot.as_ref().map(|slot| slot.plan);
         // The commit point is the restart permit. Before it, the binary is unchanged.
-        let untouched = !node.is_past_commit_point();
+        let is_untouched = !node.is_past_commit_point();
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();
         node.intent = None;
@@ -57,7 +57,7 @@ impl Apply for ReleaseSlot {
             node: name.clone(),
             how: RELEASED.to_owned(),
         });
-        if let Some(plan) = plan.filter(|_| untouched) {
+        if let Some(plan) = plan.filter(|_| is_untouched) {
             reset_untouched_node(state, context, plan, name)?;
         }
         Ok(Reply::Done)

@@ -14,7 +14,7 @@ use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::stale;
+use crate::state_machine::transitions::stale_decision;
 
 /// Gives the node a `Revert` intent: its host restores the running binary to the install path and
 /// returns the node to rotation.
@@ -35,20 +35,24 @@ impl Apply for RevertNode {
         let (name, expected_generation) = (&self.node, self.expected_generation);
         let node = state.node(name)?;
         if node.generation != expected_generation {
-            return Err(stale(format!(
+            return Err(stale_decision(format!(
                 "{name} is at generation {}",
                 node.generation
             )));
         }
         if node.is_past_commit_point() {
-            return Err(stale(format!("{name} already has a restart permit")));
+            return Err(stale_decision(format!(
+                "{name} already has a restart permit"
+            )));
         }
         let Some(intent) = node
             .intent
             .clone()
             .filter(|intent| intent.goal.disrupts() && node.result.is_none())
         else {
-            return Err(stale(format!("{name} has no action in progress to revert")));
+            return Err(stale_decision(format!(
+                "{name} has no action in progress to revert"
+            )));
         };
         let node = state.node_mut(name)?;
         node.generation = node.generation.next();

@@ -31,26 +31,26 @@ impl Apply for UndrainNode {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         // Fails if the node does not exist.
         state.node(&self.node)?;
-        let drain = state.active_plan_of(&self.node);
-        let drain = drain.filter(|plan| plan.kind == Kind::Drain);
-        let Some((id, revision)) = drain.map(|plan| (plan.id, plan.revision)) else {
+        let drain_plan = state.active_plan_of(&self.node);
+        let drain_plan = drain_plan.filter(|plan| plan.kind == Kind::Drain);
+        let Some((id, revision)) = drain_plan.map(|plan| (plan.id, plan.revision)) else {
             let node = self.node.clone();
             return Err(Refusal::NotDrained { node });
         };
         let after_ms = self.after_ms;
         // An expiry time of 0 has already passed on every clock.
-        let after = |now_ms: u64| match after_ms {
+        let expiry_from = |now_ms: u64| match after_ms {
             0 => 0,
             _ => now_ms.saturating_add(after_ms),
         };
         // Set the expiry on both replicated clocks: run time, which nearly stops without a quorum,
         // and wall time.
-        let until = DrainExpiry {
-            run_ms: after(state.run_ms()),
-            wall_ms: after(state.head.clock.wall_ms),
+        let expiry = DrainExpiry {
+            run_ms: expiry_from(state.run_ms()),
+            wall_ms: expiry_from(state.head.clock.wall_ms),
         };
         let plan = state.plan_mut(id)?;
-        plan.drain_expiry = Some(until);
+        plan.drain_expiry = Some(expiry);
         if let Some(reason) = context.reason.filter(|_| after_ms > 0) {
             plan.detail = Some(reason.to_owned());
         }

@@ -55,24 +55,24 @@ impl Apply for ApprovePlan {
         }
         // Check that the caller may approve this plan. A scope (a named group of nodes) can
         // restrict that to its own approvers.
-        let refused = |why: &str| {
+        let reject = |why: &str| {
             Err(Refusal::NotAnApprover {
                 why: why.to_owned(),
             })
         };
         let Principal::Token { id, .. } = context.actor else {
-            return refused("an approver's token is required; pass it with --token-file");
+            return reject("an approver's token is required; pass it with --token-file");
         };
         let Some(key) = state.tokens.get(id).and_then(|token| token.key.clone()) else {
-            return refused("this token has no signing key");
+            return reject("this token has no signing key");
         };
         if plan.creator == state.name_of(context.actor) {
-            return refused("the creator of a plan cannot approve it");
+            return reject("the creator of a plan cannot approve it");
         }
         let scope_approvers = approvals::scope_approvers(state, plan);
         if !scope_approvers.is_empty() && !scope_approvers.contains(id) {
             let names: Vec<&str> = scope_approvers.iter().map(String::as_str).collect();
-            return refused(&format!(
+            return reject(&format!(
                 "only {} can approve plans for these nodes",
                 names.join(" and ")
             ));
@@ -89,7 +89,7 @@ impl Apply for ApprovePlan {
             statement.as_bytes(),
             self.signature.as_bytes(),
         ) {
-            return refused("the signature does not match this token's key or this plan");
+            return reject("the signature does not match this token's key or this plan");
         }
         // Count each key once, so that one approver cannot supply several approvals through several
         // tokens.

@@ -67,14 +67,14 @@ impl Apply for Spec {
         // A drain expires on both replicated clocks: run time, which nearly stops without a quorum,
         // and wall time.
         if let Some(drain_ms) = drain_ms {
-            let why = context.reason.map(str::to_owned);
-            let until = DrainExpiry {
+            let drain_reason = context.reason.map(str::to_owned);
+            let expiry = DrainExpiry {
                 run_ms: state.run_ms().saturating_add(*drain_ms),
                 wall_ms: now_wall_ms.saturating_add(*drain_ms),
             };
             let plan = state.plan_mut(id)?;
-            plan.drain_expiry = Some(until);
-            plan.detail = why;
+            plan.drain_expiry = Some(expiry);
+            plan.detail = drain_reason;
         }
         Ok(Reply::Plan { id, revision: 1 })
     }

@@ -56,8 +56,8 @@ impl Apply for EditPlan {
             return Err(wrong_status(id, &plan.status, "be edited"));
         }
         let mut changes = plan.strategy.deadlines.changes(deadlines);
-        let corrected = self.corrected(plan)?;
-        if changes.is_empty() && corrected.is_none() {
+        let new_release = self.corrected_release(plan)?;
+        if changes.is_empty() && new_release.is_none() {
             return Ok(Reply::Unchanged);
         }
         if let Some(given) = self.revision.filter(|given| *given != plan.revision) {
@@ -71,12 +71,12 @@ impl Apply for EditPlan {
         let mut strategy = plan.strategy.clone();
         strategy.deadlines = deadlines.clone();
         check_window(&strategy)?;
-        let mut changes_file = false;
-        if let Some((old, new)) = plan.release.as_ref().zip(corrected.as_ref()) {
+        let mut is_different_file = false;
+        if let Some((old, new)) = plan.release.as_ref().zip(new_release.as_ref()) {
             check_url(state, &new.url)?;
-            changes_file =
+            is_different_file =
                 new.sha256 != old.sha256 || archive_digest(&new.url) != archive_digest(&old.url);
-            if changes_file {
+            if is_different_file {
                 check_file_change(state, context, plan, new)?;
             }
             changes.extend(describe_source_changes(old, new));
@@ -88,7 +88,7 @@ impl Apply for EditPlan {
         plan.strategy = strategy;
         // The editor becomes the creator. Otherwise an approver could put their own file into
         // another operator's plan and then approve it.
-        if changes_file {
+        if is_different_file {
             plan.creator.clone_from(&by);
         }
         if plan.edits.len() == EDITS_KEPT {
@@ -102,14 +102,14 @@ impl Apply for EditPlan {
             changes: changes.clone(),
         });
         update_intent_deadlines(state, id, deadlines);
-        if let Some(release) = corrected {
+        if let Some(release) = new_release {
             state.plan_mut(id)?.release = Some(release);
             restart_staging(state, id)?;
         }
         context.facts.push(Fact::PlanEdited {
             plan: id,
             changes,
-            other_file: changes_file,
+            other_file: is_different_file,
         });
         bump_revision(state, id)
     }
@@ -117,7 +117,7 @@ impl Apply for EditPlan {
 
 impl EditPlan {
     /// Returns the plan's release with the new source, or `None` if the release does not change.
-    fn corrected(&self, plan: &Plan) -> Result<Option<Release>, Refusal> {
+    fn corrected_release(&self, plan: &Plan) -> Result<Option<Release>, Refusal> {
         let Some(Source { url, sha256 }) = self.source.clone() else {
             return Ok(None);
         };

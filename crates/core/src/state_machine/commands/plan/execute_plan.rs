@@ -47,7 +47,7 @@ impl Apply for ExecutePlan {
         let Self {
             plan: id,
             revision,
-            preview_digest: basis,
+            preview_digest: expected_digest,
         } = *self;
         let mut plan = state.plan(id)?.clone();
         // An earlier plan may have converted the data of other nodes, which makes this one
@@ -90,7 +90,9 @@ impl Apply for ExecutePlan {
         let (release, nodes) = (plan.release.as_ref(), plan.requested_nodes.as_ref());
         // Some plans become invalid once the members or administrators change.
         preconditions::check_identity_epoch(state, &plan)?;
-        if basis.is_some_and(|basis| Some(basis) != preconditions::preview_digest(state, nodes)) {
+        if expected_digest.is_some_and(|expected_digest| {
+            Some(expected_digest) != preconditions::preview_digest(state, nodes)
+        }) {
             return Err(Refusal::PreviewOutdated);
         }
         check_request(state, release, nodes, &plan.strategy)?;
@@ -104,8 +106,8 @@ impl Apply for ExecutePlan {
         approvals::check(state, &plan)?;
         // Keep only the approvals that counted, and start the plan.
         let given: Vec<Approval> = approvals::valid_approvals(state, &plan).cloned().collect();
-        let stored = state.plan_mut(id)?;
-        (stored.approvals, stored.release) = (given, plan.release);
+        let stored_plan = state.plan_mut(id)?;
+        (stored_plan.approvals, stored_plan.release) = (given, plan.release);
         expire_pending(state, context);
         set_targets(state, id, targets)?;
         start(state, context, id, &names)?;

@@ -26,14 +26,14 @@ impl Apply for HoldRolls {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let by = state.name_of(context.actor);
+        let holder = state.name_of(context.actor);
         let reason = context.reason.unwrap_or("no reason was given").to_owned();
         let until_wall_ms = state.head.clock.wall_ms.saturating_add(self.ttl_ms);
         let hold = Hold {
             reason: reason.clone(),
             until_wall_ms,
         };
-        state.head.holds.insert(by, hold);
+        state.head.holds.insert(holder, hold);
         context.facts.push(Fact::RollsHeld {
             reason,
             until_wall_ms,

@@ -10,7 +10,7 @@ use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::quorum_loss::handle_quorum_loss;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::stale;
+use crate::state_machine::transitions::stale_decision;
 
 /// The leader proposes this from its health samples. `Tick` and `OpenTerm` detect a loss of the
 /// Raft quorum.
@@ -32,7 +32,10 @@ impl Apply for RecordQuorumLoss {
         let current_plan = state.plan(plan)?;
         // A rollback notice is pending if an earlier loss already scheduled a rollback.
         if !current_plan.status.is_active() || current_plan.rollback_notice_until_run_ms.is_some() {
-            return Err(stale(format!("plan {plan} is {}", current_plan.status)));
+            return Err(stale_decision(format!(
+                "plan {plan} is {}",
+                current_plan.status
+            )));
         }
         let names: Vec<&str> = down_nodes.iter().map(NodeName::as_str).collect();
         let cause = state

@@ -32,13 +32,15 @@ impl Apply for ReleaseHold {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let caller = state.name_of(context.actor);
-        let is_requested_holder = |by: &String| {
+        let is_requested_holder = |stored_name: &String| {
             self.holder
                 .as_ref()
-                .map_or(*by == caller, |holder| actor_name(by) == holder)
+                .map_or(*stored_name == caller, |holder| {
+                    actor_name(stored_name) == holder
+                })
         };
-        let is_selected = |by: &String| self.all || is_requested_holder(by);
-        let holders = hold_gates::active_holds(state).map(|(by, _)| by.clone());
+        let is_selected = |stored_name: &String| self.all || is_requested_holder(stored_name);
+        let holders = hold_gates::active_holds(state).map(|(stored_name, _)| stored_name.clone());
         let (released, others): (Vec<String>, Vec<String>) = holders.partition(is_selected);
         if released.is_empty() {
             return if others.is_empty() {
@@ -48,7 +50,10 @@ impl Apply for ReleaseHold {
             };
         }
         // This also deletes expired holds.
-        state.head.holds.retain(|by, _| others.contains(by));
+        state
+            .head
+            .holds
+            .retain(|stored_name, _| others.contains(stored_name));
         context.facts.push(Fact::HoldReleased { of: released });
         Ok(Reply::Done)
     }

@@ -38,17 +38,17 @@ impl Apply for RestoreBackups {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let old = state.plan(self.plan)?.clone();
-        let backups = backups(state, &old)?;
-        if !old.status.is_final() {
+        let plan_to_undo = state.plan(self.plan)?.clone();
+        let backups = backups(state, &plan_to_undo)?;
+        if !plan_to_undo.status.is_final() {
             return Err(wrong_status(
-                old.id,
-                &old.status,
+                plan_to_undo.id,
+                &plan_to_undo.status,
                 "be restored from backups; cancel it first",
             ));
         }
-        let targets = targets(state, &old);
-        let (plan, names) = add_rollback_plan(state, context, &old, targets)?;
+        let targets = targets(state, &plan_to_undo);
+        let (plan, names) = add_rollback_plan(state, context, &plan_to_undo, targets)?;
         for (node, backup) in backups {
             if let Some(progress) = state.plan_mut(plan)?.nodes.get_mut(&node) {
                 progress.backup = Some(backup.clone());
@@ -67,32 +67,32 @@ impl Apply for RestoreBackups {
 
 /// Returns the backup to restore on each node that the update `plan_to_undo` changed. Fails if
 /// there is no node to roll back, or if any of them has no backup or an outdated one.
-pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
-    let plan = old.id;
+pub fn backups(state: &State, plan_to_undo: &Plan) -> Result<BTreeMap<NodeName, String>, Refusal> {
+    let plan = plan_to_undo.id;
     // The plan is itself a rollback.
-    if let Some(update) = old.rolls_back {
+    if let Some(update) = plan_to_undo.rolls_back {
         return Err(Refusal::TookBack { plan, update });
     }
-    let targets = targets(state, old);
+    let targets = targets(state, plan_to_undo);
     if targets.is_empty() {
         return Err(Refusal::NothingToRollBack { plan });
     }
     if let Some(later) = targets
         .keys()
-        .filter_map(|node| reinstalled_by(state, old, node))
+        .filter_map(|node| reinstalled_by(state, plan_to_undo, node))
         .max()
     {
         return Err(Refusal::RolledAgain { plan, later });
     }
-    let backup = |node| match old
+    let backup_of = |node| match plan_to_undo
         .nodes
         .get(&node)
         .and_then(|progress| progress.backup.clone())
     {
-        Some(backup) => Ok((node, backup)),
+        Some(backup_of) => Ok((node, backup_of)),
         None => Err(Refusal::NoBackup { plan, node }),
     };
-    targets.into_keys().map(backup).collect()
+    targets.into_keys().map(backup_of).collect()
 }
 
 /// Returns the newest later plan that installed the same release on this node again, after the node
@@ -100,32 +100,32 @@ pub fn backups(state: &State, old: &Plan) -> Result<BTreeMap<NodeName, String>, 
 ///
 /// The old plan's backups are then out of date. Restoring them, for example with a command from the
 /// shell history, would lose everything written between the two updates.
-fn reinstalled_by(state: &State, old: &Plan, node: &NodeName) -> Option<PlanId> {
-    let release = old.release.as_ref()?.sha256;
+fn reinstalled_by(state: &State, plan_to_undo: &Plan, node: &NodeName) -> Option<PlanId> {
+    let release = plan_to_undo.release.as_ref()?.sha256;
     let reinstalls = |plan: &&Plan| {
-        let before = plan
+        let previous_binary = plan
             .nodes
             .get(node)
             .and_then(|progress| progress.rollback_target.as_ref());
         plan.release
             .as_ref()
             .is_some_and(|other| other.sha256 == release)
-            && before.is_some_and(|before| before.digest != release)
+            && previous_binary.is_some_and(|previous_binary| previous_binary.digest != release)
     };
-    let mut later = state
+    let mut later_plans = state
         .plans
         .values()
         .rev()
-        .take_while(|plan| plan.id > old.id);
-    later.find(reinstalls).map(|plan| plan.id)
+        .take_while(|plan| plan.id > plan_to_undo.id);
+    later_plans.find(reinstalls).map(|plan| plan.id)
 }
 
 /// Returns the previous binary (the rollback target) of each node to restore. Includes nodes on
 /// which an earlier attempt installed that binary but left the database unhealthy.
-fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
-    let mut targets = targets_unchecked(state, old);
-    for (name, progress, node) in old.nodes.join(&state.nodes) {
-        if failed_restore(state, node).is_some_and(|(update, _)| update == old.id) {
+fn targets(state: &State, plan_to_undo: &Plan) -> BTreeMap<NodeName, Binary> {
+    let mut targets = targets_unchecked(state, plan_to_undo);
+    for (name, progress, node) in plan_to_undo.nodes.join(&state.nodes) {
+        if failed_restore(state, node).is_some_and(|(update, _)| update == plan_to_undo.id) {
             targets.extend(
                 progress
                     .rollback_target
@@ -147,8 +147,8 @@ pub fn failed_restore<'a>(state: &'a State, node: &Node) -> Option<(PlanId, &'a 
     let mut plans_with_node = plans.filter_map(|plan| Some((plan, plan.nodes.get(&node.name)?)));
     // `permitted` means that the plan allowed the host to disrupt the node.
     let (plan, progress) = plans_with_node.find(|(_, progress)| progress.permitted)?;
-    let unfinished = plan
+    let unfinished_backup = plan
         .backup_to_restore(&node.name)
         .filter(|_| progress.status != Status::Updated && !progress.has_served);
-    Some((unfinished.and(plan.rolls_back)?, &progress.status))
+    Some((unfinished_backup.and(plan.rolls_back)?, &progress.status))
 }

@@ -54,9 +54,9 @@ impl Apply for RollBackPlan {
     }
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        let (id, only) = (self.plan, self.nodes.as_ref());
+        let (id, node_subset) = (self.plan, self.nodes.as_ref());
         let plan = state.plan(id)?.clone();
-        check_node_subset(&plan, only)?;
+        check_node_subset(&plan, node_subset)?;
         // An automatic rollback may cover only the failed nodes. This command then widens it to
         // all.
         let covers_all_nodes = matches!(
@@ -92,7 +92,7 @@ impl Apply for RollBackPlan {
                 "be rolled back because it is not an update or a restart; cancel it instead",
             )),
             Status::Completed | Status::Failed | Status::RolledBack | Status::Cancelled => {
-                start_rollback_plan(state, context, &plan, only, &self.data)
+                start_rollback_plan(state, context, &plan, node_subset, &self.data)
             }
         }
     }
@@ -108,14 +108,17 @@ impl RollBackPlan {
 }
 
 /// Validates the requested subset of nodes. An active plan can be rolled back only as a whole.
-fn check_node_subset(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
-    let Some(only) = only else {
+fn check_node_subset(plan: &Plan, node_subset: Option<&BTreeSet<NodeName>>) -> Result<(), Refusal> {
+    let Some(node_subset) = node_subset else {
         return Ok(());
     };
-    if only.is_empty() {
+    if node_subset.is_empty() {
         return Err(Refusal::EmptyNodes);
     }
-    if let Some(node) = only.iter().find(|name| !plan.nodes.contains_key(name)) {
+    if let Some(node) = node_subset
+        .iter()
+        .find(|name| !plan.nodes.contains_key(name))
+    {
         return Err(Refusal::NotInPlan {
             plan: plan.id,
             node: node.clone(),
@@ -137,20 +140,20 @@ fn check_node_subset(plan: &Plan, only: Option<&BTreeSet<NodeName>>) -> Result<(
 pub fn start_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
-    old: &Plan,
-    only: Option<&BTreeSet<NodeName>>,
+    ended_plan: &Plan,
+    node_subset: Option<&BTreeSet<NodeName>>,
     data: &DataPolicy,
 ) -> Result<Reply, Refusal> {
     // Rolling back a rollback would reinstall the release without approvals or a data-directory
     // copy.
-    if let Some(update) = old.rolls_back {
-        let plan = old.id;
+    if let Some(update) = ended_plan.rolls_back {
+        let plan = ended_plan.id;
         return Err(Refusal::TookBack { plan, update });
     }
-    no_return::check(state, old)?;
-    let mut targets = targets(state, old);
-    targets.retain(|name, _| only.is_none_or(|only| only.contains(name)));
-    let (id, names) = add_rollback_plan(state, context, old, targets)?;
+    no_return::check(state, ended_plan)?;
+    let mut targets = targets(state, ended_plan);
+    targets.retain(|name, _| node_subset.is_none_or(|node_subset| node_subset.contains(name)));
+    let (id, names) = add_rollback_plan(state, context, ended_plan, targets)?;
     // Data policies exist only from cluster version 2.
     if state.head.version >= Cluster::SECOND {
         state.plan_mut(id)?.data = Some(data.clone());
@@ -163,23 +166,25 @@ pub fn start_rollback_plan(
 pub fn add_rollback_plan(
     state: &mut State,
     context: &mut Context<'_>,
-    old: &Plan,
+    ended_plan: &Plan,
     targets: BTreeMap<NodeName, Binary>,
 ) -> Result<(PlanId, BTreeSet<NodeName>), Refusal> {
     let names: BTreeSet<NodeName> = targets.keys().cloned().collect();
-    check_no_conflict(state, Kind::Rollback, &old.strategy, &names)?;
+    check_no_conflict(state, Kind::Rollback, &ended_plan.strategy, &names)?;
     if targets.is_empty() {
-        return Err(Refusal::NothingToRollBack { plan: old.id });
+        return Err(Refusal::NothingToRollBack {
+            plan: ended_plan.id,
+        });
     }
     // Reuse the update's strategy, without the options that would delay or refuse a rollback.
     let mut strategy = Strategy {
-        deadlines: old.strategy.deadlines.for_rollback(),
+        deadlines: ended_plan.strategy.deadlines.for_rollback(),
         on_quorum_loss: OnQuorumLoss::Pause,
         allow_downgrade: true,
         canary: 0,
         window: None,
         snapshot: false,
-        ..old.strategy.clone()
+        ..ended_plan.strategy.clone()
     };
     if check_budget(state, &strategy).is_err() {
         // The cluster may have shrunk since the update. Fall back to one node at a time, so that
@@ -197,7 +202,7 @@ pub fn add_rollback_plan(
         Some(names.clone()),
         strategy,
     );
-    state.plan_mut(id)?.rolls_back = Some(old.id);
+    state.plan_mut(id)?.rolls_back = Some(ended_plan.id);
     set_targets(state, id, targets)?;
     Ok((id, names))
 }
@@ -216,27 +221,31 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
 
 /// Returns the previous binary (the rollback target) of each node that is still on the plan's
 /// binary. Returns no nodes if the release is past its point of no return.
-pub fn targets(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
-    if no_return::check(state, old).is_err() {
+pub fn targets(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
+    if no_return::check(state, ended_plan).is_err() {
         return BTreeMap::new();
     }
-    targets_unchecked(state, old)
+    targets_unchecked(state, ended_plan)
 }
 
 /// Like `targets`, but ignores the point of no return.
 ///
 /// A node is selected by its running binary, then by its installed binary, and if neither is known,
 /// by its status in the plan.
-pub fn targets_unchecked(state: &State, old: &Plan) -> BTreeMap<NodeName, Binary> {
+pub fn targets_unchecked(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
     let rollback_target_of = |(name, progress): (&NodeName, &Progress)| {
         let node = state.nodes.get(name)?;
         let target = progress.rollback_target.clone()?;
-        let plan_target = old.target_of(name)?;
+        let plan_target = ended_plan.target_of(name)?;
         let is_on_target = match node.database.digest.or(node.database.installed) {
             Some(digest) => digest == plan_target.digest,
             None => progress.status == progress::Status::Updated,
         };
         (is_on_target && target.digest != plan_target.digest).then(|| (name.clone(), target))
     };
-    old.nodes.iter().filter_map(rollback_target_of).collect()
+    ended_plan
+        .nodes
+        .iter()
+        .filter_map(rollback_target_of)
+        .collect()
 }

@@ -22,7 +22,7 @@ use crate::state_machine::plan_start::check_no_active_plan;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::rollback_preference;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::stale;
+use crate::state_machine::transitions::stale_decision;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RollBackRevoked {
@@ -47,7 +47,7 @@ impl Apply for RollBackRevoked {
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let due = due(state).filter(|(plan, _)| plan.id == self.plan);
         let (plan, nodes) =
-            due.ok_or_else(|| stale("no revoked release is due for rollback".to_owned()))?;
+            due.ok_or_else(|| stale_decision("no revoked release is due for rollback".to_owned()))?;
         let plan = plan.clone();
         let reply =
             start_rollback_plan(state, context, &plan, Some(&nodes), &DataPolicy::recovery())?;
@@ -65,17 +65,20 @@ impl Apply for RollBackRevoked {
 /// Returns the update that is due for an automatic rollback now, and the nodes to roll back.
 pub fn due(state: &State) -> Option<(&Plan, BTreeSet<NodeName>)> {
     check_no_active_plan(state).ok()?;
-    let is_time = |timing: &RollbackTiming<'_>| match timing {
+    let can_start_now = |timing: &RollbackTiming<'_>| match timing {
         RollbackTiming::Immediately => true,
         RollbackTiming::Within(window) => window.contains(state.head.clock.wall_ms),
     };
     // Take the newest plan that has a due node, with all of its due nodes.
-    let mut due = pending_rollbacks(state).filter(|(_, _, timing)| is_time(timing));
-    let (plan, first, _) = due.next()?;
-    let others = due.filter(|(other, _, _)| other.id == plan.id);
+    let mut due_rollbacks = pending_rollbacks(state).filter(|(_, _, timing)| can_start_now(timing));
+    let (plan, first_node, _) = due_rollbacks.next()?;
+    let others = due_rollbacks.filter(|(other, _, _)| other.id == plan.id);
     Some((
         plan,
-        others.map(|(_, node, _)| node).chain([first]).collect(),
+        others
+            .map(|(_, node, _)| node)
+            .chain([first_node])
+            .collect(),
     ))
 }
 
@@ -108,21 +111,24 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
         return Vec::new();
     }
     let targets = targets(state, plan);
-    if targets.values().any(|old| is_revoked(&old.digest)) {
+    if targets
+        .values()
+        .any(|previous_binary| is_revoked(&previous_binary.digest))
+    {
         return Vec::new();
     }
     // Leave out a node if a later plan already tried to roll it back, or started another update on
     // it.
     let is_superseded = |name: &NodeName| {
-        let mut later = state
+        let mut later_plans = state
             .plans
             .values()
             .rev()
             .take_while(|other| other.id > plan.id);
-        later.any(|other| {
-            let is_tried = other.rolls_back == Some(plan.id);
+        later_plans.any(|other| {
+            let is_rollback_attempt = other.rolls_back == Some(plan.id);
             let node = other.nodes.get(name);
-            node.is_some_and(|node| is_tried || (other.is_update() && node.permitted))
+            node.is_some_and(|node| is_rollback_attempt || (other.is_update() && node.permitted))
         })
     };
     targets

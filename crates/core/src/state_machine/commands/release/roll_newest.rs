@@ -16,7 +16,7 @@ use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::plan_start::{add_plan, check_ready_to_start, start};
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
-use crate::state_machine::transitions::stale;
+use crate::state_machine::transitions::stale_decision;
 use crate::state_machine::validation::{check_request, check_upgrade_path};
 use crate::state_machine::{approvals, hold_gates, no_return};
 
@@ -34,7 +34,7 @@ impl Apply for RollNewest {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let due = due(state).filter(|release| release.sha256 == self.sha256);
-        let release = due.ok_or_else(|| stale("no release is due".to_owned()))?;
+        let release = due.ok_or_else(|| stale_decision("no release is due".to_owned()))?;
         // There is at most one repository, so its key is `()`.
         let repository = state.repositories.get(&());
         let strategy = Strategy {
@@ -110,20 +110,20 @@ pub fn reasons(state: &State, repository: &Repository, release: &Release) -> Vec
     // operator's hold, or an invalid request.
     let is_same_release =
         |other: Option<&Release>| other.is_some_and(|other| other.sha256 == release.sha256);
-    let planned = state
+    let existing_plan = state
         .plans
         .values()
         .rev()
         .find(|plan| is_same_release(plan.release.as_ref()));
-    let request = check_request(state, Some(release), None, &strategy);
+    let request_check = check_request(state, Some(release), None, &strategy);
     let state_reasons = [
         (!is_same_release(newest_of(state, repository))).then_some(Reason::NotNewest),
-        planned.map(|plan| Reason::Planned(plan.id)),
+        existing_plan.map(|plan| Reason::Planned(plan.id)),
         state.active_plan().map(|plan| Reason::Live(plan.id)),
         hold_gates::hold(state)
             .err()
-            .map(|held| Reason::Held(held.detail)),
-        request.err().map(|refusal| Reason::Refused {
+            .map(|blocked| Reason::Held(blocked.detail)),
+        request_check.err().map(|refusal| Reason::Refused {
             code: refusal.code(),
             detail: refusal.to_string(),
         }),

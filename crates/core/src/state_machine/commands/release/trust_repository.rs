@@ -61,8 +61,9 @@ impl Apply for TrustRepository {
         // Keep only the revocations that this repository confirms. This lets an administrator clear
         // those from an earlier repository or a compromised member.
         let revoked = &repository.metadata.revoked;
-        let stays = |entry: &Quarantine| !entry.is_revoked() || revoked.contains_key(&entry.sha256);
-        state.quarantine.retain(stays);
+        let should_keep =
+            |entry: &Quarantine| !entry.is_revoked() || revoked.contains_key(&entry.sha256);
+        state.quarantine.retain(should_keep);
         state.repositories.insert(repository.clone());
         state.head.identity_epoch += 1;
         context.facts.push(Fact::RepositoryTrusted {

@@ -39,14 +39,14 @@ impl Apply for UpdateMetadata {
             let limit = METADATA_SIZE_MAX;
             return Err(Refusal::MetadataTooLarge { size, limit });
         }
-        let change_facts = change_facts(&repository.metadata, metadata);
+        let new_facts = change_facts(&repository.metadata, metadata);
         if let Some(repository) = state.repositories.get_mut(&()) {
             repository.metadata = metadata.clone();
         }
         context.facts.push(Fact::MetadataKept {
             versions: metadata.versions,
         });
-        context.facts.extend(change_facts);
+        context.facts.extend(new_facts);
         quarantine::revoke(state, context, &metadata.revoked);
         Ok(Reply::Done)
     }
@@ -61,7 +61,7 @@ pub fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
             .iter()
             .all(|old| old.version < release.version)
     };
-    let declared = newer
+    let release_facts = newer
         .offers
         .iter()
         .filter(is_new)
@@ -78,5 +78,5 @@ pub fn change_facts(current: &Metadata, newer: &Metadata) -> Vec<Fact> {
         sha256: *sha256,
         builder: dispute.builder.clone(),
     });
-    declared.chain(disputed).collect()
+    release_facts.chain(disputed).collect()
 }

@@ -50,13 +50,13 @@ impl ProposeSnapshot {
         proposer: String,
     ) -> Result<SnapshotId, Refusal> {
         // The epoch must exceed those of all completed and unfinished snapshots.
-        let waiting = state.snapshots.open().map(|snapshot| snapshot.epoch);
-        let waiting: Vec<u64> = waiting.collect();
-        let newest = waiting
+        let open_epochs = state.snapshots.open().map(|snapshot| snapshot.epoch);
+        let open_epochs: Vec<u64> = open_epochs.collect();
+        let newest = open_epochs
             .iter()
             .copied()
             .fold(state.head.snapshot_epoch, u64::max);
-        if waiting.len() >= SNAPSHOTS_WAITING_MAX {
+        if open_epochs.len() >= SNAPSHOTS_WAITING_MAX {
             return Err(Refusal::TooManySnapshots {
                 limit: SNAPSHOTS_WAITING_MAX,
             });

@@ -40,9 +40,9 @@ impl Apply for RestoreState {
         if has_history {
             return Err(Refusal::NotNew);
         }
-        let stored =
+        let to_stored_row =
             |(key, value): &(String, Base64)| (key.as_bytes().to_vec(), value.as_bytes().to_vec());
-        let rows: Vec<_> = self.rows.iter().map(stored).collect();
+        let rows: Vec<_> = self.rows.iter().map(to_stored_row).collect();
         managed_state::import(state, &rows).map_err(|error| Refusal::NoRecords {
             why: error.to_string(),
         })?;

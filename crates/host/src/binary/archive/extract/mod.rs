@@ -11,7 +11,7 @@ use std::path::{Component, Path};
 
 use zip::ZipArchive;
 
-use super::{ArchiveFormat, CHUNK, LimitedReader, decompress_tar, detect_format, violation};
+use super::{ArchiveFormat, CHUNK_SIZE, LimitedReader, decompress_tar, detect_format, violation};
 use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
 use crate::binary::install::copy::ThrottledWriter;
@@ -21,7 +21,7 @@ use crate::files;
 pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
     let mut file = archive;
     file.seek(SeekFrom::Start(0))?;
-    let reader = BufReader::with_capacity(CHUNK, file);
+    let reader = BufReader::with_capacity(CHUNK_SIZE, file);
     match detect_format(archive) {
         None => Err(violation(
             ArchiveFault::Corrupt,
@@ -50,16 +50,16 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
         fs::create_dir_all(files::parent(&path))?;
         // Keep only the permission bits, which drops set-UID, set-GID and sticky.
         let mode = file.unix_mode().unwrap_or(0o644) & 0o777;
-        let to = OpenOptions::new()
+        let output = OpenOptions::new()
             .write(true)
             .create_new(true)
             .mode(mode)
             .open(&path)?;
-        let mut from = LimitedReader {
+        let mut input = LimitedReader {
             reader: &mut file,
             remaining: &mut remaining,
         };
-        io::copy(&mut from, &mut ThrottledWriter::new(&to))?;
+        io::copy(&mut input, &mut ThrottledWriter::new(&output))?;
     }
     Ok(())
 }
@@ -84,8 +84,8 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
             return Err(violation(ArchiveFault::SpecialFile, why));
         }
         // Both the entry's own path and the target of a hard link must be inside the directory.
-        let linked = entry.link_name()?.filter(|_| kind.is_hard_link());
-        let is_outside = [Some(&*name), linked.as_deref()]
+        let hard_link_target = entry.link_name()?.filter(|_| kind.is_hard_link());
+        let is_outside = [Some(&*name), hard_link_target.as_deref()]
             .into_iter()
             .flatten()
             .any(|path| !is_inside(directory, path));

@@ -37,9 +37,9 @@ fn try_extract(entries: &[Entry]) -> Result<(), &'static str> {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("part");
     fs::create_dir(&directory).unwrap();
-    let done = extract(&archive(entries), &directory);
+    let result = extract(&archive(entries), &directory);
     assert_eq!(fs::read_dir(parent.path()).unwrap().count(), 1);
-    done.map_err(|error| classify_error(&error, "unpack into", &directory).code())
+    result.map_err(|error| classify_error(&error, "unpack into", &directory).code())
 }
 
 #[test]
@@ -47,9 +47,9 @@ fn escaping_and_special_entries_have_distinct_codes() {
     // Files and links that stay inside the directory are accepted.
     let file = (EntryType::Regular, "lib/words", "");
     assert_eq!(try_extract(&[file]), Ok(()));
-    let hard = |to| (EntryType::Link, "lib/same", to);
-    assert_eq!(try_extract(&[file, hard("lib/words")]), Ok(()));
-    let link = |to| (EntryType::Symlink, "way", to);
+    let hard_link = |target| (EntryType::Link, "lib/same", target);
+    assert_eq!(try_extract(&[file, hard_link("lib/words")]), Ok(()));
+    let link = |target| (EntryType::Symlink, "way", target);
     assert_eq!(
         try_extract(&[file, link("lib"), (EntryType::Regular, "way/x", "")]),
         Ok(())
@@ -58,8 +58,8 @@ fn escaping_and_special_entries_have_distinct_codes() {
         &[(EntryType::Regular, "../words", "")],
         &[(EntryType::Regular, "lib/../../words", "")],
         &[(EntryType::Regular, "/words", "")],
-        &[file, hard("../../etc/passwd")],
-        &[file, hard("/etc/passwd")],
+        &[file, hard_link("../../etc/passwd")],
+        &[file, hard_link("/etc/passwd")],
         &[link(".."), (EntryType::Regular, "way/words", "")],
     ];
     for entries in escapes {
@@ -85,10 +85,10 @@ fn escaping_and_special_entries_have_distinct_codes() {
 /// host problem, not as an invalid archive.
 #[test]
 fn wrapped_errors_are_classified_by_their_cause() {
-    let full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
+    let disk_full = || io::Error::from_raw_os_error(rustix::io::Errno::NOSPC.raw_os_error());
     let wrapped = io::Error::new(
         io::ErrorKind::StorageFull,
-        files::io_context("write", Path::new("x"))(full()),
+        files::io_context("write", Path::new("x"))(disk_full()),
     );
     assert!(wrapped.source().is_some());
     let classified = classify_error(&wrapped, "unpack into", Path::new("x"));

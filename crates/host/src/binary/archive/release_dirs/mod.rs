@@ -22,13 +22,13 @@ use crate::files::io_context;
 use crate::install::Install;
 
 /// Name of the temporary directory that an archive is unpacked into.
-const PART: &str = "part";
+const TEMP_DIR_NAME: &str = "part";
 /// How deep inside an archive the release's root directory may be.
 const DEPTH_MAX: usize = 3;
 
 /// Unpacks `archive` into the store, unless the release is already there, and returns the path of
 /// its binary. `digest` is the binary's digest. Blocking.
-pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<PathBuf, Error> {
+pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<PathBuf, Error> {
     let Some(store) = install.releases_dir() else {
         return Err(Error::NotPlain {
             path: install.program().to_owned(),
@@ -37,24 +37,25 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
     };
     fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
     register_installed(install)?;
-    let release_dir = store.join(program.to_string());
+    let release_dir = store.join(digest.to_string());
     let binary_path = install.program_of(&release_dir);
-    if binary_path.exists() && verify::verify(&binary_path, program).is_ok() {
+    if binary_path.exists() && verify::verify(&binary_path, digest).is_ok() {
         return Ok(binary_path);
     }
     // Unpack into the temporary directory, after removing what an interrupted attempt left.
-    let part = store.join(PART);
-    for leftover in [&part, &release_dir] {
+    let temp_dir = store.join(TEMP_DIR_NAME);
+    for leftover in [&temp_dir, &release_dir] {
         remove(leftover)?;
     }
-    fs::create_dir(&part).map_err(staging_error("create the directory", &part))?;
+    fs::create_dir(&temp_dir).map_err(staging_error("create the directory", &temp_dir))?;
     let opened = File::open(archive).map_err(staging_error("open", archive))?;
-    extract(&opened, &part).map_err(|error| classify_error(&error, "unpack into", &part))?;
-    let root = find_release_root(&part, install, program, DEPTH_MAX)?.ok_or_else(|| {
-        let inside = install.program_of(Path::new(""));
+    extract(&opened, &temp_dir)
+        .map_err(|error| classify_error(&error, "unpack into", &temp_dir))?;
+    let root = find_release_root(&temp_dir, install, digest, DEPTH_MAX)?.ok_or_else(|| {
+        let relative_path = install.program_of(Path::new(""));
         let why = format!(
             "it contains no {} with the expected digest",
-            inside.display()
+            relative_path.display()
         );
         Error::Archive {
             fault: ArchiveFault::NoBinary,
@@ -72,15 +73,15 @@ pub fn unpack(archive: &Path, install: &Install, program: &Digest) -> Result<Pat
         &file,
     )?;
     files::rename_durably(&root, &release_dir).map_err(Error::Staging)?;
-    remove(&part)?;
+    remove(&temp_dir)?;
     Ok(binary_path)
 }
 
 /// Returns the directory that the release link currently points to. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
     let link = install.swap_path();
-    let is_link = fs::symlink_metadata(link).map_err(staging_error("stat", link))?;
-    if !is_link.is_symlink() {
+    let metadata = fs::symlink_metadata(link).map_err(staging_error("stat", link))?;
+    if !metadata.is_symlink() {
         return Err(Error::NotPlain {
             path: link.to_owned(),
             why: "is not a symbolic link; rename the directory and create a link to it at this path",
@@ -100,21 +101,21 @@ pub fn register_installed(install: &Install) -> Result<(), Error> {
     let opened = File::open(&program).map_err(staging_error("open", &program))?;
     let digest = verify::digest_of(&opened).map_err(staging_error("read", &program))?;
     fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
-    let known = store.join(digest.to_string());
-    if known.exists() {
+    let store_entry = store.join(digest.to_string());
+    if store_entry.exists() {
         return Ok(());
     }
     // Remove a dangling link, which `exists` reports as absent.
-    remove(&known)?;
-    symlink(&root, &known).map_err(staging_error("create", &known))?;
-    files::sync_parent(&known).map_err(Error::Staging)
+    remove(&store_entry)?;
+    symlink(&root, &store_entry).map_err(staging_error("create", &store_entry))?;
+    files::sync_parent(&store_entry).map_err(Error::Staging)
 }
 
 /// Returns the directory of the stored release whose binary has this digest. Blocking.
-pub fn release_root(program: &Digest, install: &Install) -> Result<PathBuf, Error> {
+pub fn release_root(digest: &Digest, install: &Install) -> Result<PathBuf, Error> {
     register_installed(install)?;
     let store = install.releases_dir().unwrap_or_default();
-    let release_dir = store.join(program.to_string());
+    let release_dir = store.join(digest.to_string());
     release_dir
         .canonicalize()
         .map_err(staging_error("follow", &release_dir))
@@ -133,7 +134,7 @@ pub fn prune(
     };
     let installed = install.swap_path().canonicalize().ok();
     // Collect the removable releases with their change times, so that the oldest sort first.
-    let mut found = Vec::new();
+    let mut removable = Vec::new();
     for entry in fs::read_dir(&store)
         .map_err(staging_error("list", &store))?
         .flatten()
@@ -143,14 +144,14 @@ pub fn prune(
         let is_used = entry.path().canonicalize().ok() == installed;
         if let (Some(digest), false) = (digest, is_used)
             && !needed.contains(&digest)
-            && let Ok(known) = entry.path().symlink_metadata()
+            && let Ok(metadata) = entry.path().symlink_metadata()
         {
-            found.push((known.ctime(), known.ctime_nsec(), entry.path()));
+            removable.push((metadata.ctime(), metadata.ctime_nsec(), entry.path()));
         }
     }
-    found.sort();
-    let surplus = found.len().saturating_sub(keep_count);
-    found
+    removable.sort();
+    let surplus = removable.len().saturating_sub(keep_count);
+    removable
         .iter()
         .take(surplus)
         .try_for_each(|(_, _, path)| remove(path))?;
@@ -164,12 +165,12 @@ pub fn prune(
 fn find_release_root(
     directory: &Path,
     install: &Install,
-    program: &Digest,
+    digest: &Digest,
     depth: usize,
 ) -> Result<Option<PathBuf>, Error> {
     let file = install.program_of(directory);
-    let is_plain = fs::symlink_metadata(&file).is_ok_and(|known| known.is_file());
-    if is_plain && verify::verify(&file, program).is_ok() {
+    let is_plain = fs::symlink_metadata(&file).is_ok_and(|metadata| metadata.is_file());
+    if is_plain && verify::verify(&file, digest).is_ok() {
         return Ok(Some(directory.to_owned()));
     }
     if depth == 0 {
@@ -178,7 +179,7 @@ fn find_release_root(
     for entry in files::entries(directory).map_err(Error::Staging)? {
         if entry.is_dir()
             && !entry.is_symlink()
-            && let Some(found) = find_release_root(&entry, install, program, depth - 1)?
+            && let Some(found) = find_release_root(&entry, install, digest, depth - 1)?
         {
             return Ok(Some(found));
         }
@@ -189,16 +190,16 @@ fn find_release_root(
 /// Recursively sets the owner of `path` and syncs it. Rejects a symbolic link that is broken or
 /// points outside `root`, because its target is not part of the verified archive.
 fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
-    let known = fs::symlink_metadata(path).map_err(staging_error("stat", path))?;
-    if let Some((user, group)) = owner.filter(|owner| *owner != (known.uid(), known.gid())) {
+    let metadata = fs::symlink_metadata(path).map_err(staging_error("stat", path))?;
+    if let Some((user, group)) = owner.filter(|owner| *owner != (metadata.uid(), metadata.gid())) {
         lchown(path, Some(user), Some(group)).map_err(staging_error("set the owner of", path))?;
     }
-    if known.is_symlink() {
-        let inside = path.canonicalize().is_ok_and(|to| {
+    if metadata.is_symlink() {
+        let is_inside = path.canonicalize().is_ok_and(|target| {
             let root = root.canonicalize();
-            root.is_ok_and(|root| to.starts_with(root))
+            root.is_ok_and(|root| target.starts_with(root))
         });
-        return if inside {
+        return if is_inside {
             Ok(())
         } else {
             Err(Error::Archive {
@@ -210,7 +211,7 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
             })
         };
     }
-    if known.is_dir() {
+    if metadata.is_dir() {
         for entry in files::entries(path).map_err(Error::Staging)? {
             finalize_tree(&entry, root, owner)?;
         }
@@ -221,7 +222,7 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
 
 fn remove(path: &Path) -> Result<(), Error> {
     match fs::symlink_metadata(path) {
-        Ok(known) if known.is_dir() => {
+        Ok(metadata) if metadata.is_dir() => {
             fs::remove_dir_all(path).map_err(staging_error("remove", path))
         }
         Ok(_) => files::remove_durably(path).map_err(Error::Staging),

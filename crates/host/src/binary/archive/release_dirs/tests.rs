@@ -20,14 +20,14 @@ impl Fixture {
         let link = directory.path().join("current");
         let install = Install::new(link.join("bin/server"), Some(link.clone()));
         let fixture = Self { directory, install };
-        fixture.release("old", "old");
+        fixture.create_release("old", "old");
         symlink("old", link).unwrap();
         fixture
     }
 
     /// Creates the release directory `name` and returns its binary's digest. `data` is written to
     /// the data file and appended to the binary, so that each release has a different digest.
-    fn release(&self, name: &str, data: &str) -> Digest {
+    fn create_release(&self, name: &str, data: &str) -> Digest {
         let release = self.directory.path().join(name);
         fs::create_dir_all(release.join("bin")).unwrap();
         fs::create_dir_all(release.join("lib")).unwrap();
@@ -53,13 +53,11 @@ impl Fixture {
     }
 
     /// Points `current` at the stored release whose binary has this digest.
-    async fn swap_to(&self, program: &Digest) {
+    async fn swap_to(&self, digest: &Digest) {
         let unused_source = Path::new("");
-        let ready = prepare(unused_source, &self.install, program)
-            .await
-            .unwrap();
-        assert!(ready.is_ready().await);
-        apply_binary(&ready).await.unwrap();
+        let prepared = prepare(unused_source, &self.install, digest).await.unwrap();
+        assert!(prepared.is_ready().await);
+        apply_binary(&prepared).await.unwrap();
     }
 }
 
@@ -67,7 +65,7 @@ impl Fixture {
 async fn swap_and_rollback_replace_the_whole_directory() {
     let fixture = Fixture::new();
     let old = verify::digest_of(&File::open(fixture.install.program()).unwrap()).unwrap();
-    let new = fixture.release("new", "new");
+    let new = fixture.create_release("new", "new");
     let program = unpack(&fixture.pack("new"), &fixture.install, &new).unwrap();
     // Unpacking does not change the installed release.
     assert_eq!(fixture.installed_data(), "old");
@@ -97,7 +95,7 @@ async fn swap_and_rollback_replace_the_whole_directory() {
 fn escaping_links_and_wrong_binaries_are_rejected() {
     for link_target in ["/etc/passwd", "../../..", "nowhere"] {
         let fixture = Fixture::new();
-        let hostile = fixture.release("hostile", "hostile");
+        let hostile = fixture.create_release("hostile", "hostile");
         let link = fixture.directory.path().join("hostile/lib/link");
         symlink(link_target, link).unwrap();
         let refused = unpack(&fixture.pack("hostile"), &fixture.install, &hostile);
@@ -106,7 +104,7 @@ fn escaping_links_and_wrong_binaries_are_rejected() {
     }
     let fixture = Fixture::new();
     let other = Digest::of(b"another program");
-    fixture.release("new", "new");
+    fixture.create_release("new", "new");
     let refused = unpack(&fixture.pack("new"), &fixture.install, &other).unwrap_err();
     assert!(refused.to_string().contains("no bin/server"), "{refused}");
 }
@@ -117,25 +115,32 @@ fn release_link_must_be_a_symlink() {
     let link = fixture.install.swap_path();
     fs::remove_file(link).unwrap();
     fs::rename(fixture.directory.path().join("old"), link).unwrap();
-    let why = register_installed(&fixture.install)
+    let message = register_installed(&fixture.install)
         .unwrap_err()
         .to_string();
-    assert!(why.contains("is not a symbolic link"), "{why}");
+    assert!(message.contains("is not a symbolic link"), "{message}");
 }
 
 /// A power loss can leave a partial release in either the temporary or the final directory.
 #[test]
 fn interrupted_unpack_is_redone() {
     // `whole` is a placeholder for the final directory, which is named after the digest.
-    for leftover in [PART.to_owned(), "whole".to_owned()] {
+    for leftover in [TEMP_DIR_NAME.to_owned(), "whole".to_owned()] {
         let fixture = Fixture::new();
-        let new = fixture.release("new", "new");
+        let new = fixture.create_release("new", "new");
         let leftover = leftover.replace("whole", &new.to_string());
         let partial_dir = fixture.install.releases_dir().unwrap().join(leftover);
         fs::create_dir_all(partial_dir.join("bin")).unwrap();
         fs::write(partial_dir.join("bin/server"), "half").unwrap();
         let program = unpack(&fixture.pack("new"), &fixture.install, &new).unwrap();
         verify::verify(&program, &new).unwrap();
-        assert!(!fixture.install.releases_dir().unwrap().join(PART).exists());
+        assert!(
+            !fixture
+                .install
+                .releases_dir()
+                .unwrap()
+                .join(TEMP_DIR_NAME)
+                .exists()
+        );
     }
 }

@@ -53,9 +53,12 @@ impl MemberService {
 
     async fn collect_hosts(&self) -> BTreeMap<NodeName, HostView> {
         if self.consensus().leader.is_some() {
-            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_hosts())) };
+            let handle_locally = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_hosts())) };
             let within = self.replica.timeouts().read;
-            if let Ok(hosts) = self.call_leader(wire::HOSTS, &(), here, within).await {
+            if let Ok(hosts) = self
+                .call_leader(wire::HOSTS, &(), handle_locally, within)
+                .await
+            {
                 return hosts;
             }
         }
@@ -89,19 +92,19 @@ impl HostService for MemberService {
 
     fn database_log(
         &self,
-        of: MemberId,
+        member: MemberId,
         lines: usize,
     ) -> BoxFuture<'_, Result<Vec<String>, String>> {
         Box::pin(async move {
-            if of == self.replica.me() {
+            if member == self.replica.me() {
                 return self.local_database_log(lines).await;
             }
             let (peers, within) = (
                 self.replica.member().peer_client(),
                 self.replica.timeouts().read,
             );
-            let pending = client::request(&peers, of, wire::LOG, &lines, within).await;
-            pending.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
+            let response = client::request(&peers, member, wire::LOG, &lines, within).await;
+            response.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
         })
     }
 

@@ -38,12 +38,12 @@ impl MembershipService for MemberService {
         &self,
         actor: Principal,
         reason: Option<String>,
-        given: Option<(String, String)>,
+        certificate_and_key: Option<(String, String)>,
     ) -> BoxFuture<'_, Result<Reply, WriteError>> {
         let request = RotateCaRequest {
             actor,
             reason,
-            imported_ca: given,
+            imported_ca: certificate_and_key,
         };
         Box::pin(self.rotate_ca_via_leader(request))
     }

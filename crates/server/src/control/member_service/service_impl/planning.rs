@@ -35,18 +35,21 @@ impl PlanningService for MemberService {
     fn explain(&self) -> BoxFuture<'_, Result<Vec<Wait>, Unavailable>> {
         let within = self.replica.timeouts().read;
         Box::pin(async move {
-            let here = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_explain())) };
-            let pending = self.call_leader(wire::EXPLAIN, &(), here, within).await;
-            pending.map_err(to_unavailable)
+            let handle_locally = || -> BoxFuture<'_, _> { Box::pin(ready(self.handle_explain())) };
+            let response = self
+                .call_leader(wire::EXPLAIN, &(), handle_locally, within)
+                .await;
+            response.map_err(to_unavailable)
         })
     }
 
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>> {
         Box::pin(async move {
             let request = PreviewRequest { spec };
-            let here = || -> BoxFuture<'_, _> { Box::pin(self.handle_preview(&request)) };
-            let pending = self.call_leader(wire::PREVIEW, &request, here, PREVIEW_TIMEOUT);
-            pending.await.map_err(to_unavailable)
+            let handle_locally = || -> BoxFuture<'_, _> { Box::pin(self.handle_preview(&request)) };
+            let response =
+                self.call_leader(wire::PREVIEW, &request, handle_locally, PREVIEW_TIMEOUT);
+            response.await.map_err(to_unavailable)
         })
     }
 }
@@ -55,7 +58,7 @@ impl PlanningService for MemberService {
 /// an unknown outcome.
 fn to_unavailable(error: WriteError) -> Unavailable {
     match error {
-        WriteError::NotWritten(lost) => lost,
+        WriteError::NotWritten(cause) => cause,
         WriteError::Refused(_) | WriteError::OutcomeUnknown => Unavailable::QuorumLost,
     }
 }

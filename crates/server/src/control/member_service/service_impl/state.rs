@@ -33,9 +33,9 @@ impl MemberService {
 }
 
 impl StateService for MemberService {
-    fn submit(&self, call: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
+    fn submit(&self, request: WriteRequest) -> BoxFuture<'_, Result<Reply, WriteError>> {
         Box::pin(async move {
-            let written = self.replica.submit(call).await?;
+            let written = self.replica.submit(request).await?;
             Ok(written.reply)
         })
     }
@@ -58,14 +58,14 @@ impl StateService for MemberService {
         Box::pin(async move {
             // A forward read from a cursor can often be served from memory. Any other read goes to
             // disk.
-            let onwards = after.filter(|_| order == Order::Oldest);
-            let recent = onwards.and_then(|after| replica.published().recent(after, limit));
+            let forward_cursor = after.filter(|_| order == Order::Oldest);
+            let recent = forward_cursor.and_then(|after| replica.published().recent(after, limit));
             if let Some(recent) = recent {
                 return Ok(recent);
             }
-            let read = run_blocking(move || replica.journal(order, after, limit)).await;
-            let read = read.map(|records| records.into_iter().map(Arc::new).collect());
-            read.map_err(|error| {
+            let result = run_blocking(move || replica.journal(order, after, limit)).await;
+            let result = result.map(|records| records.into_iter().map(Arc::new).collect());
+            result.map_err(|error| {
                 tracing::error!(%error, "failed to read the journal");
                 Unavailable::ShuttingDown
             })
