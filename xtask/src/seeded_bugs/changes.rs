@@ -162,8 +162,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "lease-ignored",
         "crates/core/src/host_machine/permits.rs",
-        "lease_end.is_some_and(|end| self.now.ms <= end)",
-        "lease_end.is_some_and(|end| self.now.ms <= end || PLANTED)",
+        "lease_end.is_some_and(|end| context.now.ms <= end)",
+        "lease_end.is_some_and(|end| context.now.ms <= end || PLANTED)",
     ),
     // Neither the leader nor the state machine enforces the slot limit.
     patch(
@@ -211,8 +211,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "no-restart-permit",
         "crates/core/src/host_machine/swap.rs",
-        "match self.poll_permit(PermitKind::Restart) {",
-        "match if PLANTED { PermitStatus::Granted { not_after_ms: u64::MAX } } else { self.poll_permit(PermitKind::Restart) } {",
+        "match permits::poll_permit(context, PermitKind::Restart) {",
+        "match if PLANTED { PermitStatus::Granted { not_after_ms: u64::MAX } } else { permits::poll_permit(context, PermitKind::Restart) } {",
     ),
     // A healthy database frees its slot while it is still drained.
     patch(
@@ -301,31 +301,29 @@ const PATCHES: &[Patch] = &[
     patch(
         "second-look-skipped",
         "crates/core/src/host_machine/drain.rs",
-        "if !matches!(\n            work.intent.goal,\n            Goal::Rollback {",
+        "if !matches!(\n        work.intent.goal,\n        Goal::Rollback {",
         "if PLANTED || !matches!(\n            work.intent.goal,\n            Goal::Rollback {",
     ),
     // A node stays drained if its update ends abnormally.
     patch(
         "left-drained",
         "crates/core/src/host_machine/revert.rs",
-        "        if self.ledger.drained {
-            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
-        "        if self.ledger.drained && !PLANTED {
-            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
+        "if context.ledger.drained {\n        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
+        "        if context.ledger.drained && !PLANTED {\n            return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);",
     ),
     // After a crash during the swap, the daemon assumes that the rename happened.
     patch(
         "rename-assumed",
         "crates/core/src/host_machine/swap.rs",
-        "            if probe.database.installed == Some(target_digest) {\n                return self.enter(Step::Restarting);",
-        "            if PLANTED || probe.database.installed == Some(target_digest) {\n                return self.enter(Step::Restarting);",
+        "if probe.database.installed == Some(target_digest) {\n            return work::enter(context, Step::Restarting);",
+        "            if PLANTED || probe.database.installed == Some(target_digest) {\n                return work::enter(context, Step::Restarting);",
     ),
     // A reverted node keeps the new binary, which then runs at its next start.
     patch(
         "new-file-stays",
         "crates/core/src/host_machine/revert.rs",
-        "probe.database.digest.filter(|_| self.ledger.swapped)",
-        "probe.database.digest.filter(|_| self.ledger.swapped && !PLANTED)",
+        "probe.database.digest.filter(|_| context.ledger.swapped)",
+        "probe.database.digest.filter(|_| context.ledger.swapped && !PLANTED)",
     ),
     // A node counts as updated as soon as it responds, without the observation period (soak).
     patch(

@@ -76,15 +76,15 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "checks-no-ignored",
         "crates/core/src/host_machine/verify.rs",
-        "        let failing_ms =",
-        "        if PLANTED && failure.kind == FailureKind::Permanent { return self.succeed(work); }\n        let failing_ms =",
+        "let failing_ms =",
+        "        if PLANTED && failure.kind == FailureKind::Permanent { return work::succeed(context, work); }\n        let failing_ms =",
     ),
     // A check that does not respond counts as passed.
     patch(
         "checks-silence-passes",
         "crates/core/src/host_machine/verify.rs",
-        "        let check_failed = ",
-        "        if PLANTED && failure.kind != FailureKind::Permanent { return self.succeed(work); }\n        let check_failed = ",
+        "let check_failed =",
+        "        if PLANTED && failure.kind != FailureKind::Permanent { return work::succeed(context, work); }\n        let check_failed = ",
     ),
     // A database is stopped although its hook failed.
     patch(

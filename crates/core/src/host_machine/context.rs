@@ -1,7 +1,8 @@
 //! The main loop of the host state machine, which decides each step of a node's update. One call of
 //! `advance` handles an input, drives the work as far as possible, and sends reports.
 //!
-//! The sibling modules add the individual steps as further methods of `StepContext`.
+//! The steps are functions in the sibling modules. `StepContext` gives them the state and the few
+//! operations that they share.
 //!
 //! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
 //! node. The *ledger* is the host's durable state, and `Memory` is the state that a daemon restart
@@ -12,6 +13,7 @@ use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
+use super::{data_loss, isolation, permits, probes, reports, restore, revert, work};
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
 
@@ -47,15 +49,15 @@ pub(super) fn run(host: &mut Host, input: Input, now: Now) -> Vec<Action> {
     context.handle_input(input);
     if context.memory.started {
         // Earlier inputs are only recorded: nothing runs until `Input::Restarted` has arrived.
-        context.accept_new_generation();
+        permits::accept_new_generation(&mut context);
         for _ in 0..TRANSITIONS_MAX {
             if context.drive() == Flow::Wait {
                 break;
             }
         }
-        context.track_client_writes();
-        context.report_changes();
-        context.send_reports();
+        data_loss::track_client_writes(&mut context);
+        reports::report_changes(&mut context);
+        reports::send_reports(&mut context);
     }
     let mut actions = context.actions;
     // Removing acknowledged reports needs no fsync. After a crash, the log acknowledges them again.
@@ -93,15 +95,15 @@ impl StepContext<'_> {
         match input {
             Input::Restarted => self.handle_daemon_start(),
             Input::Tick => {}
-            Input::AppliedState(applied) => self.handle_applied_state(applied),
-            Input::HealthProbe(probe) => self.handle_probe(probe),
+            Input::AppliedState(applied) => permits::handle_applied_state(self, applied),
+            Input::HealthProbe(probe) => probes::handle_probe(self, probe),
             Input::EffectDone(done) => self.handle_effect_done(done),
             Input::PermitRefused { permit, reason } => {
-                self.handle_permit_rejection(&permit, reason)
+                permits::handle_permit_rejection(self, &permit, reason)
             }
-            Input::ReportRefused { sequence } => self.handle_report_rejection(sequence),
+            Input::ReportRefused { sequence } => reports::handle_report_rejection(self, sequence),
             Input::Repaired { detail } => {
-                self.report(Report::Noticed(Notice::ActedIsolated { detail }));
+                reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
             Input::Contact { at_ms } => {
                 self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));
@@ -153,12 +155,14 @@ impl StepContext<'_> {
             return;
         };
         self.memory.changed_ms = self.now.ms;
-        self.record_effect_result(&in_flight.effect, &done.result);
+        probes::record_effect_result(self, &in_flight.effect, &done.result);
         match in_flight.owner {
-            EffectOwner::Work => self.handle_work_result(&in_flight.effect, done.result),
-            EffectOwner::Cleanup => self.handle_cleanup_result(&in_flight.effect, &done.result),
+            EffectOwner::Work => work::handle_work_result(self, &in_flight.effect, done.result),
+            EffectOwner::Cleanup => {
+                revert::handle_cleanup_result(self, &in_flight.effect, &done.result)
+            }
             EffectOwner::IsolatedRecovery => {
-                self.handle_recovery_result(&in_flight.effect, &done.result)
+                restore::handle_recovery_result(self, &in_flight.effect, &done.result)
             }
         }
     }
@@ -167,7 +171,7 @@ impl StepContext<'_> {
     /// generations never act on the host at once.
     fn drive(&mut self) -> Flow {
         if self.ledger.in_flight.is_some() {
-            self.cancel_if_superseded();
+            permits::cancel_if_superseded(self);
             return Flow::Wait;
         }
         if self.memory.probe.is_none() {
@@ -176,10 +180,10 @@ impl StepContext<'_> {
         }
         // Recovery while the host has no contact with the cluster takes priority over assigned
         // work.
-        match self.drive_recovery() {
+        match isolation::drive_recovery(self) {
             Some(flow) => flow,
             None if self.now.ms < self.memory.retry_at_ms => Flow::Wait,
-            None => self.drive_work(),
+            None => work::drive_work(self),
         }
     }
 
@@ -240,5 +244,27 @@ impl StepContext<'_> {
             }
             self.actions.push(Action::SetReady(ready));
         }
+    }
+
+    /// Modifies the current work, if there is any.
+    pub fn update_work(&mut self, change: impl FnOnce(&mut Work)) {
+        if let Some(work) = &mut self.ledger.work {
+            change(work);
+        }
+    }
+
+    /// Moves to the next part of the current step.
+    pub fn next_part(&mut self) -> Flow {
+        self.update_work(|work| {
+            work.part = work.part.saturating_add(1);
+            work.failed_attempts = 0;
+            work.failure = None;
+        });
+        Flow::Continue
+    }
+
+    /// Starts an effect whose result goes to `handle_work_result`.
+    pub fn run_for_work(&mut self, effect: Effect) -> Flow {
+        self.run_effect(EffectOwner::Work, effect)
     }
 }

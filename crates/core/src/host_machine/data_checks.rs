@@ -22,6 +22,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, FailureKind};
 use super::ledger::{Ledger, Work};
+use super::{reports, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -109,129 +110,135 @@ impl Ledger {
     }
 }
 
-impl StepContext<'_> {
-    /// Returns why a plan may not take over a node that came back with less data. A plan may do so
-    /// only if it restarts the node, and either is a rollback or accepts a loss.
-    pub fn unaccepted_loss(&self, work: &Work, restarts_node: bool) -> Option<String> {
-        let missing = self.ledger.missing_data.as_ref()?;
-        // Only the task's kind and policy matter here, so `is_quiesced` is arbitrary.
-        let task = data_task(work, false)?;
-        let is_allowed = restarts_node && (task.is_rollback || !task.policy.accept_loss.is_empty());
-        (!is_allowed).then(|| self.ledger.missing_data_advice(missing))
-    }
+/// Returns why a plan may not take over a node that came back with less data. A plan may do so
+/// only if it restarts the node, and either is a rollback or accepts a loss.
+pub(super) fn unaccepted_loss(
+    context: &StepContext,
+    work: &Work,
+    restarts_node: bool,
+) -> Option<String> {
+    let missing = context.ledger.missing_data.as_ref()?;
+    // Only the task's kind and policy matter here, so `is_quiesced` is arbitrary.
+    let task = data_task(work, false)?;
+    let is_allowed = restarts_node && (task.is_rollback || !task.policy.accept_loss.is_empty());
+    (!is_allowed).then(|| context.ledger.missing_data_advice(missing))
+}
 
-    /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
-    pub fn rehearse(&mut self, work: &Work) -> Option<Flow> {
-        let task = data_task(work, self.ledger.is_quiesced)?;
-        Some(match &work.failure {
-            Some(failure) => {
-                self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure)
-            }
-            None => self.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
-        })
-    }
-
-    /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
-    pub fn protect_data(&mut self, work: &Work) -> Option<Flow> {
-        let task =
-            data_task(work, self.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
-        // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
-        self.ledger.holds_writes = true;
-        Some(self.run_for_work(Effect::Data(DataEffect::Protect(task))))
-    }
-
-    /// Compares the inventory and then replays the stored writes, once the restarted database is
-    /// healthy. Returns `None` when clients may return.
-    pub fn verify_data(&mut self, work: &Work) -> Option<Flow> {
-        let must_compare = work
-            .protection
-            .is_some_and(|protection| protection.comparison_due);
-        if !must_compare {
-            self.ledger.missing_data = None;
-            if !self.ledger.holds_writes {
-                return None;
-            }
+/// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
+pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let task = data_task(work, context.ledger.is_quiesced)?;
+    Some(match &work.failure {
+        Some(failure) => {
+            work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
         }
-        let Some(failure) = &work.failure else {
-            let effect = if must_compare {
-                DataEffect::Compare
-            } else {
-                DataEffect::Replay
-            };
-            return Some(self.run_for_work(Effect::Data(effect)));
+        None => context.run_for_work(Effect::Data(DataEffect::Rehearse(task))),
+    })
+}
+
+/// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
+pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let task = data_task(work, context.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
+    // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
+    context.ledger.holds_writes = true;
+    Some(context.run_for_work(Effect::Data(DataEffect::Protect(task))))
+}
+
+/// Compares the inventory and then replays the stored writes, once the restarted database is
+/// healthy. Returns `None` when clients may return.
+pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let must_compare = work
+        .protection
+        .is_some_and(|protection| protection.comparison_due);
+    if !must_compare {
+        context.ledger.missing_data = None;
+        if !context.ledger.holds_writes {
+            return None;
+        }
+    }
+    let Some(failure) = &work.failure else {
+        let effect = if must_compare {
+            DataEffect::Compare
+        } else {
+            DataEffect::Replay
         };
-        // The comparison found less data than before.
-        if must_compare && failure.kind == FailureKind::Permanent {
-            self.ledger.missing_data = Some(failure.detail.clone());
-            return Some(self.fail_with_effect_error(
-                Step::Verifying,
-                Class::HealthGateFailed,
-                failure,
-            ));
-        }
-        // Any other failure is retried until the deadline.
-        let deadlines = &work.intent.deadlines;
-        if self.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
-            return Some(self.fail_with_effect_error(
-                Step::Verifying,
-                Class::RejoinFailed,
-                failure,
-            ));
-        }
-        self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_PAUSE.0);
-        self.update_work(|work| work.failure = None);
-        Some(Flow::Continue)
+        return Some(context.run_for_work(Effect::Data(effect)));
+    };
+    // The comparison found less data than before.
+    if must_compare && failure.kind == FailureKind::Permanent {
+        context.ledger.missing_data = Some(failure.detail.clone());
+        return Some(work::fail_with_effect_error(
+            context,
+            Step::Verifying,
+            Class::HealthGateFailed,
+            failure,
+        ));
     }
-
-    /// Whether stored writes can be delivered now. A database with missing data is about to be
-    /// rolled back, so its writes are kept for the binary that follows.
-    pub fn can_replay(&self) -> bool {
-        let probe = self.memory.probe.as_ref();
-        let is_healthy = probe.is_some_and(|probe| probe.database.healthy);
-        self.ledger.holds_writes && self.ledger.missing_data.is_none() && is_healthy
+    // Any other failure is retried until the deadline.
+    let deadlines = &work.intent.deadlines;
+    if context.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
+        return Some(work::fail_with_effect_error(
+            context,
+            Step::Verifying,
+            Class::RejoinFailed,
+            failure,
+        ));
     }
+    context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_PAUSE.0);
+    context.update_work(|work| work.failure = None);
+    Some(Flow::Continue)
+}
 
-    /// Returns what must still happen before a node whose update failed returns to rotation.
-    pub fn overdue_data_effect(&self) -> Option<DataEffect> {
-        // `past_commit_point` means that the database may have been restarted.
-        let restarted = self.work().filter(|work| work.past_commit_point);
-        match restarted.and_then(|work| work.protection) {
-            Some(Protection {
-                comparison_due: true,
-                ..
-            }) => Some(DataEffect::Compare),
-            _ => self.ledger.holds_writes.then_some(DataEffect::Replay),
-        }
+/// Whether stored writes can be delivered now. A database with missing data is about to be
+/// rolled back, so its writes are kept for the binary that follows.
+pub(super) fn can_replay(context: &StepContext) -> bool {
+    let probe = context.memory.probe.as_ref();
+    let is_healthy = probe.is_some_and(|probe| probe.database.healthy);
+    context.ledger.holds_writes && context.ledger.missing_data.is_none() && is_healthy
+}
+
+/// Returns what must still happen before a node whose update failed returns to rotation.
+pub(super) fn overdue_data_effect(context: &StepContext) -> Option<DataEffect> {
+    // `past_commit_point` means that the database may have been restarted.
+    let restarted = context.work().filter(|work| work.past_commit_point);
+    match restarted.and_then(|work| work.protection) {
+        Some(Protection {
+            comparison_due: true,
+            ..
+        }) => Some(DataEffect::Compare),
+        _ => context.ledger.holds_writes.then_some(DataEffect::Replay),
     }
+}
 
-    /// Records a data effect that succeeded.
-    pub fn data_effect_done(&mut self, effect: &DataEffect, output: &EffectOutput) {
-        let DataOutcome {
-            protection,
-            notes,
-            pause,
-        } = match output {
-            EffectOutput::Data(outcome) => outcome.clone(),
-            _ => DataOutcome::default(),
-        };
-        if pause || !notes.is_empty() {
-            self.report(Report::Data { notes, pause });
+/// Records a data effect that succeeded.
+pub(super) fn data_effect_done(
+    context: &mut StepContext,
+    effect: &DataEffect,
+    output: &EffectOutput,
+) {
+    let DataOutcome {
+        protection,
+        notes,
+        pause,
+    } = match output {
+        EffectOutput::Data(outcome) => outcome.clone(),
+        _ => DataOutcome::default(),
+    };
+    if pause || !notes.is_empty() {
+        reports::report(context, Report::Data { notes, pause });
+    }
+    match effect {
+        DataEffect::Rehearse(_) => {}
+        DataEffect::Protect(_) => {
+            context.ledger.holds_writes = protection.holds_writes;
+            context.ledger.is_quiesced = protection.comparison_due;
+            context.update_work(|work| work.protection = Some(protection));
         }
-        match effect {
-            DataEffect::Rehearse(_) => {}
-            DataEffect::Protect(_) => {
-                self.ledger.holds_writes = protection.holds_writes;
-                self.ledger.is_quiesced = protection.comparison_due;
-                self.update_work(|work| work.protection = Some(protection));
-            }
-            DataEffect::Compare => {
-                self.ledger.missing_data = None;
-                self.update_work(|work| {
-                    work.protection.get_or_insert_default().comparison_due = false
-                });
-            }
-            DataEffect::Replay => self.ledger.holds_writes = false,
+        DataEffect::Compare => {
+            context.ledger.missing_data = None;
+            context
+                .update_work(|work| work.protection.get_or_insert_default().comparison_due = false);
         }
+        DataEffect::Replay => context.ledger.holds_writes = false,
     }
 }
 

@@ -27,63 +27,61 @@ pub struct DataCopyRecord {
     pub is_outdated: bool,
 }
 
-impl StepContext<'_> {
-    /// Records the copy that the current work makes. A retried node keeps the record of its first
-    /// attempt, so that `is_outdated` is not reset.
-    pub fn record_data_copy(&mut self) {
-        if let Some(DataCopy { binary, plan, .. }) = self.work().and_then(Work::data_copy) {
-            let is_same = |record: &DataCopyRecord| (record.binary, record.plan) == (binary, plan);
-            let existing = self.ledger.data_copy.filter(is_same);
-            self.ledger.data_copy = existing.or(Some(DataCopyRecord {
-                binary,
-                plan,
-                is_outdated: false,
-            }));
-        }
+/// Records the copy that the current work makes. A retried node keeps the record of its first
+/// attempt, so that `is_outdated` is not reset.
+pub(super) fn record_data_copy(context: &mut StepContext) {
+    if let Some(DataCopy { binary, plan, .. }) = context.work().and_then(Work::data_copy) {
+        let is_same = |record: &DataCopyRecord| (record.binary, record.plan) == (binary, plan);
+        let existing = context.ledger.data_copy.filter(is_same);
+        context.ledger.data_copy = existing.or(Some(DataCopyRecord {
+            binary,
+            plan,
+            is_outdated: false,
+        }));
     }
+}
 
-    /// Marks the copy as outdated once another binary can serve clients, and forgets it once its
-    /// own binary is running again.
-    ///
-    /// This runs in the same call that makes the node ready. The flag is therefore persisted before
-    /// any client can write, and a crash cannot hide those writes.
-    pub fn track_client_writes(&mut self) {
-        let (Some(record), Some(probe)) = (&mut self.ledger.data_copy, &self.memory.probe) else {
-            return;
-        };
-        let Database {
-            digest, installed, ..
-        } = probe.database;
-        // Forget the copy only on a probe taken after the last change to the host, with no binary
-        // swap outstanding.
-        let is_fresh = probe.at_ms >= self.memory.changed_ms && !self.ledger.swapped;
-        if digest.or(installed) != Some(record.binary) {
-            record.is_outdated |= self.ledger.ready && probe.reports_healthy;
-        } else if is_fresh && digest == installed {
-            self.ledger.data_copy = None;
-        }
+/// Marks the copy as outdated once another binary can serve clients, and forgets it once its
+/// own binary is running again.
+///
+/// This runs in the same call that makes the node ready. The flag is therefore persisted before
+/// any client can write, and a crash cannot hide those writes.
+pub(super) fn track_client_writes(context: &mut StepContext) {
+    let (Some(record), Some(probe)) = (&mut context.ledger.data_copy, &context.memory.probe) else {
+        return;
+    };
+    let Database {
+        digest, installed, ..
+    } = probe.database;
+    // Forget the copy only on a probe taken after the last change to the host, with no binary
+    // swap outstanding.
+    let is_fresh = probe.at_ms >= context.memory.changed_ms && !context.ledger.swapped;
+    if digest.or(installed) != Some(record.binary) {
+        record.is_outdated |= context.ledger.ready && probe.reports_healthy;
+    } else if is_fresh && digest == installed {
+        context.ledger.data_copy = None;
     }
+}
 
-    /// Whether rolling back to `target` would discard client writes without an operator having
-    /// requested it.
-    pub fn rollback_loses_writes(&self, target: Digest) -> bool {
-        let is_requested = matches!(
-            self.work().map(|work| &work.intent.goal),
-            Some(Goal::Rollback {
-                must_keep_writes: false,
-                ..
-            })
-        );
-        self.start_loses_writes(target) && !is_requested
-    }
+/// Whether rolling back to `target` would discard client writes without an operator having
+/// requested it.
+pub(super) fn rollback_loses_writes(context: &StepContext, target: Digest) -> bool {
+    let is_requested = matches!(
+        context.work().map(|work| &work.intent.goal),
+        Some(Goal::Rollback {
+            must_keep_writes: false,
+            ..
+        })
+    );
+    start_loses_writes(context, target) && !is_requested
+}
 
-    /// Whether starting `binary` would restore a copy that lacks later client writes.
-    ///
-    /// The host never starts such a binary automatically. For example, a rollback can install the
-    /// old binary and then fail to stop the new process. If that process crashes a day later,
-    /// starting the installed file would discard the day's writes.
-    pub fn start_loses_writes(&self, binary: Digest) -> bool {
-        let loses_writes = |record: DataCopyRecord| record.is_outdated && record.binary == binary;
-        self.ledger.data_copy.is_some_and(loses_writes)
-    }
+/// Whether starting `binary` would restore a copy that lacks later client writes.
+///
+/// The host never starts such a binary automatically. For example, a rollback can install the
+/// old binary and then fail to stop the new process. If that process crashes a day later,
+/// starting the installed file would discard the day's writes.
+pub(super) fn start_loses_writes(context: &StepContext, binary: Digest) -> bool {
+    let loses_writes = |record: DataCopyRecord| record.is_outdated && record.binary == binary;
+    context.ledger.data_copy.is_some_and(loses_writes)
 }

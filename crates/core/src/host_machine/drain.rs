@@ -12,6 +12,7 @@ use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
 use super::work::answer_if_satisfied;
+use super::{data_checks, probes, revert, work};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::fleet::intent::Goal;
@@ -19,186 +20,196 @@ use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
-impl StepContext<'_> {
-    /// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
-    /// load balancers to notice, and drain; 1, wait for client connections to close.
-    pub fn drive_draining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        let next_step = match work.intent.goal {
-            Goal::Drain => Step::Drained,
-            _ => Step::Flushing,
-        };
-        if probe.is_down() {
-            // Keep clients away from the next process until it is verified.
-            self.set_ready(false);
-            return self.enter(next_step);
-        }
-        if let Some(failure) = &work.failure {
-            return self.handle_drain_failure(work, failure);
-        }
-        match work.part {
-            0 => {
-                if let Some(flow) = self.revert_if_recovered(work) {
-                    return flow;
-                }
-                self.set_ready(false);
-                if self.elapsed(self.ledger.unready_since_ms) < deadlines.drain_grace.0 {
-                    return Flow::Wait;
-                }
-                self.ledger.drained = true;
-                self.run_for_work(Effect::Drain {
-                    hooks: work.hooks(),
-                    timeout: deadlines.drain,
-                })
+/// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
+/// load balancers to notice, and drain; 1, wait for client connections to close.
+pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    let next_step = match work.intent.goal {
+        Goal::Drain => Step::Drained,
+        _ => Step::Flushing,
+    };
+    if probe.is_down() {
+        // Keep clients away from the next process until it is verified.
+        context.set_ready(false);
+        return work::enter(context, next_step);
+    }
+    if let Some(failure) = &work.failure {
+        return handle_drain_failure(context, work, failure);
+    }
+    match work.part {
+        0 => {
+            if let Some(flow) = revert_if_recovered(context, work) {
+                return flow;
             }
-            // These modes do not wait for open connections.
-            1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
-                self.enter(next_step)
+            context.set_ready(false);
+            if context.elapsed(context.ledger.unready_since_ms) < deadlines.drain_grace.0 {
+                return Flow::Wait;
             }
-            1 => self.run_for_work(Effect::WaitDrained {
+            context.ledger.drained = true;
+            context.run_for_work(Effect::Drain {
+                hooks: work.hooks(),
                 timeout: deadlines.drain,
-            }),
-            _ => self.enter(next_step),
+            })
         }
+        // These modes do not wait for open connections.
+        1 if matches!(deadlines.in_flight, InFlight::Abort | InFlight::Delegate) => {
+            work::enter(context, next_step)
+        }
+        1 => context.run_for_work(Effect::WaitDrained {
+            timeout: deadlines.drain,
+        }),
+        _ => work::enter(context, next_step),
     }
+}
 
-    /// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
-    /// maintenance can cause both and clients must not return in the middle of it.
-    pub fn drive_drained(&mut self) -> Flow {
-        let applied = self.memory.applied.as_ref();
-        if applied.is_some_and(|applied| applied.drain_over) {
-            self.revert_and_answer(IntentResult::Undrained)
-        } else {
-            Flow::Wait
-        }
+/// Waits until an operator's drain ends. A reboot or a quorum loss does not end it, because
+/// maintenance can cause both and clients must not return in the middle of it.
+pub(super) fn drive_drained(context: &mut StepContext) -> Flow {
+    let applied = context.memory.applied.as_ref();
+    if applied.is_some_and(|applied| applied.drain_over) {
+        revert::revert_and_answer(context, IntentResult::Undrained)
+    } else {
+        Flow::Wait
     }
+}
 
-    /// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
-    /// requires in-flight requests to finish.
-    fn handle_drain_failure(&mut self, work: &Work, failure: &Failure) -> Flow {
-        let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
-        if failure.kind == FailureKind::TimedOut && work.part == 1 && tolerates_timeout {
-            return self.next_part();
-        }
-        self.handle_tolerable_failure(work, failure, Step::Draining, Class::DrainFailed)
+/// Handles a drain failure. A timeout while waiting for connections is ignored, unless the plan
+/// requires in-flight requests to finish.
+fn handle_drain_failure(context: &mut StepContext, work: &Work, failure: &Failure) -> Flow {
+    let tolerates_timeout = work.intent.deadlines.in_flight != InFlight::Finish;
+    if failure.kind == FailureKind::TimedOut && work.part == 1 && tolerates_timeout {
+        return context.next_part();
     }
+    handle_tolerable_failure(context, work, failure, Step::Draining, Class::DrainFailed)
+}
 
-    /// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
-    /// is a rollback. Otherwise a broken database could block its own replacement.
-    fn handle_tolerable_failure(
-        &mut self,
-        work: &Work,
-        failure: &Failure,
-        step: Step,
-        class: Class,
-    ) -> Flow {
-        let Some(probe) = self.fresh_probe() else {
-            return Flow::Wait;
-        };
-        let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
-        if is_rollback || !probe.database.healthy {
-            return self.next_part();
-        }
-        self.fail_with_effect_error(step, class, failure)
+/// Handles a failed drain or flush. The failure is ignored if the database is unhealthy or this
+/// is a rollback. Otherwise a broken database could block its own replacement.
+fn handle_tolerable_failure(
+    context: &mut StepContext,
+    work: &Work,
+    failure: &Failure,
+    step: Step,
+    class: Class,
+) -> Flow {
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+    if is_rollback || !probe.database.healthy {
+        return context.next_part();
     }
+    work::fail_with_effect_error(context, step, class, failure)
+}
 
-    /// Flushes the database (part 0), then moves on to `BackingUp`.
-    pub fn drive_flushing(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        if probe.is_down() {
-            return self.enter(Step::BackingUp);
-        }
-        if let Some(failure) = &work.failure {
-            return self.handle_tolerable_failure(
-                work,
-                failure,
-                Step::Flushing,
-                Class::FlushFailed,
-            );
-        }
-        match work.part {
-            0 => self.run_for_work(Effect::Flush {
-                timeout: work.intent.deadlines.flush,
-                hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
-            }),
-            _ => self.enter(Step::BackingUp),
-        }
+/// Flushes the database (part 0), then moves on to `BackingUp`.
+pub(super) fn drive_flushing(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    if probe.is_down() {
+        return work::enter(context, Step::BackingUp);
     }
-
-    /// Prepares any files that are still missing (usually none) and starts the data protection.
-    pub fn drive_backing_up(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        match self
-            .prepare_files(work, probe)
-            .or_else(|| self.protect_data(work))
-        {
-            Some(flow) => flow,
-            None => self.enter(Step::Swapping),
-        }
+    if let Some(failure) = &work.failure {
+        return handle_tolerable_failure(
+            context,
+            work,
+            failure,
+            Step::Flushing,
+            Class::FlushFailed,
+        );
     }
-
-    /// Saves the rollback target (part 0) and writes the new binary beside the install path (part
-    /// 1). Returns `None` when both are in place.
-    ///
-    /// Copying large files is slow, so an update first does this while the node still serves. It is
-    /// repeated in `BackingUp` if the daemon has restarted since.
-    pub fn prepare_files(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
-        let target_digest = work.intent.goal.target_binary()?.digest;
-        if let Some(failure) = &work.failure {
-            return Some(self.fail_with_effect_error(Step::BackingUp, Class::ApplyFailed, failure));
-        }
-        let is_prepared = self.memory.verified_binary == Some(target_digest);
-        match (work.part, &work.intent.goal) {
-            // Save the rollback target, unless both files are already in place.
-            (
-                0,
-                Goal::Update {
-                    rollback_target, ..
-                },
-            ) if !(is_prepared && self.ledger.backed_up == Some(rollback_target.digest)) => {
-                Some(self.run_for_work(Effect::BackUp {
-                    digest: rollback_target.digest,
-                    timeout: work.intent.deadlines.backup,
-                }))
-            }
-            (2.., _) => None,
-            _ if is_prepared || probe.database.installed == Some(target_digest) => None,
-            _ => Some(self.prepare(work, target_digest)),
-        }
+    match work.part {
+        0 => context.run_for_work(Effect::Flush {
+            timeout: work.intent.deadlines.flush,
+            hands_over_work: work.intent.deadlines.in_flight == InFlight::Delegate,
+        }),
+        _ => work::enter(context, Step::BackingUp),
     }
+}
 
-    /// Writes the binary with `target_digest` beside the install path. The ledger records the file
-    /// first, so that it is cleaned up even after a crash.
-    pub fn prepare(&mut self, work: &Work, target_digest: Digest) -> Flow {
-        self.ledger.prepared = Some(target_digest);
-        self.run_for_work(Effect::Prepare {
-            digest: target_digest,
-            from: match work.intent.goal {
-                Goal::Rollback { .. } => BinarySource::Backup,
-                Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
-                    BinarySource::Staged
-                }
+/// Prepares any files that are still missing (usually none) and starts the data protection.
+pub(super) fn drive_backing_up(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Flow {
+    match prepare_files(context, work, probe).or_else(|| data_checks::protect_data(context, work)) {
+        Some(flow) => flow,
+        None => work::enter(context, Step::Swapping),
+    }
+}
+
+/// Saves the rollback target (part 0) and writes the new binary beside the install path (part
+/// 1). Returns `None` when both are in place.
+///
+/// Copying large files is slow, so an update first does this while the node still serves. It is
+/// repeated in `BackingUp` if the daemon has restarted since.
+pub(super) fn prepare_files(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Option<Flow> {
+    let target_digest = work.intent.goal.target_binary()?.digest;
+    if let Some(failure) = &work.failure {
+        return Some(work::fail_with_effect_error(
+            context,
+            Step::BackingUp,
+            Class::ApplyFailed,
+            failure,
+        ));
+    }
+    let is_prepared = context.memory.verified_binary == Some(target_digest);
+    match (work.part, &work.intent.goal) {
+        // Save the rollback target, unless both files are already in place.
+        (
+            0,
+            Goal::Update {
+                rollback_target, ..
             },
-            timeout: work.intent.deadlines.backup,
-        })
-    }
-
-    /// Probes again before disrupting a node whose rollback was granted because it was unhealthy.
-    /// Returns `Some` if the node has recovered or a newer probe is needed.
-    ///
-    /// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
-    /// could take down too many.
-    pub fn revert_if_recovered(&mut self, work: &Work) -> Option<Flow> {
-        if !matches!(
-            work.intent.goal,
-            Goal::Rollback {
-                is_unhealthy: true,
-                ..
-            }
-        ) {
-            return None;
+        ) if !(is_prepared && context.ledger.backed_up == Some(rollback_target.digest)) => {
+            Some(context.run_for_work(Effect::BackUp {
+                digest: rollback_target.digest,
+                timeout: work.intent.deadlines.backup,
+            }))
         }
-        let Some(probe) = self.recent_probe() else {
-            return Some(Flow::Wait);
-        };
-        answer_if_satisfied(&work.intent, &probe).map(|answer| self.revert_and_answer(answer))
+        (2.., _) => None,
+        _ if is_prepared || probe.database.installed == Some(target_digest) => None,
+        _ => Some(prepare(context, work, target_digest)),
     }
+}
+
+/// Writes the binary with `target_digest` beside the install path. The ledger records the file
+/// first, so that it is cleaned up even after a crash.
+pub(super) fn prepare(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
+    context.ledger.prepared = Some(target_digest);
+    context.run_for_work(Effect::Prepare {
+        digest: target_digest,
+        from: match work.intent.goal {
+            Goal::Rollback { .. } => BinarySource::Backup,
+            Goal::Stage { .. } | Goal::Update { .. } | Goal::Drain | Goal::Revert => {
+                BinarySource::Staged
+            }
+        },
+        timeout: work.intent.deadlines.backup,
+    })
+}
+
+/// Probes again before disrupting a node whose rollback was granted because it was unhealthy.
+/// Returns `Some` if the node has recovered or a newer probe is needed.
+///
+/// Such a rollback is exempt from the limit on unavailable nodes, so stopping a recovered node
+/// could take down too many.
+pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    if !matches!(
+        work.intent.goal,
+        Goal::Rollback {
+            is_unhealthy: true,
+            ..
+        }
+    ) {
+        return None;
+    }
+    let Some(probe) = probes::recent_probe(context) else {
+        return Some(Flow::Wait);
+    };
+    answer_if_satisfied(&work.intent, &probe)
+        .map(|answer| revert::revert_and_answer(context, answer))
 }

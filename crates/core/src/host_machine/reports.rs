@@ -25,191 +25,201 @@ const DEBOUNCE: Millis = Millis(1_000);
 /// reaches it. The oldest step report or notice is then dropped.
 const OUTBOX_MAX: usize = 64;
 
-impl StepContext<'_> {
-    /// Returns the database state from the latest probe, marked as drained if the agent holds the
-    /// node out of rotation.
-    pub fn database(&self) -> Database {
-        let probed = self
-            .memory
-            .probe
-            .as_ref()
-            .map(|probe| probe.database.clone());
-        let mut database = probed.unwrap_or_default();
-        database.drained |= self.ledger.drained || !self.ledger.ready;
-        database
-    }
+/// Returns the database state from the latest probe, marked as drained if the agent holds the
+/// node out of rotation.
+pub(super) fn database(context: &StepContext) -> Database {
+    let probed = context
+        .memory
+        .probe
+        .as_ref()
+        .map(|probe| probe.database.clone());
+    let mut database = probed.unwrap_or_default();
+    database.drained |= context.ledger.drained || !context.ledger.ready;
+    database
+}
 
-    /// Numbers a report and adds it to the outbox.
-    pub fn report(&mut self, report: Report) {
-        let generation = match (&report, self.work()) {
-            (Report::Noticed(_), _) | (_, None) => self.newest_known_generation(),
-            (_, Some(work)) => work.intent.generation,
+/// Numbers a report and adds it to the outbox.
+pub(super) fn report(context: &mut StepContext, report: Report) {
+    let generation = match (&report, context.work()) {
+        (Report::Noticed(_), _) | (_, None) => newest_known_generation(context),
+        (_, Some(work)) => work.intent.generation,
+    };
+    context.ledger.sequence = context.ledger.sequence.saturating_add(1);
+    let observation = Observation {
+        node: context.ledger.node.clone(),
+        generation,
+        sequence: context.ledger.sequence,
+        database: database(context),
+        report,
+    };
+    context.ledger.reported = Some(observation.database.clone());
+    context.memory.differs_since_ms = None;
+    context.ledger.outbox.push(observation);
+    if context.ledger.outbox.len() > OUTBOX_MAX {
+        let is_droppable = |pending: &Observation| {
+            matches!(pending.report, Report::Entered(_) | Report::Noticed(_))
         };
-        self.ledger.sequence = self.ledger.sequence.saturating_add(1);
-        let observation = Observation {
-            node: self.ledger.node.clone(),
-            generation,
-            sequence: self.ledger.sequence,
-            database: self.database(),
-            report,
-        };
-        self.ledger.reported = Some(observation.database.clone());
-        self.memory.differs_since_ms = None;
-        self.ledger.outbox.push(observation);
-        if self.ledger.outbox.len() > OUTBOX_MAX {
-            let is_droppable = |pending: &Observation| {
-                matches!(pending.report, Report::Entered(_) | Report::Noticed(_))
-            };
-            if let Some(index) = self.ledger.outbox.iter().position(is_droppable) {
-                self.ledger.outbox.remove(index);
-            }
+        if let Some(index) = context.ledger.outbox.iter().position(is_droppable) {
+            context.ledger.outbox.remove(index);
         }
     }
+}
 
-    /// Ends the current work and reports its result.
-    pub fn report_answer(&mut self, answer: IntentResult) {
-        let database = self.database();
-        let Some(work) = &mut self.ledger.work else {
-            return;
-        };
-        work.phase = Phase::Answered {
-            answer: answer.clone(),
-            database,
-        };
-        work.since_ms = self.now.ms;
-        work.failure = None;
-        let is_committed = work.past_commit_point;
-        self.report(Report::Finished {
+/// Ends the current work and reports its result.
+pub(super) fn report_answer(context: &mut StepContext, answer: IntentResult) {
+    let database = database(context);
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    work.phase = Phase::Answered {
+        answer: answer.clone(),
+        database,
+    };
+    work.since_ms = context.now.ms;
+    work.failure = None;
+    let is_committed = work.past_commit_point;
+    report(
+        context,
+        Report::Finished {
             outcome: answer,
             used_restart_permit: is_committed,
-        });
-    }
+        },
+    );
+}
 
-    /// Reports a change in the database's state, by repeating the answer or with a notice. Does
-    /// nothing during an update's steps or a revert, which send their own reports.
-    pub fn report_changes(&mut self) {
-        // Nothing can be compared until the replicated state and a probe have both arrived.
-        let (Some(_), Some(_)) = (&self.memory.applied, &self.memory.probe) else {
-            return;
-        };
-        let current = self.database();
-        // If the newest generation's work has ended, its answer carries the change.
-        let previous_answer = match self
-            .work()
-            .map(|work| (&work.phase, work.past_commit_point))
+/// Reports a change in the database's state, by repeating the answer or with a notice. Does
+/// nothing during an update's steps or a revert, which send their own reports.
+pub(super) fn report_changes(context: &mut StepContext) {
+    // Nothing can be compared until the replicated state and a probe have both arrived.
+    let (Some(_), Some(_)) = (&context.memory.applied, &context.memory.probe) else {
+        return;
+    };
+    let current = database(context);
+    // If the newest generation's work has ended, its answer carries the change.
+    let previous_answer = match context
+        .work()
+        .map(|work| (&work.phase, work.past_commit_point))
+    {
+        Some((Phase::At(step), _)) if *step != Step::Staging => return,
+        Some((Phase::Reverting(_), _)) => return,
+        Some((Phase::Answered { answer, database }, is_committed))
+            if is_newest_generation(context) =>
         {
-            Some((Phase::At(step), _)) if *step != Step::Staging => return,
-            Some((Phase::Reverting(_), _)) => return,
-            Some((Phase::Answered { answer, database }, is_committed))
-                if self.is_newest_generation() =>
-            {
-                Some((answer.clone(), database.clone(), is_committed))
-            }
-            _ => None,
-        };
-        // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
-        // very first report is sent immediately.
-        let last_reported = match &previous_answer {
-            Some((_, database, _)) => Some(database),
-            None => self.ledger.reported.as_ref(),
-        };
-        if last_reported == Some(&current) {
-            self.memory.differs_since_ms = None;
-            return;
+            Some((answer.clone(), database.clone(), is_committed))
         }
-        let is_first_report = last_reported.is_none();
-        let since = *self.memory.differs_since_ms.get_or_insert(self.now.ms);
-        if !is_first_report && self.elapsed(since) < DEBOUNCE.0 {
-            return;
-        }
-        match previous_answer {
-            Some((answer, _, is_committed)) => self.repeat_answer(answer, is_committed),
-            None => self.report(Report::Noticed(Notice::Changed)),
-        }
+        _ => None,
+    };
+    // Report a difference from the last report only after it has lasted for `DEBOUNCE`. The
+    // very first report is sent immediately.
+    let last_reported = match &previous_answer {
+        Some((_, database, _)) => Some(database),
+        None => context.ledger.reported.as_ref(),
+    };
+    if last_reported == Some(&current) {
+        context.memory.differs_since_ms = None;
+        return;
     }
+    let is_first_report = last_reported.is_none();
+    let since = *context
+        .memory
+        .differs_since_ms
+        .get_or_insert(context.now.ms);
+    if !is_first_report && context.elapsed(since) < DEBOUNCE.0 {
+        return;
+    }
+    match previous_answer {
+        Some((answer, _, is_committed)) => repeat_answer(context, answer, is_committed),
+        None => report(context, Report::Noticed(Notice::Changed)),
+    }
+}
 
-    /// Reports the answer again with a new sequence number, and removes any pending copy. An old
-    /// copy that is already in transit has a lower number, so it cannot overwrite the new one.
-    fn repeat_answer(&mut self, answer: IntentResult, is_committed: bool) {
-        let current = self.database();
-        let Some(work) = &mut self.ledger.work else {
-            return;
-        };
-        let generation = work.intent.generation;
-        work.phase = Phase::Answered {
-            answer: answer.clone(),
-            database: current,
-        };
-        self.ledger.outbox.retain(|pending| {
-            pending.generation != generation || !matches!(pending.report, Report::Finished { .. })
-        });
-        self.report(Report::Finished {
+/// Reports the answer again with a new sequence number, and removes any pending copy. An old
+/// copy that is already in transit has a lower number, so it cannot overwrite the new one.
+fn repeat_answer(context: &mut StepContext, answer: IntentResult, is_committed: bool) {
+    let current = database(context);
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    let generation = work.intent.generation;
+    work.phase = Phase::Answered {
+        answer: answer.clone(),
+        database: current,
+    };
+    context.ledger.outbox.retain(|pending| {
+        pending.generation != generation || !matches!(pending.report, Report::Finished { .. })
+    });
+    report(
+        context,
+        Report::Finished {
             outcome: answer,
             used_restart_permit: is_committed,
+        },
+    );
+}
+
+/// Whether the work belongs to the newest generation. The log rejects an answer to any other.
+fn is_newest_generation(context: &StepContext) -> bool {
+    context
+        .work()
+        .is_some_and(|work| work.intent.generation == newest_known_generation(context))
+}
+
+fn newest_known_generation(context: &StepContext) -> Generation {
+    let applied = context.memory.applied.as_ref();
+    applied
+        .map_or(context.ledger.newest_generation, |applied| {
+            applied.generation
+        })
+        .max(context.ledger.newest_generation)
+}
+
+/// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
+/// report as a duplicate if a later one overtook it.
+pub(super) fn send_reports(context: &mut StepContext) {
+    let (Some(_), Some(oldest)) = (&context.memory.applied, context.ledger.outbox.first()) else {
+        return;
+    };
+    let sequence = oldest.sequence;
+    let recently_sent = context
+        .memory
+        .last_sent_report
+        .is_some_and(|(sent_sequence, at_ms)| {
+            sent_sequence == sequence && context.elapsed(at_ms) < RESEND_INTERVAL.0
         });
+    if !recently_sent {
+        context.actions.push(Action::Propose(oldest.clone()));
+        context.memory.last_sent_report = Some((sequence, context.now.ms));
     }
+}
 
-    /// Whether the work belongs to the newest generation. The log rejects an answer to any other.
-    fn is_newest_generation(&self) -> bool {
-        self.work()
-            .is_some_and(|work| work.intent.generation == self.newest_known_generation())
-    }
-
-    fn newest_known_generation(&self) -> Generation {
-        let applied = self.memory.applied.as_ref();
-        applied
-            .map_or(self.ledger.newest_generation, |applied| applied.generation)
-            .max(self.ledger.newest_generation)
-    }
-
-    /// Sends the oldest pending report. Only one is sent at a time, because the log would reject a
-    /// report as a duplicate if a later one overtook it.
-    pub fn send_reports(&mut self) {
-        let (Some(_), Some(oldest)) = (&self.memory.applied, self.ledger.outbox.first()) else {
-            return;
-        };
-        let sequence = oldest.sequence;
-        let recently_sent = self
-            .memory
-            .last_sent_report
-            .is_some_and(|(sent_sequence, at_ms)| {
-                sent_sequence == sequence && self.elapsed(at_ms) < RESEND_INTERVAL.0
-            });
-        if !recently_sent {
-            self.actions.push(Action::Propose(oldest.clone()));
-            self.memory.last_sent_report = Some((sequence, self.now.ms));
+/// Drops reports that the log has applied or that belong to an older generation. Notices move
+/// to the new generation instead.
+pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
+    context.ledger.outbox.retain_mut(|pending| {
+        let is_notice = matches!(pending.report, Report::Noticed(_));
+        // The sequence number can stay, because the log never applied it under the old
+        // generation.
+        if is_notice && pending.generation < applied.generation {
+            pending.generation = applied.generation;
         }
-    }
+        pending.sequence > applied.sequence && pending.generation >= applied.generation
+    });
+}
 
-    /// Drops reports that the log has applied or that belong to an older generation. Notices move
-    /// to the new generation instead.
-    pub fn prune_outbox(&mut self, applied: &AppliedState) {
-        self.ledger.outbox.retain_mut(|pending| {
-            let is_notice = matches!(pending.report, Report::Noticed(_));
-            // The sequence number can stay, because the log never applied it under the old
-            // generation.
-            if is_notice && pending.generation < applied.generation {
-                pending.generation = applied.generation;
-            }
-            pending.sequence > applied.sequence && pending.generation >= applied.generation
+/// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
+/// later, and dropping it would stall the plan.
+pub(super) fn handle_report_rejection(context: &mut StepContext, sequence: u64) {
+    let applied = context.memory.applied.clone();
+    context.ledger.outbox.retain(|pending| {
+        let is_awaited = applied.as_ref().is_some_and(|applied| {
+            applied.generation == pending.generation
+                && applied.intent.is_some()
+                && applied.result.is_none()
         });
-    }
-
-    /// Drops a rejected report, unless the plan is waiting for it. Such a report may be accepted
-    /// later, and dropping it would stall the plan.
-    pub fn handle_report_rejection(&mut self, sequence: u64) {
-        let applied = self.memory.applied.clone();
-        self.ledger.outbox.retain(|pending| {
-            let is_awaited = applied.as_ref().is_some_and(|applied| {
-                applied.generation == pending.generation
-                    && applied.intent.is_some()
-                    && applied.result.is_none()
-            });
-            let is_essential = matches!(
-                pending.report,
-                Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
-            );
-            pending.sequence != sequence || (is_essential && is_awaited)
-        });
-    }
+        let is_essential = matches!(
+            pending.report,
+            Report::Preflight { .. } | Report::Stopped | Report::Finished { .. }
+        );
+        pending.sequence != sequence || (is_essential && is_awaited)
+    });
 }

@@ -11,6 +11,7 @@ use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
 use super::input::{EffectOutput, Failure, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
+use super::{data_loss, probes, reports, revert, swap};
 use crate::base::digest::Digest;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::spec::Binary;
@@ -21,143 +22,156 @@ const PREPARED: u8 = 1;
 const SWAPPED: u8 = 2;
 const STOPPED: u8 = 3;
 
-impl StepContext<'_> {
-    /// Starts a restore, unless there is no target, it is already installed, or it would discard
-    /// client writes.
-    pub fn begin_restore(&mut self, probe: &HealthProbe, target: Option<Binary>) -> Flow {
-        let digest = target.map(|target| target.digest);
-        let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
-        let candidate = candidate.filter(|digest| !self.rollback_loses_writes(*digest));
-        self.ledger.recovery = Some(match candidate {
-            Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
-            None => IsolatedRecovery::Restored,
-        });
-        Flow::Continue
-    }
+/// Starts a restore, unless there is no target, it is already installed, or it would discard
+/// client writes.
+pub(super) fn begin_restore(
+    context: &mut StepContext,
+    probe: &HealthProbe,
+    target: Option<Binary>,
+) -> Flow {
+    let digest = target.map(|target| target.digest);
+    let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
+    let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
+    context.ledger.recovery = Some(match candidate {
+        Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
+        None => IsolatedRecovery::Restored,
+    });
+    Flow::Continue
+}
 
-    /// Runs the next part of a restore.
-    pub fn drive_restore(&mut self, part: u8, digest: Digest) -> Flow {
-        if part == PREPARED || part == SWAPPED {
-            // The database may have recovered and have clients. The leader does not count this node
-            // as unavailable, so stopping it could take down too many.
-            let Some(probe) = self.recent_probe() else {
-                return Flow::Wait;
-            };
-            let should_abandon = probe.database.healthy || self.rollback_loses_writes(digest);
-            if should_abandon {
-                // If the swap has happened, reinstall the running binary. Otherwise just end the
-                // restore.
-                let running = probe.database.digest.filter(|_| part == SWAPPED);
-                let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
-                self.ledger.recovery =
-                    undoing.or(probe.database.healthy.then_some(IsolatedRecovery::Healed));
-                return Flow::Continue;
-            }
-        }
-        let effect = match part {
-            part if part < SWAPPED => self.next_install_effect(part, digest, BinarySource::Backup),
-            part if part < STOPPED => Effect::Stop {
-                timeout: self.deadlines().stop,
-                stays_down: false,
-            },
-            _ => self.unplanned_start(digest),
+/// Runs the next part of a restore.
+pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest) -> Flow {
+    if part == PREPARED || part == SWAPPED {
+        // The database may have recovered and have clients. The leader does not count this node
+        // as unavailable, so stopping it could take down too many.
+        let Some(probe) = probes::recent_probe(context) else {
+            return Flow::Wait;
         };
-        self.run_effect(EffectOwner::IsolatedRecovery, effect)
-    }
-
-    /// Reinstalls the running binary after an abandoned restore.
-    pub fn undo_restore(&mut self, part: u8, digest: Digest) -> Flow {
-        let installed = self
-            .memory
-            .probe
-            .as_ref()
-            .and_then(|probe| probe.database.installed);
-        if part >= SWAPPED || installed == Some(digest) {
-            (self.ledger.recovery, self.ledger.swapped) = (Some(IsolatedRecovery::Healed), false);
+        let should_abandon =
+            probe.database.healthy || data_loss::rollback_loses_writes(context, digest);
+        if should_abandon {
+            // If the swap has happened, reinstall the running binary. Otherwise just end the
+            // restore.
+            let running = probe.database.digest.filter(|_| part == SWAPPED);
+            let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
+            context.ledger.recovery =
+                undoing.or(probe.database.healthy.then_some(IsolatedRecovery::Healed));
             return Flow::Continue;
         }
-        let effect = self.next_install_effect(part, digest, BinarySource::Running);
-        self.run_effect(EffectOwner::IsolatedRecovery, effect)
     }
+    let effect = match part {
+        part if part < SWAPPED => next_install_effect(context, part, digest, BinarySource::Backup),
+        part if part < STOPPED => Effect::Stop {
+            timeout: revert::deadlines(context).stop,
+            stays_down: false,
+        },
+        _ => swap::unplanned_start(context, digest),
+    };
+    context.run_effect(EffectOwner::IsolatedRecovery, effect)
+}
 
-    /// Returns the next effect that installs `digest`: first the prepare, then the swap.
-    fn next_install_effect(&mut self, part: u8, digest: Digest, from: BinarySource) -> Effect {
-        if part < PREPARED {
-            self.ledger.prepared = Some(digest);
-            let timeout = self.deadlines().backup;
-            return Effect::Prepare {
-                digest,
-                from,
-                timeout,
-            };
-        }
-        self.ledger.swapped = true;
-        Effect::Swap {
+/// Reinstalls the running binary after an abandoned restore.
+pub(super) fn undo_restore(context: &mut StepContext, part: u8, digest: Digest) -> Flow {
+    let installed = context
+        .memory
+        .probe
+        .as_ref()
+        .and_then(|probe| probe.database.installed);
+    if part >= SWAPPED || installed == Some(digest) {
+        (context.ledger.recovery, context.ledger.swapped) = (Some(IsolatedRecovery::Healed), false);
+        return Flow::Continue;
+    }
+    let effect = next_install_effect(context, part, digest, BinarySource::Running);
+    context.run_effect(EffectOwner::IsolatedRecovery, effect)
+}
+
+/// Returns the next effect that installs `digest`: first the prepare, then the swap.
+fn next_install_effect(
+    context: &mut StepContext,
+    part: u8,
+    digest: Digest,
+    from: BinarySource,
+) -> Effect {
+    if part < PREPARED {
+        context.ledger.prepared = Some(digest);
+        let timeout = revert::deadlines(context).backup;
+        return Effect::Prepare {
             digest,
-            // No permit covers a recovery, so there is no lease to expire.
-            not_after_ms: None,
-            locked: false,
-        }
+            from,
+            timeout,
+        };
     }
+    context.ledger.swapped = true;
+    Effect::Swap {
+        digest,
+        // No permit covers a recovery, so there is no lease to expire.
+        not_after_ms: None,
+        locked: false,
+    }
+}
 
-    /// Handles the result of a recovery effect, and reports the outcome when the recovery ends.
-    pub fn handle_recovery_result(
-        &mut self,
-        effect: &Effect,
-        result: &Result<EffectOutput, Failure>,
-    ) {
-        if let Some(IsolatedRecovery::Undoing { part, digest }) = self.ledger.recovery {
+/// Handles the result of a recovery effect, and reports the outcome when the recovery ends.
+pub(super) fn handle_recovery_result(
+    context: &mut StepContext,
+    effect: &Effect,
+    result: &Result<EffectOutput, Failure>,
+) {
+    if let Some(IsolatedRecovery::Undoing { part, digest }) = context.ledger.recovery {
+        let part = part.saturating_add(1);
+        // Give up on a failure. Either the process has exited, or `status` shows that the
+        // installed and running binaries differ.
+        context.ledger.recovery = result
+            .is_ok()
+            .then_some(IsolatedRecovery::Undoing { part, digest });
+        return;
+    }
+    // Advance an unfinished restore. Otherwise the recovery has ended, so describe its outcome.
+    // `restoring` is `None` if the recovery only started the installed binary.
+    let restoring = match context.ledger.recovery {
+        Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
+        _ => None,
+    };
+    let outcome = match (restoring, result) {
+        (Some((part, digest)), Ok(_)) if part < STOPPED => {
             let part = part.saturating_add(1);
-            // Give up on a failure. Either the process has exited, or `status` shows that the
-            // installed and running binaries differ.
-            self.ledger.recovery = result
-                .is_ok()
-                .then_some(IsolatedRecovery::Undoing { part, digest });
+            context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
             return;
         }
-        // Advance an unfinished restore. Otherwise the recovery has ended, so describe its outcome.
-        // `restoring` is `None` if the recovery only started the installed binary.
-        let restoring = match self.ledger.recovery {
-            Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
-            _ => None,
-        };
-        let outcome = match (restoring, result) {
-            (Some((part, digest)), Ok(_)) if part < STOPPED => {
-                let part = part.saturating_add(1);
-                self.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });
-                return;
-            }
-            (Some((_, digest)), Ok(_)) => {
-                format!(
-                    "restored the last good binary ({}) and started it",
-                    digest.short()
-                )
-            }
-            (None, Ok(_)) => "started the installed binary".to_owned(),
-            (Some(_), Err(failure)) => {
-                format!(
-                    "failed to restore the last good binary: {}: {}",
-                    effect.name(),
-                    failure.detail
-                )
-            }
-            (None, Err(failure)) => {
-                format!("failed to start the installed binary: {}", failure.detail)
-            }
-        };
-        if restoring.is_some() {
-            self.ledger.recovery = Some(IsolatedRecovery::Restored);
+        (Some((_, digest)), Ok(_)) => {
+            format!(
+                "restored the last good binary ({}) and started it",
+                digest.short()
+            )
         }
-        // With a quorum, the restore undid an external change, so it is reported as a follow-up to
-        // that change.
-        self.report(Report::Noticed(if self.is_isolated() {
-Notice::ActedIsolated {
+        (None, Ok(_)) => "started the installed binary".to_owned(),
+        (Some(_), Err(failure)) => {
+            format!(
+                "failed to restore the last good binary: {}: {}",
+                effect.name(),
+                failure.detail
+            )
+        }
+        (None, Err(failure)) => {
+            format!("failed to start the installed binary: {}", failure.detail)
+        }
+    };
+    if restoring.is_some() {
+        context.ledger.recovery = Some(IsolatedRecovery::Restored);
+    }
+    // With a quorum, the restore undid an external change, so it is reported as a follow-up to
+    // that change.
+    reports::report(
+        context,
+        Report::Noticed(if probes::is_isolated(context) {
+            Notice::ActedIsolated {
                 detail: format!("while it had no quorum, this host {outcome}"),
             }
-} else {
-Notice::ExternalChange {
-                detail: format!("a binary installed outside aegis-updates did not become healthy; this host {outcome}"),
+        } else {
+            Notice::ExternalChange {
+                detail: format!(
+                    "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
+                ),
             }
-}));
-    }
+        }),
+    );
 }

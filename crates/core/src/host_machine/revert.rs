@@ -16,6 +16,7 @@ use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, Phase, Work};
 use super::work::answer_if_satisfied;
+use super::{data_checks, data_loss, isolation, permits, reports, swap};
 use crate::base::duration::Millis;
 use crate::base::limits::RECONNECT_GRACE;
 use crate::fleet::observation::IntentResult;
@@ -37,271 +38,272 @@ const SUPERVISOR_RESUMED: u8 = 3;
 const PREPARED_REMOVED: u8 = 4;
 const UNDRAINED: u8 = 5;
 
-impl StepContext<'_> {
-    /// Starts a revert that ends by reporting `answer`.
-    pub fn revert_and_answer(&mut self, answer: IntentResult) -> Flow {
-        self.begin_revert(Some(answer));
-        Flow::Continue
-    }
+/// Starts a revert that ends by reporting `answer`.
+pub(super) fn revert_and_answer(context: &mut StepContext, answer: IntentResult) -> Flow {
+    begin_revert(context, Some(answer));
+    Flow::Continue
+}
 
-    /// Starts a revert. `answer`, if any, is reported when the node is back in rotation.
-    pub fn begin_revert(&mut self, answer: Option<IntentResult>) {
-        let now_ms = self.now.ms;
-        self.memory.retry_at_ms = 0;
-        self.update_work(|work| {
-            work.phase = Phase::Reverting(answer);
-            work.since_ms = now_ms;
-            work.part = 0;
+/// Starts a revert. `answer`, if any, is reported when the node is back in rotation.
+pub(super) fn begin_revert(context: &mut StepContext, answer: Option<IntentResult>) {
+    let now_ms = context.now.ms;
+    context.memory.retry_at_ms = 0;
+    context.update_work(|work| {
+        work.phase = Phase::Reverting(answer);
+        work.since_ms = now_ms;
+        work.part = 0;
+        work.failed_attempts = 0;
+        work.failure = None;
+    });
+}
+
+/// Runs the next part of a revert.
+pub(super) fn drive_revert(
+    context: &mut StepContext,
+    work: &Work,
+    answer: Option<&IntentResult>,
+    probe: &HealthProbe,
+) -> Flow {
+    if work.failure.is_some() {
+        return handle_revert_failure(context, work);
+    }
+    // `part < X` selects the part that ends with `X`.
+    match work.part {
+        part if part < FILE_RESTORED => reinstall_running_binary(context, part, probe),
+        part if part < SUPERVISOR_RESUMED => resume_supervisor(context),
+        part if part < PREPARED_REMOVED => match context.ledger.prepared {
+            Some(_) => context.run_for_work(Effect::RemovePrepared),
+            None => context.next_part(),
+        },
+        // Replay any writes that were stored during the downtime before the undrain.
+        part if part < UNDRAINED && data_checks::can_replay(context) => {
+            context.run_for_work(Effect::Data(DataEffect::Replay))
+        }
+        part if part < UNDRAINED => {
+            if context.ledger.drained && context.ledger.missing_data.is_none() {
+                context.run_for_work(Effect::Undrain)
+            } else {
+                context.next_part()
+            }
+        }
+        _ => finish_revert(context, work, answer),
+    }
+}
+
+/// Reinstalls the running binary if this agent replaced the installed one. An external change
+/// is never overwritten here.
+fn reinstall_running_binary(context: &mut StepContext, part: u8, probe: &HealthProbe) -> Flow {
+    let Some(running) = probe.database.digest.filter(|_| context.ledger.swapped) else {
+        context.update_work(|work| work.part = FILE_RESTORED);
+        return Flow::Continue;
+    };
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    if probe.database.installed == Some(running) {
+        context.update_work(|work| work.part = FILE_RESTORED);
+        return Flow::Continue;
+    }
+    if part < FILE_PREPARED {
+        context.ledger.prepared = Some(running);
+        let deadlines = deadlines(context);
+        return context.run_for_work(Effect::Prepare {
+            digest: running,
+            from: BinarySource::Running,
+            timeout: deadlines.backup,
+        });
+    }
+    // No permit covers a revert, so there is no lease to expire.
+    context.run_for_work(Effect::Swap {
+        digest: running,
+        not_after_ms: None,
+        locked: false,
+    })
+}
+
+/// After a swap, tells the supervisor that the database should be running.
+///
+/// An earlier stop may have had no effect on the process. It would remain the supervisor's
+/// desired state, and the database would stay down after its next exit.
+fn resume_supervisor(context: &mut StepContext) -> Flow {
+    if !context.ledger.swapped {
+        return context.next_part();
+    }
+    let Some(probe) = context.fresh_probe() else {
+        return Flow::Wait;
+    };
+    let running = probe.database.digest;
+    match running.filter(|_| probe.database.installed == running) {
+        Some(digest) => context.run_for_work(swap::unplanned_start(context, digest)),
+        None => context.next_part(),
+    }
+}
+
+/// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
+fn handle_revert_failure(context: &mut StepContext, work: &Work) -> Flow {
+    if work.failed_attempts >= TRIES_MAX {
+        let resume_part = match work.part {
+            part if part < FILE_RESTORED => FILE_RESTORED,
+            part => part.saturating_add(1),
+        };
+        context.update_work(|work| {
+            work.part = resume_part;
             work.failed_attempts = 0;
             work.failure = None;
         });
+        return Flow::Continue;
     }
+    context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_INTERVAL.0);
+    context.update_work(|work| work.failure = None);
+    Flow::Continue
+}
 
-    /// Runs the next part of a revert.
-    pub fn drive_revert(
-        &mut self,
-        work: &Work,
-        answer: Option<&IntentResult>,
-        probe: &HealthProbe,
-    ) -> Flow {
-        if work.failure.is_some() {
-            return self.handle_revert_failure(work);
-        }
-        // `part < X` selects the part that ends with `X`.
-        match work.part {
-            part if part < FILE_RESTORED => self.reinstall_running_binary(part, probe),
-            part if part < SUPERVISOR_RESUMED => self.resume_supervisor(),
-            part if part < PREPARED_REMOVED => match self.ledger.prepared {
-                Some(_) => self.run_for_work(Effect::RemovePrepared),
-                None => self.next_part(),
-            },
-            // Replay any writes that were stored during the downtime before the undrain.
-            part if part < UNDRAINED && self.can_replay() => {
-                self.run_for_work(Effect::Data(DataEffect::Replay))
-            }
-            part if part < UNDRAINED => {
-                if self.ledger.drained && self.ledger.missing_data.is_none() {
-                    self.run_for_work(Effect::Undrain)
-                } else {
-                    self.next_part()
-                }
-            }
-            _ => self.finish_revert(work, answer),
-        }
-    }
-
-    /// Reinstalls the running binary if this agent replaced the installed one. An external change
-    /// is never overwritten here.
-    fn reinstall_running_binary(&mut self, part: u8, probe: &HealthProbe) -> Flow {
-        let Some(running) = probe.database.digest.filter(|_| self.ledger.swapped) else {
-            self.update_work(|work| work.part = FILE_RESTORED);
-            return Flow::Continue;
-        };
-        let Some(probe) = self.fresh_probe() else {
-            return Flow::Wait;
-        };
-        if probe.database.installed == Some(running) {
-            self.update_work(|work| work.part = FILE_RESTORED);
-            return Flow::Continue;
-        }
-        if part < FILE_PREPARED {
-            self.ledger.prepared = Some(running);
-            let deadlines = self.deadlines();
-            return self.run_for_work(Effect::Prepare {
-                digest: running,
-                from: BinarySource::Running,
-                timeout: deadlines.backup,
-            });
-        }
-        // No permit covers a revert, so there is no lease to expire.
-        self.run_for_work(Effect::Swap {
-            digest: running,
-            not_after_ms: None,
-            locked: false,
-        })
-    }
-
-    /// After a swap, tells the supervisor that the database should be running.
-    ///
-    /// An earlier stop may have had no effect on the process. It would remain the supervisor's
-    /// desired state, and the database would stay down after its next exit.
-    fn resume_supervisor(&mut self) -> Flow {
-        if !self.ledger.swapped {
-            return self.next_part();
-        }
-        let Some(probe) = self.fresh_probe() else {
-            return Flow::Wait;
-        };
-        let running = probe.database.digest;
-        match running.filter(|_| probe.database.installed == running) {
-            Some(digest) => self.run_for_work(self.unplanned_start(digest)),
-            None => self.next_part(),
-        }
-    }
-
-    /// Retries a failed part after a delay, or skips it after `TRIES_MAX` failures.
-    fn handle_revert_failure(&mut self, work: &Work) -> Flow {
-        if work.failed_attempts >= TRIES_MAX {
-            let resume_part = match work.part {
-                part if part < FILE_RESTORED => FILE_RESTORED,
-                part => part.saturating_add(1),
+/// Makes the node ready and reports the answer.
+fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentResult>) -> Flow {
+    let answer = match answer {
+        // These answers claim a healthy database, but were chosen before the revert. Check
+        // again, because the log treats such an answer with an unhealthy database as a failure.
+        Some(
+            IntentResult::AlreadyOnTarget
+            | IntentResult::RolledBack { .. }
+            | IntentResult::Recovered,
+        ) => {
+            let Some(probe) = context.fresh_probe() else {
+                return Flow::Wait;
             };
-            self.update_work(|work| {
-                work.part = resume_part;
-                work.failed_attempts = 0;
-                work.failure = None;
-            });
-            return Flow::Continue;
-        }
-        self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_INTERVAL.0);
-        self.update_work(|work| work.failure = None);
-        Flow::Continue
-    }
-
-    /// Makes the node ready and reports the answer.
-    fn finish_revert(&mut self, work: &Work, answer: Option<&IntentResult>) -> Flow {
-        let answer = match answer {
-            // These answers claim a healthy database, but were chosen before the revert. Check
-            // again, because the log treats such an answer with an unhealthy database as a failure.
+            let rechecked_answer = answer_if_satisfied(&work.intent, &probe);
             Some(
-                IntentResult::AlreadyOnTarget
-                | IntentResult::RolledBack { .. }
-                | IntentResult::Recovered,
-            ) => {
-                let Some(probe) = self.fresh_probe() else {
-                    return Flow::Wait;
-                };
-                let rechecked_answer = answer_if_satisfied(&work.intent, &probe);
-                Some(
-                    rechecked_answer.unwrap_or_else(|| IntentResult::GrantReturned {
-                        reason: format!(
-                            "the node became unhealthy while returning to rotation: {}",
-                            probe.describe()
-                        ),
-                    }),
-                )
-            }
-            answer => answer.cloned(),
+                rechecked_answer.unwrap_or_else(|| IntentResult::GrantReturned {
+                    reason: format!(
+                        "the node became unhealthy while returning to rotation: {}",
+                        probe.describe()
+                    ),
+                }),
+            )
+        }
+        answer => answer.cloned(),
+    };
+    context.set_ready(true);
+    match answer {
+        Some(answer) => reports::report_answer(context, answer),
+        None => context.ledger.work = None,
+    }
+    Flow::Continue
+}
+
+/// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
+/// database to rotation.
+pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
+    if let Some(flow) = start_abandoned_database(context, probe) {
+        return flow;
+    }
+    if context.ledger.prepared.is_some() {
+        return context.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
+    }
+    // In an unfinished hard fork (an update of all nodes together), this node may be the only
+    // one on its release, so it must not serve.
+    let must_stay_drained =
+        isolation::is_in_unresolved_hard_fork(context) || context.ledger.missing_data.is_some();
+    let is_clean = !context.ledger.drained && context.ledger.ready && !context.ledger.holds_writes;
+    if must_stay_drained || is_clean || !probe.database.healthy {
+        return back_up_good_binary(context, probe).unwrap_or(Flow::Wait);
+    }
+    // After a failed update, give the leader time to roll the node back before it serves again.
+    let update_failed = context.work().is_some_and(|work| {
+        let answer = match &work.phase {
+            Phase::Answered { answer, .. } => Some(answer),
+            _ => None,
         };
-        self.set_ready(true);
-        match answer {
-            Some(answer) => self.report_answer(answer),
-            None => self.ledger.work = None,
-        }
-        Flow::Continue
+        work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
+    });
+    let healthy_from_ms = context.memory.healthy_since_ms.unwrap_or(context.now.ms);
+    let answered_at_ms = context.work().map_or(0, |work| work.since_ms);
+    if update_failed
+        && permits::is_plan_active(context)
+        && context.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+    {
+        return Flow::Wait;
     }
+    // Return to rotation, one action per call: finish the data checks, undrain, become ready.
+    if let Some(effect) = data_checks::overdue_data_effect(context) {
+        return context.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
+    }
+    if context.ledger.drained {
+        return context.run_effect(EffectOwner::Cleanup, Effect::Undrain);
+    }
+    context.set_ready(true);
+    Flow::Wait
+}
 
-    /// Runs when there is no unfinished work. Removes any prepared file and returns a healthy
-    /// database to rotation.
-    pub fn clean_up(&mut self, probe: &HealthProbe) -> Flow {
-        if let Some(flow) = self.start_abandoned_database(probe) {
-            return flow;
-        }
-        if self.ledger.prepared.is_some() {
-            return self.run_effect(EffectOwner::Cleanup, Effect::RemovePrepared);
-        }
-        // In an unfinished hard fork (an update of all nodes together), this node may be the only
-        // one on its release, so it must not serve.
-        let must_stay_drained =
-            self.is_in_unresolved_hard_fork() || self.ledger.missing_data.is_some();
-        let is_clean = !self.ledger.drained && self.ledger.ready && !self.ledger.holds_writes;
-        if must_stay_drained || is_clean || !probe.database.healthy {
-            return self.back_up_good_binary(probe).unwrap_or(Flow::Wait);
-        }
-        // After a failed update, give the leader time to roll the node back before it serves again.
-        let update_failed = self.work().is_some_and(|work| {
-            let answer = match &work.phase {
-                Phase::Answered { answer, .. } => Some(answer),
-                _ => None,
-            };
-            work.past_commit_point && matches!(answer, Some(IntentResult::Failed { .. }))
-        });
-        let healthy_from_ms = self.memory.healthy_since_ms.unwrap_or(self.now.ms);
-        let answered_at_ms = self.work().map_or(0, |work| work.since_ms);
-        if update_failed
-            && self.is_plan_active()
-            && self.elapsed(healthy_from_ms.max(answered_at_ms)) < ROLLBACK_GRACE.0
+/// Starts the database, once, if it is down after a failed update or rollback whose plan has
+/// ended.
+///
+/// A database can ignore a stop, which fails the work, and then crash much later. The
+/// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
+fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
+    let is_abandoned = isolation::failed_after_commit_point(context)
+        && !permits::is_plan_active(context)
+        && !isolation::is_in_unresolved_hard_fork(context);
+    let is_startable = probe.process.is_none()
+        && !probe.manager.stopped_by_operator
+        && !isolation::awaits_restore(context, probe);
+    if !is_abandoned
+        || !is_startable
+        || context.memory.restarted_for == Some(context.ledger.newest_generation)
+    {
+        return None;
+    }
+    let digest = probe.database.installed?;
+    if !context.ledger.startable_binaries().contains(&digest)
+        || data_loss::start_loses_writes(context, digest)
+    {
+        return None;
+    }
+    context.memory.restarted_for = Some(context.ledger.newest_generation);
+    Some(context.run_effect(EffectOwner::Cleanup, swap::unplanned_start(context, digest)))
+}
+
+/// Saves a copy of the running binary once it is known to be good. The database can then be
+/// started again even if the installed file is replaced or deleted.
+fn back_up_good_binary(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
+    let last_good_digest = context.ledger.last_good.as_ref()?.digest;
+    let is_due = context.ledger.backed_up != Some(last_good_digest)
+        && context.now.ms >= context.memory.backup_retry_at_ms;
+    if !is_due || probe.database.digest != Some(last_good_digest) {
+        return None;
+    }
+    let timeout = deadlines(context).backup;
+    let digest = last_good_digest;
+    Some(context.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
+}
+
+/// Handles the result of an operation that `clean_up` started.
+pub(super) fn handle_cleanup_result(
+    context: &mut StepContext,
+    effect: &Effect,
+    result: &Result<EffectOutput, Failure>,
+) {
+    match (effect, result) {
+        (_, Ok(_)) => {}
+        // The comparison found that data is missing, which keeps the node out of rotation.
+        (Effect::Data(DataEffect::Compare), Err(failure))
+            if failure.kind == FailureKind::Permanent =>
         {
-            return Flow::Wait;
+            context.ledger.missing_data = Some(failure.detail.clone());
         }
-        // Return to rotation, one action per call: finish the data checks, undrain, become ready.
-        if let Some(effect) = self.overdue_data_effect() {
-            return self.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
+        // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
+        (Effect::BackUp { .. }, Err(_)) => {
+            context.memory.backup_retry_at_ms =
+                context.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);
         }
-        if self.ledger.drained {
-            return self.run_effect(EffectOwner::Cleanup, Effect::Undrain);
-        }
-        self.set_ready(true);
-        Flow::Wait
+        (_, Err(_)) => context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_INTERVAL.0),
     }
+}
 
-    /// Starts the database, once, if it is down after a failed update or rollback whose plan has
-    /// ended.
-    ///
-    /// A database can ignore a stop, which fails the work, and then crash much later. The
-    /// supervisor was told to stop it and no plan covers the node, so it would otherwise stay down.
-    fn start_abandoned_database(&mut self, probe: &HealthProbe) -> Option<Flow> {
-        let is_abandoned = self.failed_after_commit_point()
-            && !self.is_plan_active()
-            && !self.is_in_unresolved_hard_fork();
-        let is_startable = probe.process.is_none()
-            && !probe.manager.stopped_by_operator
-            && !self.awaits_restore(probe);
-        if !is_abandoned
-            || !is_startable
-            || self.memory.restarted_for == Some(self.ledger.newest_generation)
-        {
-            return None;
-        }
-        let digest = probe.database.installed?;
-        if !self.ledger.startable_binaries().contains(&digest) || self.start_loses_writes(digest) {
-            return None;
-        }
-        self.memory.restarted_for = Some(self.ledger.newest_generation);
-        Some(self.run_effect(EffectOwner::Cleanup, self.unplanned_start(digest)))
-    }
-
-    /// Saves a copy of the running binary once it is known to be good. The database can then be
-    /// started again even if the installed file is replaced or deleted.
-    fn back_up_good_binary(&mut self, probe: &HealthProbe) -> Option<Flow> {
-        let last_good_digest = self.ledger.last_good.as_ref()?.digest;
-        let is_due = self.ledger.backed_up != Some(last_good_digest)
-            && self.now.ms >= self.memory.backup_retry_at_ms;
-        if !is_due || probe.database.digest != Some(last_good_digest) {
-            return None;
-        }
-        let timeout = self.deadlines().backup;
-        let digest = last_good_digest;
-        Some(self.run_effect(EffectOwner::Cleanup, Effect::BackUp { digest, timeout }))
-    }
-
-    /// Handles the result of an operation that `clean_up` started.
-    pub fn handle_cleanup_result(
-        &mut self,
-        effect: &Effect,
-        result: &Result<EffectOutput, Failure>,
-    ) {
-        match (effect, result) {
-            (_, Ok(_)) => {}
-            // The comparison found that data is missing, which keeps the node out of rotation.
-            (Effect::Data(DataEffect::Compare), Err(failure))
-                if failure.kind == FailureKind::Permanent =>
-            {
-                self.ledger.missing_data = Some(failure.detail.clone());
-            }
-            // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
-            (Effect::BackUp { .. }, Err(_)) => {
-                self.memory.backup_retry_at_ms =
-                    self.now.ms.saturating_add(BACKUP_RETRY_INTERVAL.0);
-            }
-            (_, Err(_)) => self.memory.retry_at_ms = self.now.ms.saturating_add(RETRY_INTERVAL.0),
-        }
-    }
-
-    /// Returns the current work's timeouts, or the defaults if there is no work.
-    pub fn deadlines(&self) -> Deadlines {
-        self.work()
-            .map(|work| work.intent.deadlines.clone())
-            .unwrap_or_default()
-    }
+/// Returns the current work's timeouts, or the defaults if there is no work.
+pub(super) fn deadlines(context: &StepContext) -> Deadlines {
+    context
+        .work()
+        .map(|work| work.intent.deadlines.clone())
+        .unwrap_or_default()
 }

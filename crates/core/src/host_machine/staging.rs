@@ -10,6 +10,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
+use super::{data_checks, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -31,190 +32,197 @@ const PREFLIGHT_DONE: u8 = 1;
 /// `Work::part` after the binary is stored and verified.
 const FETCH_DONE: u8 = 2;
 
-impl StepContext<'_> {
-    /// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
-    pub fn drive_staging(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let Goal::Stage {
-            target,
-            url,
-            allow_drift,
-            back_up_data,
-        } = &work.intent.goal
-        else {
-            return Flow::Wait;
+/// Runs the next part of staging: the preflight checks, the download, then the rehearsal.
+pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let Goal::Stage {
+        target,
+        url,
+        allow_drift,
+        back_up_data,
+    } = &work.intent.goal
+    else {
+        return Flow::Wait;
+    };
+    match work.part {
+        0 => preflight(context, work, probe, target, *allow_drift),
+        part if part < FETCH_DONE => fetch(context, work, target, url.as_ref(), *back_up_data),
+        FETCH_DONE => data_checks::rehearse(context, work)
+            .unwrap_or_else(|| revert::revert_and_answer(context, IntentResult::Staged)),
+        _ => revert::revert_and_answer(context, IntentResult::Staged),
+    }
+}
+
+/// Checks that the node can be updated and rolled back, and reports its rollback target.
+/// Failing here keeps such problems from surfacing after the node is drained.
+fn preflight(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target: &Binary,
+    allow_drift: bool,
+) -> Flow {
+    // Use a probe from after the plan started. An operator may have just edited the database's
+    // unit and started the plan for that reason.
+    if probe.at_ms < work.since_ms {
+        context.request_probe();
+        return Flow::Wait;
+    }
+    let observed = &probe.database;
+    // Wait a limited time for the installed binary's digest.
+    if observed.installed.is_none() && context.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0 {
+        context.request_probe();
+        return Flow::Wait;
+    }
+    // The installed binary must be the one that is running.
+    if observed.digest.is_some() && observed.digest != observed.installed && !allow_drift {
+        let describe_digest = |digest: Option<Digest>| {
+            digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
         };
-        match work.part {
-            0 => self.preflight(work, probe, target, *allow_drift),
-            part if part < FETCH_DONE => self.fetch(work, target, url.as_ref(), *back_up_data),
-            FETCH_DONE => self
-                .rehearse(work)
-                .unwrap_or_else(|| self.revert_and_answer(IntentResult::Staged)),
-            _ => self.revert_and_answer(IntentResult::Staged),
-        }
-    }
-
-    /// Checks that the node can be updated and rolled back, and reports its rollback target.
-    /// Failing here keeps such problems from surfacing after the node is drained.
-    fn preflight(
-        &mut self,
-        work: &Work,
-        probe: &HealthProbe,
-        target: &Binary,
-        allow_drift: bool,
-    ) -> Flow {
-        // Use a probe from after the plan started. An operator may have just edited the database's
-        // unit and started the plan for that reason.
-        if probe.at_ms < work.since_ms {
-            self.request_probe();
-            return Flow::Wait;
-        }
-        let observed = &probe.database;
-        // Wait a limited time for the installed binary's digest.
-        if observed.installed.is_none() && self.elapsed(work.since_ms) < INSTALLED_DIGEST_TIMEOUT.0
-        {
-            self.request_probe();
-            return Flow::Wait;
-        }
-        // The installed binary must be the one that is running.
-        if observed.digest.is_some() && observed.digest != observed.installed && !allow_drift {
-            let describe_digest = |digest: Option<Digest>| {
-                digest.map_or("no file".to_owned(), |known_digest| known_digest.short())
-            };
-            let detail = format!(
-                "drift: {} is installed but {} is running; run `aegis-updates node accept {}` to accept the \
-                 installed binary, or add `--allow-drift` to replace it",
-                describe_digest(observed.installed),
-                describe_digest(observed.digest),
-                self.ledger.node
-            );
-            return self.fail(Step::Staging, Class::StagingFailed, detail);
-        }
-        // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
-        // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
-        // `intent.restart` tells them apart.
-        let has_no_url = matches!(work.intent.goal, Goal::Stage { url: None, .. });
-        let is_update_or_restart = work.intent.restart || !has_no_url;
-        if probe.manager.stopped_by_operator && probe.process.is_none() && is_update_or_restart {
-            let detail = format!(
-                "the database was stopped through {}; start it there, or exclude this node from the plan",
-                probe.manager.name
-            );
-            return self.fail(Step::Staging, Class::StagingFailed, detail);
-        }
-        // The process manager must not have changes pending that a rollback could not undo.
-        if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
-            let detail = format!("{drift}; fix this or add `--allow-drift`");
-            return self.fail(Step::Staging, Class::StagingFailed, detail);
-        }
-        // There must be a binary to roll back to.
-        let Some(rollback_target) = probe
-            .healthy_binary()
-            .or_else(|| self.ledger.last_good.clone())
-        else {
-            let detail = format!(
-                "no binary to roll back to: {} and has never been seen healthy",
-                probe.describe()
-            );
-            return self.fail(Step::Staging, Class::StagingFailed, detail);
-        };
-        self.report(Report::Preflight { rollback_target });
-        self.choose_next_part(work, probe, target)
-    }
-
-    /// Decides, after the preflight checks, whether the target still has to be fetched.
-    fn choose_next_part(&mut self, work: &Work, probe: &HealthProbe, target: &Binary) -> Flow {
-        let observed = &probe.database;
-        let will_restart = work.intent.restart || !probe.serves(target);
-        // Fail if the restart would lose data and the operator has not accepted that loss.
-        if let Some(detail) = self.unaccepted_loss(work, will_restart) {
-            return self.fail(Step::Staging, Class::StagingFailed, detail);
-        }
-        // A restart plan keeps the current binary, so there is nothing to download.
-        if work.intent.restart {
-            self.update_work(|work| work.part = FETCH_DONE);
-            return Flow::Continue;
-        }
-        if probe.serves(target) {
-            return self.revert_and_answer(IntentResult::AlreadyOnTarget);
-        }
-        // The digest matches the target, so the reported version must be what differs.
-        if observed.healthy && observed.digest == Some(target.digest) {
-            let detail = format!(
-                "the node already runs this binary, but {}",
-                probe.describe()
-            );
-            return self.fail(Step::Staging, Class::VersionMismatch, detail);
-        }
-        self.update_work(|work| work.part = PREFLIGHT_DONE);
-        Flow::Continue
-    }
-
-    /// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
-    /// retried until the staging timeout.
-    fn fetch(
-        &mut self,
-        work: &Work,
-        target: &Binary,
-        url: Option<&String>,
-        back_up_data: bool,
-    ) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        let remaining_ms = deadlines
-            .staging
-            .0
-            .saturating_sub(self.elapsed(work.since_ms));
-        if let Some(failure) = &work.failure {
-            let is_transient =
-                matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
-            if !is_transient
-                || work.failed_attempts > deadlines.staging_retries
-                || remaining_ms == 0
-            {
-                return self.fail_with_effect_error(Step::Staging, Class::StagingFailed, failure);
-            }
-            self.memory.retry_at_ms = self.now.ms.saturating_add(self.backoff_ms(work));
-            self.update_work(|work| work.failure = None);
-            return Flow::Continue;
-        }
-        if remaining_ms == 0 {
-            let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
-            return self.fail_with_effect_error(Step::Staging, Class::StagingFailed, &failure);
-        }
-        let timeout = Millis(remaining_ms);
-        let probe = self.memory.probe.as_ref();
-        let running = probe.and_then(|probe| probe.database.version.clone());
-        self.run_for_work(match url {
-            Some(url) => Effect::Stage {
-                target: target.clone(),
-                running,
-                url: url.clone(),
-                back_up_data,
-                hands_over_work: deadlines.in_flight == InFlight::Delegate,
-                hooks: work.hooks(),
-                timeout,
-            },
-            None => Effect::CheckBackup {
-                digest: target.digest,
-                restore: work.intent.backup_to_restore.clone(),
-            },
-        })
-    }
-
-    /// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do
-    /// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
-    /// the machine deterministic.
-    fn backoff_ms(&self, work: &Work) -> u64 {
-        let base_delay_ms = 1_000_u64
-            .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
-            .unwrap_or(BACKOFF_MAX.0)
-            .min(BACKOFF_MAX.0);
-        let seed = format!(
-            "{} {} {}",
-            self.ledger.node, work.intent.generation, work.failed_attempts
+        let detail = format!(
+            "drift: {} is installed but {} is running; run `aegis-updates node accept {}` to accept the \
+             installed binary, or add `--allow-drift` to replace it",
+            describe_digest(observed.installed),
+            describe_digest(observed.digest),
+            context.ledger.node
         );
-        let jitter = Digest::of(seed.as_bytes());
-        let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
-        // `jitter` is one byte, which is scaled to between 0% and 25% of the delay.
-        base_delay_ms + base_delay_ms / 4 * jitter / 255
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
     }
+    // Do not restart a database that an operator stopped. A rollback is exempt, because a plan
+    // may have caused the stop. Both rollbacks and restart plans stage without a URL, and
+    // `intent.restart` tells them apart.
+    let has_no_url = matches!(work.intent.goal, Goal::Stage { url: None, .. });
+    let is_update_or_restart = work.intent.restart || !has_no_url;
+    if probe.manager.stopped_by_operator && probe.process.is_none() && is_update_or_restart {
+        let detail = format!(
+            "the database was stopped through {}; start it there, or exclude this node from the plan",
+            probe.manager.name
+        );
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    // The process manager must not have changes pending that a rollback could not undo.
+    if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
+        let detail = format!("{drift}; fix this or add `--allow-drift`");
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    // There must be a binary to roll back to.
+    let Some(rollback_target) = probe
+        .healthy_binary()
+        .or_else(|| context.ledger.last_good.clone())
+    else {
+        let detail = format!(
+            "no binary to roll back to: {} and has never been seen healthy",
+            probe.describe()
+        );
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    };
+    reports::report(context, Report::Preflight { rollback_target });
+    choose_next_part(context, work, probe, target)
+}
+
+/// Decides, after the preflight checks, whether the target still has to be fetched.
+fn choose_next_part(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target: &Binary,
+) -> Flow {
+    let observed = &probe.database;
+    let will_restart = work.intent.restart || !probe.serves(target);
+    // Fail if the restart would lose data and the operator has not accepted that loss.
+    if let Some(detail) = data_checks::unaccepted_loss(context, work, will_restart) {
+        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    // A restart plan keeps the current binary, so there is nothing to download.
+    if work.intent.restart {
+        context.update_work(|work| work.part = FETCH_DONE);
+        return Flow::Continue;
+    }
+    if probe.serves(target) {
+        return revert::revert_and_answer(context, IntentResult::AlreadyOnTarget);
+    }
+    // The digest matches the target, so the reported version must be what differs.
+    if observed.healthy && observed.digest == Some(target.digest) {
+        let detail = format!(
+            "the node already runs this binary, but {}",
+            probe.describe()
+        );
+        return work::fail(context, Step::Staging, Class::VersionMismatch, detail);
+    }
+    context.update_work(|work| work.part = PREFLIGHT_DONE);
+    Flow::Continue
+}
+
+/// Downloads the target, or checks the saved copy if there is no URL. Transient failures are
+/// retried until the staging timeout.
+fn fetch(
+    context: &mut StepContext,
+    work: &Work,
+    target: &Binary,
+    url: Option<&String>,
+    back_up_data: bool,
+) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    let remaining_ms = deadlines
+        .staging
+        .0
+        .saturating_sub(context.elapsed(work.since_ms));
+    if let Some(failure) = &work.failure {
+        let is_transient = matches!(failure.kind, FailureKind::Transient | FailureKind::TimedOut);
+        if !is_transient || work.failed_attempts > deadlines.staging_retries || remaining_ms == 0 {
+            return work::fail_with_effect_error(
+                context,
+                Step::Staging,
+                Class::StagingFailed,
+                failure,
+            );
+        }
+        context.memory.retry_at_ms = context.now.ms.saturating_add(backoff_ms(context, work));
+        context.update_work(|work| work.failure = None);
+        return Flow::Continue;
+    }
+    if remaining_ms == 0 {
+        let failure = Failure::new(FailureKind::TimedOut, "staging timed out");
+        return work::fail_with_effect_error(
+            context,
+            Step::Staging,
+            Class::StagingFailed,
+            &failure,
+        );
+    }
+    let timeout = Millis(remaining_ms);
+    let probe = context.memory.probe.as_ref();
+    let running = probe.and_then(|probe| probe.database.version.clone());
+    context.run_for_work(match url {
+        Some(url) => Effect::Stage {
+            target: target.clone(),
+            running,
+            url: url.clone(),
+            back_up_data,
+            hands_over_work: deadlines.in_flight == InFlight::Delegate,
+            hooks: work.hooks(),
+            timeout,
+        },
+        None => Effect::CheckBackup {
+            digest: target.digest,
+            restore: work.intent.backup_to_restore.clone(),
+        },
+    })
+}
+
+/// Returns the exponential backoff plus up to 25% jitter, so that hosts that failed together do
+/// not retry together. The jitter is a hash of the node, generation and attempt, which keeps
+/// the machine deterministic.
+fn backoff_ms(context: &StepContext, work: &Work) -> u64 {
+    let base_delay_ms = 1_000_u64
+        .checked_shl(work.failed_attempts.saturating_sub(1).min(16))
+        .unwrap_or(BACKOFF_MAX.0)
+        .min(BACKOFF_MAX.0);
+    let seed = format!(
+        "{} {} {}",
+        context.ledger.node, work.intent.generation, work.failed_attempts
+    );
+    let jitter = Digest::of(seed.as_bytes());
+    let jitter = u64::from(jitter.as_bytes().first().copied().unwrap_or(0));
+    // `jitter` is one byte, which is scaled to between 0% and 25% of the delay.
+    base_delay_ms + base_delay_ms / 4 * jitter / 255
 }

@@ -12,6 +12,7 @@ use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::Work;
 use super::permits::PermitStatus;
+use super::{drain, permits, probes, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -27,246 +28,258 @@ const PEER_BASELINE_TIMEOUT: Millis = Millis(500);
 const START_RETRY_INTERVAL: Millis = Millis(1_000);
 
 // Each step consists of numbered parts. `Work::part` counts the completed ones.
-impl StepContext<'_> {
-    /// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
-    /// 1, obtain the restart permit and rename.
-    pub fn drive_swapping(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest)
-        else {
+/// Installs the new binary. The parts are: 0, verify the prepared file in this daemon process;
+/// 1, obtain the restart permit and rename.
+pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let Some(target_digest) = work.intent.goal.target_binary().map(|binary| binary.digest) else {
+        return Flow::Wait;
+    };
+    if let Some(failure) = &work.failure {
+        return work::fail_with_effect_error(context, Step::Swapping, Class::ApplyFailed, failure);
+    }
+    if work.part > 1 {
+        return work::enter(context, Step::Restarting);
+    }
+    if work.past_commit_point {
+        // The daemon restarted or the lease expired during the swap. If the rename did not
+        // happen, the permit is unused and a new one is needed.
+        let Some(probe) = context.fresh_probe() else {
             return Flow::Wait;
         };
-        if let Some(failure) = &work.failure {
-            return self.fail_with_effect_error(Step::Swapping, Class::ApplyFailed, failure);
+        if probe.database.installed == Some(target_digest) {
+            return work::enter(context, Step::Restarting);
         }
-        if work.part > 1 {
-            return self.enter(Step::Restarting);
-        }
-        if work.past_commit_point {
-            // The daemon restarted or the lease expired during the swap. If the rename did not
-            // happen, the permit is unused and a new one is needed.
-            let Some(probe) = self.fresh_probe() else {
-                return Flow::Wait;
-            };
-            if probe.database.installed == Some(target_digest) {
-                return self.enter(Step::Restarting);
-            }
-            if probe.database.installed.is_some() {
-                self.ledger.swapped = false;
-                self.update_work(|work| work.past_commit_point = false);
-                return Flow::Continue;
-            }
-            self.request_probe();
-            return Flow::Wait;
-        }
-        // Part 0: verify the prepared file, unless that is done or the binary is already installed.
-        if work.part == 0 {
-            let installed = probe.database.installed == Some(target_digest);
-            if installed || self.memory.verified_binary == Some(target_digest) {
-                return self.next_part();
-            }
-            // Drop any permit request, because its lease could expire while the file is read.
-            self.update_work(|work| work.permit_attempt = None);
-            return self.prepare(work, target_digest);
-        }
-        // Part 1. Wait out the drain grace period, or the stop could fail client requests. A
-        // previous daemon may have crashed before load balancers noticed the drain, or the database
-        // may be up again.
-        let unready_ms = self.elapsed(self.ledger.unready_since_ms);
-        if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
-            return Flow::Wait;
-        }
-        match self.poll_permit(PermitKind::Restart) {
-            PermitStatus::Waiting => Flow::Wait,
-            // No node has stopped yet, so failing abandons the hard fork on all of them.
-            PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
-                self.fail(Step::Swapping, Class::Unreachable, reason)
-            }
-            PermitStatus::Expired { reason } => {
-                self.revert_and_answer(IntentResult::GrantReturned { reason })
-            }
-            PermitStatus::Granted { not_after_ms } => {
-                self.commit_swap(work, target_digest, not_after_ms)
-            }
-        }
-    }
-
-    /// Passes the commit point: records the swap in the ledger, then renames within the permit's
-    /// lease.
-    fn commit_swap(&mut self, work: &Work, target_digest: Digest, not_after_ms: u64) -> Flow {
-        if let Some(flow) = self.revert_if_recovered(work) {
-            return flow;
-        }
-        let observed = self.memory.probe.as_ref().map(|probe| &probe.database);
-        let installed = observed.and_then(|observed| observed.installed);
-        let previous_digest = work
-            .previous_binary
-            .or(observed.and_then(|observed| observed.digest))
-            .or(installed);
-        self.update_work(|work| {
-            (work.past_commit_point, work.previous_binary) = (true, previous_digest)
-        });
-        if work.intent.backup_to_restore.is_some() {
-            self.ledger.awaiting_restore = Some(target_digest);
-        }
-        // The binary is already in place, so there is nothing to rename.
-        if installed == Some(target_digest) && self.ledger.prepared != Some(target_digest) {
-            return self.next_part();
-        }
-        self.ledger.swapped = true;
-        self.run_for_work(Effect::Swap {
-            digest: target_digest,
-            not_after_ms: Some(not_after_ms),
-            locked: self.work().is_some_and(Work::must_stay_down),
-        })
-    }
-
-    /// Restarts the database. The parts are: 0, stop the old process; 1, ask peers when they last
-    /// saw it, as the baseline for `Rejoining`; 2, start the new process.
-    pub fn drive_restarting(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let goal = &work.intent.goal;
-        let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
-            return Flow::Wait;
-        };
-        match work.part {
-            0 => self.stop(work, probe, target_digest),
-            // All peers are down too, so there is no baseline. Tell the leader that this node has
-            // stopped.
-            1 if work.intent.hard_fork => {
-                self.report(Report::Stopped);
-                self.update_work(|work| {
-                    work.peer_baselines.get_or_insert_default();
-                });
-                self.next_part()
-            }
-            // A rollback is verified by the node's own health and needs no baseline. A failed query
-            // does not delay the start either.
-            1 if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() => {
-                self.update_work(|work| {
-                    work.peer_baselines.get_or_insert_default();
-                });
-                self.next_part()
-            }
-            1 => self.run_for_work(Effect::AskPeers {
-                timeout: PEER_BASELINE_TIMEOUT,
-            }),
-            2 => self.start(work, target_digest),
-            _ => self.enter(Step::Verifying),
-        }
-    }
-
-    /// Stops the old process. A failed stop is ignored if the database is down anyway.
-    fn stop(&mut self, work: &Work, probe: &HealthProbe, target_digest: Digest) -> Flow {
-        if let Some(failure) = &work.failure {
-            return match self.fresh_probe() {
-                None => Flow::Wait,
-                Some(probe) if probe.is_down() => self.next_part(),
-                Some(_) => self.fail_with_effect_error(
-                    Step::Restarting,
-                    Class::LauncherActivationFailed,
-                    failure,
-                ),
-            };
-        }
-        let is_replacement = |process| {
-            work.replaces
-                .is_some_and(|old| !old.is_same_process(&process))
-        };
-        if probe.process.is_some_and(is_replacement) && probe.database.digest == Some(target_digest)
-        {
-            // The restart happened before this daemon started. Do not stop the new process.
-            self.ledger.swapped = false;
-            return self.enter(Step::Verifying);
-        }
-        // Do not stop a healthy database before catching up with the log. The ledger may be an old
-        // copy that describes work that ended long ago.
-        if probe.database.healthy && !self.has_contact_since_start() {
-            return Flow::Wait;
-        }
-        if let Some(flow) = self.revert_if_recovered(work) {
-            return flow;
-        }
-        if let Some(process) = probe.process {
-            self.update_work(|work| {
-                work.replaces.get_or_insert(process);
-            });
-        }
-        // Stop even if no process is running. The supervisor may have started the old binary since
-        // the probe, or may be about to.
-        self.run_for_work(Effect::Stop {
-            timeout: work.intent.deadlines.stop,
-            stays_down: work.must_stay_down(),
-        })
-    }
-
-    /// Builds the operation that starts the database during recovery or cleanup. A release that was
-    /// installed but never started still gets its data-directory copy, without which it could not
-    /// be rolled back.
-    pub fn unplanned_start(&self, digest: Digest) -> Effect {
-        let installs_digest = |work: &&Work| {
-            work.intent
-                .goal
-                .target_binary()
-                .is_some_and(|target_digest| target_digest.digest == digest)
-        };
-        let unstarted_work = self
-            .work()
-            .filter(|_| self.ledger.swapped)
-            .filter(installs_digest);
-        Effect::Start {
-            digest,
-            launch_config: LaunchConfig::Previous { plan: None },
-            copy: unstarted_work.and_then(Work::data_copy),
-            restore: None,
-            timeout: self.deadlines().start,
-        }
-    }
-
-    /// Starts the new process, with retries. A hard fork first waits for the start permit, so that
-    /// the two versions never run together.
-    fn start(&mut self, work: &Work, target_digest: Digest) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        if let Some(failure) = &work.failure {
-            if work.failed_attempts > deadlines.restart_retries {
-                return self.fail_with_effect_error(
-                    Step::Restarting,
-                    Class::LauncherActivationFailed,
-                    failure,
-                );
-            }
-            self.memory.retry_at_ms = self.now.ms.saturating_add(START_RETRY_INTERVAL.0);
-            self.update_work(|work| work.failure = None);
+        if probe.database.installed.is_some() {
+            context.ledger.swapped = false;
+            context.update_work(|work| work.past_commit_point = false);
             return Flow::Continue;
         }
-        if work.intent.hard_fork {
-            match self.poll_permit(PermitKind::Start) {
-                PermitStatus::Granted { .. } => {}
-                PermitStatus::Waiting => return Flow::Wait,
-                PermitStatus::Expired { reason } if !work.is_rollback() => {
-                    return self.fail(Step::Restarting, Class::Unreachable, reason);
-                }
-                // Start anyway, so that one unreachable host cannot keep the whole cluster down.
-                PermitStatus::Expired { .. } => {}
-            }
-        }
-        self.run_for_work(Effect::Start {
-            digest: target_digest,
-            launch_config: if work.is_rollback() {
-                LaunchConfig::Previous {
-                    plan: Some(work.intent.plan),
-                }
-            } else {
-                LaunchConfig::Configured {
-                    plan: work.intent.plan,
-                }
-            },
-            copy: work.data_copy(),
-            restore: work.intent.backup_to_restore.clone().map(|backup| Restore {
-                backup,
-                timeout: deadlines.backup,
-            }),
-            timeout: deadlines.start,
-        })
+        context.request_probe();
+        return Flow::Wait;
     }
+    // Part 0: verify the prepared file, unless that is done or the binary is already installed.
+    if work.part == 0 {
+        let installed = probe.database.installed == Some(target_digest);
+        if installed || context.memory.verified_binary == Some(target_digest) {
+            return context.next_part();
+        }
+        // Drop any permit request, because its lease could expire while the file is read.
+        context.update_work(|work| work.permit_attempt = None);
+        return drain::prepare(context, work, target_digest);
+    }
+    // Part 1. Wait out the drain grace period, or the stop could fail client requests. A
+    // previous daemon may have crashed before load balancers noticed the drain, or the database
+    // may be up again.
+    let unready_ms = context.elapsed(context.ledger.unready_since_ms);
+    if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
+        return Flow::Wait;
+    }
+    match permits::poll_permit(context, PermitKind::Restart) {
+        PermitStatus::Waiting => Flow::Wait,
+        // No node has stopped yet, so failing abandons the hard fork on all of them.
+        PermitStatus::Expired { reason } if work.intent.hard_fork && !work.is_rollback() => {
+            work::fail(context, Step::Swapping, Class::Unreachable, reason)
+        }
+        PermitStatus::Expired { reason } => {
+            revert::revert_and_answer(context, IntentResult::GrantReturned { reason })
+        }
+        PermitStatus::Granted { not_after_ms } => {
+            commit_swap(context, work, target_digest, not_after_ms)
+        }
+    }
+}
+
+/// Passes the commit point: records the swap in the ledger, then renames within the permit's
+/// lease.
+fn commit_swap(
+    context: &mut StepContext,
+    work: &Work,
+    target_digest: Digest,
+    not_after_ms: u64,
+) -> Flow {
+    if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    let observed = context.memory.probe.as_ref().map(|probe| &probe.database);
+    let installed = observed.and_then(|observed| observed.installed);
+    let previous_digest = work
+        .previous_binary
+        .or(observed.and_then(|observed| observed.digest))
+        .or(installed);
+    context.update_work(|work| {
+        (work.past_commit_point, work.previous_binary) = (true, previous_digest)
+    });
+    if work.intent.backup_to_restore.is_some() {
+        context.ledger.awaiting_restore = Some(target_digest);
+    }
+    // The binary is already in place, so there is nothing to rename.
+    if installed == Some(target_digest) && context.ledger.prepared != Some(target_digest) {
+        return context.next_part();
+    }
+    context.ledger.swapped = true;
+    context.run_for_work(Effect::Swap {
+        digest: target_digest,
+        not_after_ms: Some(not_after_ms),
+        locked: context.work().is_some_and(Work::must_stay_down),
+    })
+}
+
+/// Restarts the database. The parts are: 0, stop the old process; 1, ask peers when they last
+/// saw it, as the baseline for `Rejoining`; 2, start the new process.
+pub(super) fn drive_restarting(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+) -> Flow {
+    let goal = &work.intent.goal;
+    let Some(target_digest) = goal.target_binary().map(|binary| binary.digest) else {
+        return Flow::Wait;
+    };
+    match work.part {
+        0 => stop(context, work, probe, target_digest),
+        // All peers are down too, so there is no baseline. Tell the leader that this node has
+        // stopped.
+        1 if work.intent.hard_fork => {
+            reports::report(context, Report::Stopped);
+            context.update_work(|work| {
+                work.peer_baselines.get_or_insert_default();
+            });
+            context.next_part()
+        }
+        // A rollback is verified by the node's own health and needs no baseline. A failed query
+        // does not delay the start either.
+        1 if matches!(goal, Goal::Rollback { .. }) || work.failure.is_some() => {
+            context.update_work(|work| {
+                work.peer_baselines.get_or_insert_default();
+            });
+            context.next_part()
+        }
+        1 => context.run_for_work(Effect::AskPeers {
+            timeout: PEER_BASELINE_TIMEOUT,
+        }),
+        2 => start(context, work, target_digest),
+        _ => work::enter(context, Step::Verifying),
+    }
+}
+
+/// Stops the old process. A failed stop is ignored if the database is down anyway.
+fn stop(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    target_digest: Digest,
+) -> Flow {
+    if let Some(failure) = &work.failure {
+        return match context.fresh_probe() {
+            None => Flow::Wait,
+            Some(probe) if probe.is_down() => context.next_part(),
+            Some(_) => work::fail_with_effect_error(
+                context,
+                Step::Restarting,
+                Class::LauncherActivationFailed,
+                failure,
+            ),
+        };
+    }
+    let is_replacement = |process| {
+        work.replaces
+            .is_some_and(|old| !old.is_same_process(&process))
+    };
+    if probe.process.is_some_and(is_replacement) && probe.database.digest == Some(target_digest) {
+        // The restart happened before this daemon started. Do not stop the new process.
+        context.ledger.swapped = false;
+        return work::enter(context, Step::Verifying);
+    }
+    // Do not stop a healthy database before catching up with the log. The ledger may be an old
+    // copy that describes work that ended long ago.
+    if probe.database.healthy && !probes::has_contact_since_start(context) {
+        return Flow::Wait;
+    }
+    if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    if let Some(process) = probe.process {
+        context.update_work(|work| {
+            work.replaces.get_or_insert(process);
+        });
+    }
+    // Stop even if no process is running. The supervisor may have started the old binary since
+    // the probe, or may be about to.
+    context.run_for_work(Effect::Stop {
+        timeout: work.intent.deadlines.stop,
+        stays_down: work.must_stay_down(),
+    })
+}
+
+/// Builds the operation that starts the database during recovery or cleanup. A release that was
+/// installed but never started still gets its data-directory copy, without which it could not
+/// be rolled back.
+pub(super) fn unplanned_start(context: &StepContext, digest: Digest) -> Effect {
+    let installs_digest = |work: &&Work| {
+        work.intent
+            .goal
+            .target_binary()
+            .is_some_and(|target_digest| target_digest.digest == digest)
+    };
+    let unstarted_work = context
+        .work()
+        .filter(|_| context.ledger.swapped)
+        .filter(installs_digest);
+    Effect::Start {
+        digest,
+        launch_config: LaunchConfig::Previous { plan: None },
+        copy: unstarted_work.and_then(Work::data_copy),
+        restore: None,
+        timeout: revert::deadlines(context).start,
+    }
+}
+
+/// Starts the new process, with retries. A hard fork first waits for the start permit, so that
+/// the two versions never run together.
+fn start(context: &mut StepContext, work: &Work, target_digest: Digest) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(failure) = &work.failure {
+        if work.failed_attempts > deadlines.restart_retries {
+            return work::fail_with_effect_error(
+                context,
+                Step::Restarting,
+                Class::LauncherActivationFailed,
+                failure,
+            );
+        }
+        context.memory.retry_at_ms = context.now.ms.saturating_add(START_RETRY_INTERVAL.0);
+        context.update_work(|work| work.failure = None);
+        return Flow::Continue;
+    }
+    if work.intent.hard_fork {
+        match permits::poll_permit(context, PermitKind::Start) {
+            PermitStatus::Granted { .. } => {}
+            PermitStatus::Waiting => return Flow::Wait,
+            PermitStatus::Expired { reason } if !work.is_rollback() => {
+                return work::fail(context, Step::Restarting, Class::Unreachable, reason);
+            }
+            // Start anyway, so that one unreachable host cannot keep the whole cluster down.
+            PermitStatus::Expired { .. } => {}
+        }
+    }
+    context.run_for_work(Effect::Start {
+        digest: target_digest,
+        launch_config: if work.is_rollback() {
+            LaunchConfig::Previous {
+                plan: Some(work.intent.plan),
+            }
+        } else {
+            LaunchConfig::Configured {
+                plan: work.intent.plan,
+            }
+        },
+        copy: work.data_copy(),
+        restore: work.intent.backup_to_restore.clone().map(|backup| Restore {
+            backup,
+            timeout: deadlines.backup,
+        }),
+        timeout: deadlines.start,
+    })
 }
 
 impl Work {

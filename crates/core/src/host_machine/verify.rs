@@ -15,6 +15,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
+use super::{data_checks, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -38,284 +39,290 @@ const UNDRAIN_RETRY_INTERVAL: Millis = Millis(1_000);
 const CHECK_RETRY_INTERVAL: Millis = Millis(2_000);
 const CHECK_TIMEOUT: Millis = Millis(10_000);
 
-impl StepContext<'_> {
-    /// Waits for enough consecutive healthy probes at the expected version, then runs the data
-    /// checks.
-    pub fn drive_verifying(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        // Require at least one, because zero would disable verification.
-        let required_probes = deadlines.health_successes.max(1);
-        if self.memory.good_probes >= required_probes {
-            if let Some(flow) = self.verify_data(work) {
-                return flow;
-            }
-            // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
-            // undrain.
-            let can_serve_early = probe.serves_alone && work.failure.is_none();
-            if can_serve_early && !self.waits_for_others(work) {
-                if self.ledger.drained {
-                    return self.run_for_work(Effect::Undrain);
-                }
-                self.set_ready(true);
-            }
-            return self.enter(Step::Rejoining);
-        }
-        // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
-        if self.count_crashes(work, probe) >= CRASHES_MAX {
-            let detail = format!(
-                "the database restarted unexpectedly {CRASHES_MAX} times during verification"
-            );
-            return self.fail(Step::Verifying, Class::HealthGateFailed, detail);
-        }
-        if self.memory.wrong_versions >= required_probes {
-            let expected_version = work
-                .intent
-                .goal
-                .target_binary()
-                .map(|binary| binary.version.as_str());
-            let detail = match (probe.database.version.as_deref(), expected_version) {
-                (Some(reported), Some(expected_version)) => {
-                    format!(
-                        "the database reports version {reported}, but the plan expects {expected_version}"
-                    )
-                }
-                _ => probe.describe(),
-            };
-            return self.fail(Step::Verifying, Class::VersionMismatch, detail);
-        }
-        // Do not time out in the middle of a run of healthy probes.
-        if self.elapsed(work.since_ms) >= deadlines.verify.0 && self.memory.good_probes == 0 {
-            let class = if self.memory.wrong_versions > 0 {
-                Class::VersionMismatch
-            } else {
-                Class::HealthGateFailed
-            };
-            let detail = format!(
-                "{}, {} after it started",
-                probe.describe(),
-                format_duration(deadlines.verify.0)
-            );
-            return self.fail(Step::Verifying, class, detail);
-        }
-        Flow::Wait
-    }
-
-    /// Counts the crashes during verification. It also uses the process manager's count, because
-    /// probes rarely see a process that exits at startup.
-    fn count_crashes(&mut self, work: &Work, probe: &HealthProbe) -> u64 {
-        let probed_restarts = self.memory.restarts.iter();
-        let probed_restarts = probed_restarts
-            .filter(|(at_ms, _)| *at_ms > work.since_ms)
-            .count();
-        let count = probe.manager.restarts;
-        let baseline = *self.memory.restart_count_baseline.get_or_insert(count);
-        (probed_restarts as u64).max(count.saturating_sub(baseline))
-    }
-
-    /// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
-    /// 2, become ready and wait for `ready_settle`.
-    pub fn drive_rejoining(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
+/// Waits for enough consecutive healthy probes at the expected version, then runs the data
+/// checks.
+pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    // Require at least one, because zero would disable verification.
+    let required_probes = deadlines.health_successes.max(1);
+    if context.memory.good_probes >= required_probes {
+        if let Some(flow) = data_checks::verify_data(context, work) {
             return flow;
         }
-        let timed_out = self.elapsed(work.since_ms) >= deadlines.rejoin.0;
-        match work.part {
-            // Part 0: wait until a peer sees the node. A rollback does not wait.
-            0 if work.rejoin.is_some() => self.next_part(),
-            0 if matches!(work.intent.goal, Goal::Rollback { .. }) => self.accept_own_health(),
-            // If no peer lists this node at all, stop waiting and rely on the node's own health.
-            0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
-                && (timed_out
-                    || self.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
-                        && has_peer_baseline(work)) =>
-            {
-                self.accept_own_health()
+        // Return to rotation early if the database needs no peers. `Rejoining` retries a failed
+        // undrain.
+        let can_serve_early = probe.serves_alone && work.failure.is_none();
+        if can_serve_early && !waits_for_others(context, work) {
+            if context.ledger.drained {
+                return context.run_for_work(Effect::Undrain);
             }
-            0 if timed_out => {
-                let detail = match &work.failure {
-                    Some(failure) => format!("failed to query any peer: {}", failure.detail),
-                    None => "no healthy peer saw this database rejoin".to_owned(),
-                };
-                self.fail(Step::Rejoining, Class::RejoinFailed, detail)
-            }
-            0 => {
-                self.memory.retry_at_ms = self.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
-                self.run_for_work(Effect::AskPeers {
-                    timeout: PEERS_TIMEOUT,
-                })
-            }
-            // Part 1: undrain, with retries until the step's timeout.
-            1 if self.waits_for_others(work) => Flow::Wait,
-            1 if !self.ledger.drained => self.return_to_rotation(),
-            1 => match &work.failure {
-                Some(failure) if timed_out => {
-                    self.fail_with_effect_error(Step::Rejoining, Class::RejoinFailed, failure)
-                }
-                Some(_) => {
-                    self.memory.retry_at_ms = self.now.ms.saturating_add(UNDRAIN_RETRY_INTERVAL.0);
-                    self.update_work(|work| work.failure = None);
-                    Flow::Continue
-                }
-                None => self.run_for_work(Effect::Undrain),
-            },
-            // Part 2: become ready, and give load balancers time to notice.
-            _ if !self.ledger.ready => self.return_to_rotation(),
-            _ if self.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
-            _ => self.enter(Step::Soaking),
+            context.set_ready(true);
         }
+        return work::enter(context, Step::Rejoining);
     }
-
-    /// Whether a hard fork (an update of all nodes together) must keep this node out of rotation
-    /// until every node is verified. Otherwise clients could write to a release that is rolled back
-    /// because another node fails to start it.
-    fn waits_for_others(&self, work: &Work) -> bool {
-        let applied = self.memory.applied.as_ref();
-        let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);
-        work.intent.hard_fork && !work.is_rollback() && has_unverified_peers
+    // Not verified yet. Fail early on repeated crashes or on a consistently wrong version.
+    if count_crashes(context, work, probe) >= CRASHES_MAX {
+        let detail =
+            format!("the database restarted unexpectedly {CRASHES_MAX} times during verification");
+        return work::fail(context, Step::Verifying, Class::HealthGateFailed, detail);
     }
-
-    /// Accepts the node's own health as evidence that it has rejoined.
-    fn accept_own_health(&mut self) -> Flow {
-        self.update_work(|work| work.rejoin = Some(Rejoin::SelfCheck));
-        self.next_part()
-    }
-
-    /// Makes the node ready and starts the `ready_settle` timer.
-    fn return_to_rotation(&mut self) -> Flow {
-        let now_ms = self.now.ms;
-        self.set_ready(true);
-        self.update_work(|work| {
-            work.part = 2;
-            work.since_ms = now_ms;
-            work.failure = None;
-        });
-        Flow::Continue
-    }
-
-    /// Handles the peers' `last_seen` times. While the database is down they become the baseline.
-    /// In `Rejoining`, a later time shows that the node has rejoined.
-    pub fn handle_peer_responses(&mut self, peers: BTreeMap<String, Option<u64>>) {
-        let Some(work) = &mut self.ledger.work else {
-            return;
+    if context.memory.wrong_versions >= required_probes {
+        let expected_version = work
+            .intent
+            .goal
+            .target_binary()
+            .map(|binary| binary.version.as_str());
+        let detail = match (probe.database.version.as_deref(), expected_version) {
+            (Some(reported), Some(expected_version)) => {
+                format!(
+                    "the database reports version {reported}, but the plan expects {expected_version}"
+                )
+            }
+            _ => probe.describe(),
         };
-        work.failure = None;
-        if work.phase != Phase::At(Step::Rejoining) {
-            work.peer_baselines = Some(peers);
-            self.next_part();
-            return;
-        }
-        let baselines = work.peer_baselines.get_or_insert_default();
-        // There is no healthy peer to ask.
-        if peers.is_empty() {
-            work.rejoin = Some(Rejoin::SelfCheck);
-        }
-        for (peer, last_seen) in peers {
-            match (baselines.get(&peer), last_seen) {
-                // The peer has started to list this node.
-                (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
-                (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
-                    work.rejoin = Some(Rejoin::Peers);
-                }
-                (Some(_), _) => {}
-                // This peer was not reachable earlier, so its first response is the baseline.
-                (None, _) => {
-                    baselines.insert(peer, last_seen);
-                }
-            }
-        }
-        if work.rejoin.is_some() {
-            self.memory.retry_at_ms = 0;
-        }
+        return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
     }
-
-    /// Waits until the database has been healthy for a full soak period, then runs the host checks.
-    pub fn drive_soaking(&mut self, work: &Work, probe: &HealthProbe) -> Flow {
-        let deadlines = &work.intent.deadlines;
-        if let Some(flow) = self.fail_if_unhealthy(work, probe) {
-            return flow;
-        }
-        let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
-        let soak = if is_rollback {
-            Millis(0)
+    // Do not time out in the middle of a run of healthy probes.
+    if context.elapsed(work.since_ms) >= deadlines.verify.0 && context.memory.good_probes == 0 {
+        let class = if context.memory.wrong_versions > 0 {
+            Class::VersionMismatch
         } else {
-            deadlines.soak
+            Class::HealthGateFailed
         };
-        let healthy_since = self.memory.healthy_since_ms;
-        let healthy_ms = healthy_since.map(|since| self.elapsed(since.max(work.since_ms)));
-        if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
-            let soak_timeout = deadlines.soaking_max();
-            if self.elapsed(work.since_ms) >= soak_timeout.0 {
-                let detail = format!(
-                    "the database did not stay healthy for a full soak period within {soak_timeout}"
-                );
-                return self.fail(Step::Soaking, Class::HealthGateFailed, detail);
-            }
-            return Flow::Wait;
-        }
-        if self.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
-            // The probe is stale, so the host may have been suspended. Do not report success on old
-            // data.
-            self.request_probe();
-            return Flow::Wait;
-        }
-        // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
-        // that they passed.
-        if is_rollback || work.part > 0 {
-            return self.succeed(work);
-        }
-        self.run_host_checks(work)
-    }
-
-    /// Runs the host checks and handles their failures.
-    ///
-    /// A failing check gets the same grace period as an unhealthy database. A check that gives no
-    /// result is retried indefinitely, and the node's update stays in progress. An outage of the
-    /// check therefore neither rolls back a good release nor lets a bad one continue.
-    fn run_host_checks(&mut self, work: &Work) -> Flow {
-        let Some(failure) = &work.failure else {
-            return self.run_for_work(Effect::Check {
-                hooks: work.hooks(),
-                timeout: CHECK_TIMEOUT,
-            });
-        };
-        // Derive how long the check has been failing from the number of retries.
-        let failing_ms = u64::from(work.failed_attempts.saturating_sub(1))
-            .saturating_mul(CHECK_RETRY_INTERVAL.0);
-        let grace = work.intent.deadlines.health_grace;
-        if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
-            return self.fail_with_effect_error(Step::Soaking, Class::HealthGateFailed, failure);
-        }
-        self.memory.retry_at_ms = self.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
-        let check_failed = failure.kind == FailureKind::Permanent;
-        self.update_work(|work| {
-            work.failure = None;
-            // A missing result says nothing about the release, so it restarts the grace period.
-            work.failed_attempts = if check_failed {
-                work.failed_attempts
-            } else {
-                0
-            };
-        });
-        Flow::Continue
-    }
-
-    /// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
-    /// a recent probe, so that a suspended host does not fail a node on old data.
-    fn fail_if_unhealthy(&mut self, work: &Work, probe: &HealthProbe) -> Option<Flow> {
-        let Phase::At(step) = work.phase else {
-            return None;
-        };
-        let grace = work.intent.deadlines.health_grace;
-        let since = self.memory.unhealthy_since_ms?;
-        let unhealthy =
-            self.elapsed(since) > grace.0 && self.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
         let detail = format!(
-            "health checks failed for longer than {grace}: {}",
-            probe.describe()
+            "{}, {} after it started",
+            probe.describe(),
+            format_duration(deadlines.verify.0)
         );
-        unhealthy.then(|| self.fail(step, Class::HealthGateFailed, detail))
+        return work::fail(context, Step::Verifying, class, detail);
     }
+    Flow::Wait
+}
+
+/// Counts the crashes during verification. It also uses the process manager's count, because
+/// probes rarely see a process that exits at startup.
+fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> u64 {
+    let probed_restarts = context.memory.restarts.iter();
+    let probed_restarts = probed_restarts
+        .filter(|(at_ms, _)| *at_ms > work.since_ms)
+        .count();
+    let count = probe.manager.restarts;
+    let baseline = *context.memory.restart_count_baseline.get_or_insert(count);
+    (probed_restarts as u64).max(count.saturating_sub(baseline))
+}
+
+/// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
+/// 2, become ready and wait for `ready_settle`.
+pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(flow) = fail_if_unhealthy(context, work, probe) {
+        return flow;
+    }
+    let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
+    match work.part {
+        // Part 0: wait until a peer sees the node. A rollback does not wait.
+        0 if work.rejoin.is_some() => context.next_part(),
+        0 if matches!(work.intent.goal, Goal::Rollback { .. }) => accept_own_health(context),
+        // If no peer lists this node at all, stop waiting and rely on the node's own health.
+        0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
+            && (timed_out
+                || context.elapsed(work.since_ms) >= PEER_LISTING_TIMEOUT.0
+                    && has_peer_baseline(work)) =>
+        {
+            accept_own_health(context)
+        }
+        0 if timed_out => {
+            let detail = match &work.failure {
+                Some(failure) => format!("failed to query any peer: {}", failure.detail),
+                None => "no healthy peer saw this database rejoin".to_owned(),
+            };
+            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
+        }
+        0 => {
+            context.memory.retry_at_ms = context.now.ms.saturating_add(PEER_QUERY_INTERVAL.0);
+            context.run_for_work(Effect::AskPeers {
+                timeout: PEERS_TIMEOUT,
+            })
+        }
+        // Part 1: undrain, with retries until the step's timeout.
+        1 if waits_for_others(context, work) => Flow::Wait,
+        1 if !context.ledger.drained => return_to_rotation(context),
+        1 => match &work.failure {
+            Some(failure) if timed_out => {
+                work::fail_with_effect_error(context, Step::Rejoining, Class::RejoinFailed, failure)
+            }
+            Some(_) => {
+                context.memory.retry_at_ms =
+                    context.now.ms.saturating_add(UNDRAIN_RETRY_INTERVAL.0);
+                context.update_work(|work| work.failure = None);
+                Flow::Continue
+            }
+            None => context.run_for_work(Effect::Undrain),
+        },
+        // Part 2: become ready, and give load balancers time to notice.
+        _ if !context.ledger.ready => return_to_rotation(context),
+        _ if context.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
+        _ => work::enter(context, Step::Soaking),
+    }
+}
+
+/// Whether a hard fork (an update of all nodes together) must keep this node out of rotation
+/// until every node is verified. Otherwise clients could write to a release that is rolled back
+/// because another node fails to start it.
+fn waits_for_others(context: &StepContext, work: &Work) -> bool {
+    let applied = context.memory.applied.as_ref();
+    let has_unverified_peers = applied.is_none_or(|applied| applied.others_unverified);
+    work.intent.hard_fork && !work.is_rollback() && has_unverified_peers
+}
+
+/// Accepts the node's own health as evidence that it has rejoined.
+fn accept_own_health(context: &mut StepContext) -> Flow {
+    context.update_work(|work| work.rejoin = Some(Rejoin::SelfCheck));
+    context.next_part()
+}
+
+/// Makes the node ready and starts the `ready_settle` timer.
+fn return_to_rotation(context: &mut StepContext) -> Flow {
+    let now_ms = context.now.ms;
+    context.set_ready(true);
+    context.update_work(|work| {
+        work.part = 2;
+        work.since_ms = now_ms;
+        work.failure = None;
+    });
+    Flow::Continue
+}
+
+/// Handles the peers' `last_seen` times. While the database is down they become the baseline.
+/// In `Rejoining`, a later time shows that the node has rejoined.
+pub(super) fn handle_peer_responses(
+    context: &mut StepContext,
+    peers: BTreeMap<String, Option<u64>>,
+) {
+    let Some(work) = &mut context.ledger.work else {
+        return;
+    };
+    work.failure = None;
+    if work.phase != Phase::At(Step::Rejoining) {
+        work.peer_baselines = Some(peers);
+        context.next_part();
+        return;
+    }
+    let baselines = work.peer_baselines.get_or_insert_default();
+    // There is no healthy peer to ask.
+    if peers.is_empty() {
+        work.rejoin = Some(Rejoin::SelfCheck);
+    }
+    for (peer, last_seen) in peers {
+        match (baselines.get(&peer), last_seen) {
+            // The peer has started to list this node.
+            (Some(None), Some(_)) => work.rejoin = Some(Rejoin::Peers),
+            (Some(Some(baseline)), Some(last_seen)) if last_seen > *baseline => {
+                work.rejoin = Some(Rejoin::Peers);
+            }
+            (Some(_), _) => {}
+            // This peer was not reachable earlier, so its first response is the baseline.
+            (None, _) => {
+                baselines.insert(peer, last_seen);
+            }
+        }
+    }
+    if work.rejoin.is_some() {
+        context.memory.retry_at_ms = 0;
+    }
+}
+
+/// Waits until the database has been healthy for a full soak period, then runs the host checks.
+pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
+    let deadlines = &work.intent.deadlines;
+    if let Some(flow) = fail_if_unhealthy(context, work, probe) {
+        return flow;
+    }
+    let is_rollback = matches!(work.intent.goal, Goal::Rollback { .. });
+    let soak = if is_rollback {
+        Millis(0)
+    } else {
+        deadlines.soak
+    };
+    let healthy_since = context.memory.healthy_since_ms;
+    let healthy_ms = healthy_since.map(|since| context.elapsed(since.max(work.since_ms)));
+    if healthy_ms.is_none_or(|healthy_ms| healthy_ms < soak.0) {
+        let soak_timeout = deadlines.soaking_max();
+        if context.elapsed(work.since_ms) >= soak_timeout.0 {
+            let detail = format!(
+                "the database did not stay healthy for a full soak period within {soak_timeout}"
+            );
+            return work::fail(context, Step::Soaking, Class::HealthGateFailed, detail);
+        }
+        return Flow::Wait;
+    }
+    if context.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
+        // The probe is stale, so the host may have been suspended. Do not report success on old
+        // data.
+        context.request_probe();
+        return Flow::Wait;
+    }
+    // A rollback skips the host checks, so that a broken check cannot block it. Part 1 means
+    // that they passed.
+    if is_rollback || work.part > 0 {
+        return work::succeed(context, work);
+    }
+    run_host_checks(context, work)
+}
+
+/// Runs the host checks and handles their failures.
+///
+/// A failing check gets the same grace period as an unhealthy database. A check that gives no
+/// result is retried indefinitely, and the node's update stays in progress. An outage of the
+/// check therefore neither rolls back a good release nor lets a bad one continue.
+fn run_host_checks(context: &mut StepContext, work: &Work) -> Flow {
+    let Some(failure) = &work.failure else {
+        return context.run_for_work(Effect::Check {
+            hooks: work.hooks(),
+            timeout: CHECK_TIMEOUT,
+        });
+    };
+    // Derive how long the check has been failing from the number of retries.
+    let failing_ms =
+        u64::from(work.failed_attempts.saturating_sub(1)).saturating_mul(CHECK_RETRY_INTERVAL.0);
+    let grace = work.intent.deadlines.health_grace;
+    if failure.kind == FailureKind::Permanent && failing_ms > grace.0 {
+        return work::fail_with_effect_error(
+            context,
+            Step::Soaking,
+            Class::HealthGateFailed,
+            failure,
+        );
+    }
+    context.memory.retry_at_ms = context.now.ms.saturating_add(CHECK_RETRY_INTERVAL.0);
+    let check_failed = failure.kind == FailureKind::Permanent;
+    context.update_work(|work| {
+        work.failure = None;
+        // A missing result says nothing about the release, so it restarts the grace period.
+        work.failed_attempts = if check_failed {
+            work.failed_attempts
+        } else {
+            0
+        };
+    });
+    Flow::Continue
+}
+
+/// Fails the work if the database has been unhealthy for longer than `health_grace`. This needs
+/// a recent probe, so that a suspended host does not fail a node on old data.
+fn fail_if_unhealthy(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Option<Flow> {
+    let Phase::At(step) = work.phase else {
+        return None;
+    };
+    let grace = work.intent.deadlines.health_grace;
+    let since = context.memory.unhealthy_since_ms?;
+    let unhealthy =
+        context.elapsed(since) > grace.0 && context.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
+    let detail = format!(
+        "health checks failed for longer than {grace}: {}",
+        probe.describe()
+    );
+    unhealthy.then(|| work::fail(context, step, Class::HealthGateFailed, detail))
 }
 
 /// Whether any peer has provided a baseline.
