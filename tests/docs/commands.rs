@@ -24,7 +24,7 @@ const COMPATIBILITY_PAGES: [&str; 2] = ["cli.md", "interfaces.md"];
 const NOT_COMMANDS: [(&str, &str); 7] = [
     (
         "journal.rs",
-        "journal list{} --limit {}{all}{overview} --{cursor} {next}",
+        "journal list{} --limit {}{all}{overview} --{cursor_flag} {next}",
     ),
     ("help", "COMMAND --help"),
     ("cli.md", "COMMAND -h"),

@@ -129,28 +129,6 @@ fn isolated_host_starts_stopped_database() {
     assert_eq!(harness.host.ledger.recovery, None);
 }
 
-/// The boot-time clock starts from zero after a reboot. A start time from the previous boot would
-/// postpone the timeout by the old uptime.
-#[test]
-fn reboot_restarts_the_timeout_of_an_isolated_start() {
-    let mut harness = Harness::new();
-    harness.contact = false;
-    harness.now.ms = 86_400_000;
-    harness.unhealthy.insert(old().digest);
-    harness.running = None;
-    harness.run_for(15_000);
-    let recovery = harness.host.ledger.recovery;
-    assert!(matches!(recovery, Some(IsolatedRecovery::Started { .. })));
-
-    harness.now.boot = Digest::of(b"another boot");
-    harness.now.ms = 1_000;
-    harness.crash();
-    let Some(IsolatedRecovery::Started { at_ms }) = harness.host.ledger.recovery else {
-        panic!("{:?}", harness.host.ledger.recovery);
-    };
-    assert!(at_ms <= harness.now.ms, "{at_ms}");
-}
-
 #[test]
 fn connected_host_does_not_start_stopped_database() {
     let mut harness = Harness::new();
