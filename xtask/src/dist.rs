@@ -82,7 +82,8 @@ impl Package<'_> {
         let program = self.install_file(self.program, &root.join("usr/bin"), 0o755)?;
         run(Command::new("strip").arg(&program))?;
         let unit = self.workspace.join(UNIT);
-        self.install_file(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
+        let unit = self.install_file(&unit, &root.join("usr/lib/systemd/system"), 0o644)?;
+        write_template_unit(&unit)?;
         for example in EXAMPLES {
             let destination = root.join("usr/share/doc/aegis-updates/examples");
             self.install_file(&self.workspace.join(example), &destination, 0o644)?;
@@ -118,6 +119,23 @@ impl Package<'_> {
         fs::set_permissions(&destination, mode).map_err(error_at(destination.display()))?;
         Ok(destination)
     }
+}
+
+/// Derives `aegis-updates@.service`, for hosts with several nodes, from the installed unit. Each
+/// instance has its own configuration file and directories.
+fn write_template_unit(unit: &Path) -> Result<(), Failure> {
+    let text = fs::read_to_string(unit).map_err(error_at(unit.display()))?;
+    let text = text
+        .replace(
+            "aegis-updates serve\n",
+            "aegis-updates serve --config /etc/aegis-updates/%i.toml\n",
+        )
+        .replace("Directory=aegis-updates\n", "Directory=aegis-updates-%i\n");
+    let template = unit.with_file_name("aegis-updates@.service");
+    // Copying first gives the file the unit's mode.
+    fs::copy(unit, &template)
+        .and_then(|_| fs::write(&template, text))
+        .map_err(error_at(template.display()))
 }
 
 #[cfg(test)]

@@ -27,6 +27,7 @@ use aegis_updates_core::host_machine::{
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use super::effects::HostEffects;
 use super::files;
@@ -108,10 +109,12 @@ impl Driver {
             report_queue,
             events.clone(),
         ));
-        let manager_monitor = tokio::spawn(monitor_process_manager(
+        // The monitor must end as soon as this future is dropped. During a host shutdown it would
+        // otherwise replace the exiting supervisor, which would start the database again.
+        let _manager_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_process_manager(
             self.effects.clone(),
             events.clone(),
-        ));
+        )));
         let mut background = Background {
             events,
             reports,
@@ -146,7 +149,6 @@ impl Driver {
             }
         };
         report_task.abort();
-        manager_monitor.abort();
         result
     }
 

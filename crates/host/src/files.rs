@@ -136,6 +136,17 @@ pub fn sibling_path(path: &Path, prefix: &str, suffix: &str) -> PathBuf {
     path.with_file_name(name)
 }
 
+/// Creates a directory and its missing parents with mode 0755, whatever the umask. The database
+/// usually runs as another user than the daemon, and must be able to enter them.
+pub fn create_public_dirs(path: &Path) -> io::Result<()> {
+    let missing: Vec<&Path> = path.ancestors().take_while(|path| !path.exists()).collect();
+    fs::create_dir_all(path)?;
+    let mode = || std::os::unix::fs::PermissionsExt::from_mode(0o755);
+    missing
+        .into_iter()
+        .try_for_each(|path| fs::set_permissions(path, mode()))
+}
+
 /// Returns the directory that contains `path`, or `.` for a bare file name.
 pub fn parent(path: &Path) -> &Path {
     match path.parent() {

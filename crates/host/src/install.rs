@@ -4,6 +4,9 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::origins::archive_digest;
+
 use super::files;
 
 /// The location of the database's binary.
@@ -11,7 +14,8 @@ use super::files;
 pub struct Install {
     /// The path of the binary. For a multi-file release, it leads through `link`.
     program: PathBuf,
-    /// For a multi-file release, the symbolic link to the directory that contains the binary.
+    /// The symbolic link that selects the release. It points to the binary, or to a directory that
+    /// contains it.
     link: Option<PathBuf>,
 }
 
@@ -39,9 +43,35 @@ impl Install {
     pub fn program_of(&self, path: &Path) -> PathBuf {
         let relative_path = self.link.as_ref();
         match relative_path.and_then(|link| self.program.strip_prefix(link).ok()) {
+            // The link points to the binary itself.
+            Some(relative_path) if relative_path.as_os_str().is_empty() => {
+                path.canonicalize().unwrap_or_else(|_| path.to_owned())
+            }
             Some(relative_path) => path.join(relative_path),
             None => path.to_owned(),
         }
+    }
+
+    /// Returns the path of the installed binary, without a symbolic link as its last component.
+    pub fn installed_file(&self) -> PathBuf {
+        self.program_of(self.swap_path())
+    }
+
+    /// Returns whether the installed release has files besides the binary, so that the next one
+    /// must be an archive. Blocking.
+    pub fn has_other_files(&self) -> bool {
+        let Some(link) = &self.link else {
+            return false;
+        };
+        let directories = self.program.ancestors().skip(1);
+        directories
+            .take_while(|directory| directory.starts_with(link))
+            .any(|directory| fs::read_dir(directory).is_ok_and(|entries| entries.count() > 1))
+    }
+
+    /// Returns the digest of the archive at `url`, if this host unpacks whole archives.
+    pub fn archive_to_unpack(&self, url: &str) -> Option<Digest> {
+        archive_digest(url).filter(|_| self.link.as_ref().is_some_and(|link| *link != self.program))
     }
 
     /// Returns the directory that stores multi-file releases, each named by its binary's digest.

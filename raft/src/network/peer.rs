@@ -108,6 +108,17 @@ pub async fn request_join(
         .unwrap_or_else(|_| Err(timed_out()))
 }
 
+/// Returns the ID of the member that is listening at `address`, or `None` if no member of the
+/// cluster with this CA fingerprint responds within `time_limit`.
+pub async fn member_at(address: &str, fingerprint: [u8; 32], time_limit: Duration) -> Option<u64> {
+    let connector = Connector::new(None, tls::join_config(fingerprint).ok()?);
+    let (_, identity) = timeout(time_limit, connector.connect(address))
+        .await
+        .ok()?
+        .ok()?;
+    Some(identity?.member)
+}
+
 /// The join request failed, or the member's CA does not match the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinError(pub String);

@@ -118,12 +118,26 @@ impl TrustAnchor {
     fn explain(&self, error: Error) -> Error {
         match self {
             Self::Roots(_) => error,
+            Self::Fingerprint(_) if is_outside_validity(&error) => Error::General(format!(
+                "{error}; check this host's clock, and correct it with `timedatectl set-ntp true`"
+            )),
             Self::Fingerprint(_) => Error::General(format!(
                 "the member's certificate was not issued by the CA in the join token ({error}); if the \
                  CA has been rotated, create a new token with `aegis-updates cluster join-token`"
             )),
         }
     }
+}
+
+/// Returns whether a certificate was rejected because of the current time.
+fn is_outside_validity(error: &Error) -> bool {
+    use rustls::CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    matches!(
+        error,
+        Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. }
+        )
+    )
 }
 
 impl ServerCertVerifier for MemberCertVerifier {

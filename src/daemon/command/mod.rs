@@ -9,6 +9,7 @@
 //! standard output and `note!` to standard error.
 
 mod compat;
+mod host_setup;
 
 use std::fmt::Display;
 use std::io::IsTerminal;
@@ -27,14 +28,15 @@ use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::config::check::check;
 use aegis_updates_server::config::database::Manager;
 use aegis_updates_server::config::load::load;
-use aegis_updates_server::config::{Config, DEFAULT_PATH, LogFormat};
+use aegis_updates_server::config::{Config, LogFormat};
 use aegis_updates_server::daemon::adopt::AdoptOptions;
 use aegis_updates_server::daemon::recover::Survivor;
-use aegis_updates_server::daemon::{Error, Options, adopt, bootstrap, host, serve as daemon};
+use aegis_updates_server::daemon::{Error, Options, bootstrap, host, serve as daemon};
 pub use compat::{init, run_database};
 use serde_json::json;
 use tracing_subscriber::EnvFilter;
 
+use self::host_setup::{adopt, doctor, start_command};
 use crate::config::command::note_loopback;
 
 /// Runs the parsed command line and returns its exit status.
@@ -56,7 +58,7 @@ pub async fn run(cli: Cli) -> Exit {
             Ok(()) => Exit::Reached,
             Err(message) => fail(Exit::Internal, message),
         },
-        Verb::Adopt { config, port, name } => adopt(AdoptOptions { port, name, config }),
+        Verb::Adopt { config, port, name } => adopt(&AdoptOptions { port, name, config }),
         Verb::Doctor { config } => doctor(&config).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
             config,
@@ -75,57 +77,6 @@ pub async fn run(cli: Cli) -> Exit {
         })) => join(&config, &join_token_file, &globals).await,
         Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => leave(&config, &globals).await,
         verb => cli::run(globals, verb).await,
-    }
-}
-
-/// Runs `adopt`, which writes a configuration for the database that is running on this host.
-fn adopt(options: AdoptOptions) -> Exit {
-    let path = options.config.clone();
-    let adopted = match adopt::adopt(&options) {
-        Ok(adopted) => adopted,
-        Err(message) => return fail(Exit::Refused, message),
-    };
-    adopted.summary.iter().for_each(|line| note!("{line}"));
-    if path.exists() {
-        term::data(adopted.config.trim_end());
-        let message = format!(
-            "{} already exists and was not overwritten; the generated configuration is printed above",
-            path.display()
-        );
-        return fail(Exit::Refused, message);
-    }
-    if let Err(error) = adopted.write(&path) {
-        return fail(Exit::Storage, format!("{error}: {}", error.source));
-    }
-    let displayed_path = path.display();
-    note!("Wrote {displayed_path}. The database was not changed and is still running.");
-    let config_flag = config_flag(&path);
-    note!(
-        "Next, run `aegis-updates doctor{config_flag}`. Then run `aegis-updates cluster init{config_flag}` on the \
-         first host, or `aegis-updates cluster join{config_flag} --join-token-file FILE` on the others."
-    );
-    Exit::Reached
-}
-
-/// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
-/// and otherwise `serve`.
-fn start_command(config: &Path, systemctl_verb: &str) -> String {
-    let has_systemd_unit = Path::new("/run/systemd/system").is_dir()
-        && Path::new("/usr/lib/systemd/system/aegis-updates.service").exists();
-    if has_systemd_unit && config == Path::new(DEFAULT_PATH) {
-        format!("systemctl {systemctl_verb} aegis-updates")
-    } else {
-        format!("aegis-updates serve{}", config_flag(config))
-    }
-}
-
-/// Returns the `--config` argument for a suggested command, or an empty string for the default
-/// path.
-fn config_flag(config: &Path) -> String {
-    if config == Path::new(DEFAULT_PATH) {
-        String::new()
-    } else {
-        format!(" --config {}", config.display())
     }
 }
 
@@ -159,25 +110,6 @@ async fn leave(path: &Path, globals: &Globals) -> Exit {
         }
         Err(message) => fail(Exit::Refused, message),
     }
-}
-
-/// Runs `doctor`, which checks this host's setup and prints one line per check.
-async fn doctor(path: &Path) -> Exit {
-    let Ok(config) = read(path) else {
-        return Exit::Configuration;
-    };
-    let findings = aegis_updates_server::daemon::doctor::run_checks(&config, path).await;
-    let mut exit = Exit::Reached;
-    for finding in findings {
-        match finding.problem {
-            None => term::data(&format!("ok   {}", finding.name)),
-            Some(problem) => {
-                exit = Exit::Configuration;
-                term::data(&format!("FAIL {}: {problem}", finding.name));
-            }
-        }
-    }
-    exit
 }
 
 /// Runs the daemon until it receives SIGTERM or SIGINT.

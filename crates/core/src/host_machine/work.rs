@@ -204,21 +204,25 @@ pub(super) fn fail(
 
 /// Adds a pointer to the database's log if the database failed to start or to become healthy.
 fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
-    let hint = context
-        .memory
-        .probe
-        .as_ref()
-        .map(|probe| &probe.manager.log_hint);
+    let manager = context.memory.probe.as_ref().map(|probe| &probe.manager);
     let needs_log = matches!(
         class,
         Class::HealthGateFailed | Class::LauncherActivationFailed
     );
     // If the restore failed, the database was never started and its log has nothing to add.
     let needs_log = needs_log && context.ledger.awaiting_restore.is_none();
-    match hint.filter(|hint| needs_log && !hint.is_empty()) {
-        Some(hint) => format!("{detail}; database log: {hint}"),
-        None => detail,
-    }
+    let Some(manager) = manager.filter(|_| needs_log) else {
+        return detail;
+    };
+    // A failed start already includes its own, newer description.
+    let cause = manager
+        .failure
+        .clone()
+        .filter(|_| class == Class::HealthGateFailed);
+    let hint =
+        (!manager.log_hint.is_empty()).then(|| format!("database log: {}", manager.log_hint));
+    let parts: Vec<String> = [Some(detail), cause, hint].into_iter().flatten().collect();
+    parts.join("; ")
 }
 
 /// Fails the work because an effect failed. A full disk overrides `class`, because it is the

@@ -91,6 +91,9 @@ impl Executor {
             require_space(&paths.backups, staged.size, INODES_NEEDED)
         });
         space_check.await.map_err(binary_failure)?;
+        if archive_digest.is_none() {
+            self.store_binary(binary_path, target.digest).await?;
+        }
         // Write the copy now, so that it does not add to the time that the node is out of rotation.
         self.prepare(&target.digest, BinarySource::Staged, timeout)
             .await

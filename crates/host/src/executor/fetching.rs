@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::host_machine::Failure;
-use aegis_updates_core::plans::origins::{Origins, archive_digest};
+use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_core::plans::spec::{Binary, Release};
 use tokio::task::AbortHandle;
 use tokio::time::Instant;
@@ -124,7 +124,7 @@ impl Fetcher {
     /// Verifies and fetches a release, unless it is already on this host.
     async fn prefetch(&self, release: &Release) -> Result<(), Failure> {
         // A host that installs release directories behind a link needs the whole archive.
-        let archive = archive_digest(&release.url).filter(|_| self.paths.install.link().is_some());
+        let archive = self.paths.install.archive_to_unpack(&release.url);
         let fetch_target = FetchTarget::select(release.sha256, archive);
         let path = self.paths.artifacts.join(fetch_target.digest().to_string());
         if tokio::fs::try_exists(path).await.unwrap_or(false) {

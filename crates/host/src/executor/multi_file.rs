@@ -27,10 +27,15 @@ impl Executor {
         url: &str,
         signed: Option<&SignedRelease>,
     ) -> Result<Option<Digest>, String> {
-        if self.paths.install.link().is_none() {
-            return Ok(None);
-        }
-        let archive = archive_digest(url).ok_or(SINGLE_BINARY_RELEASE)?;
+        let install = self.paths.install.clone();
+        let Some(archive) = install.archive_to_unpack(url) else {
+            let needs_archive = run_blocking(move || install.has_other_files()).await;
+            return if needs_archive {
+                Err(SINGLE_BINARY_RELEASE.to_owned())
+            } else {
+                Ok(None)
+            };
+        };
         if signed.is_some_and(|signed| archive_digest(&signed.url) != Some(archive)) {
             return Err(format!(
                 "archive {archive} does not match the signed archive"
@@ -73,6 +78,17 @@ impl Executor {
         let unpacked =
             run_blocking(move || release_dirs::unpack(&archive, &install, &binary_digest));
         unpacked.await.map_err(binary_failure)
+    }
+
+    /// If the host installs releases behind a symbolic link, stores a single binary as a release.
+    pub(super) async fn store_binary(
+        &self,
+        binary: PathBuf,
+        digest: Digest,
+    ) -> Result<(), Failure> {
+        let install = self.paths.install.clone();
+        let stored = run_blocking(move || release_dirs::store_binary(&binary, &install, &digest));
+        stored.await.map_err(binary_failure)
     }
 
     /// Checks that the rollback target's release directory exists and that its binary is intact.

@@ -52,10 +52,20 @@ impl Executor {
                 why: "the process exited immediately".to_owned(),
             })
         };
-        let running = timeout(time_limit.as_duration(), started)
-            .await
-            .map_err(|_| timed_out("starting the database", time_limit))?
-            .map_err(process_failure)?;
+        let started = match timeout(time_limit.as_duration(), started).await {
+            Ok(started) => started.map_err(process_failure),
+            Err(_) => Err(timed_out("starting the database", time_limit)),
+        };
+        let running = match started {
+            Ok(running) => running,
+            Err(mut failure) => {
+                let cause = self.process.describe_failure().await;
+                if let Some(cause) = cause.filter(|cause| !failure.detail.contains(cause)) {
+                    failure.detail = format!("{}; {cause}", failure.detail);
+                }
+                return Err(failure);
+            }
+        };
         fail_point("start.after");
         if running.digest != *digest {
             let (actual, expected) = (running.digest.short(), digest.short());

@@ -18,7 +18,7 @@ use tokio::process::Command;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{Error, ProcessIdentity, ProcessManager, proc};
+use super::{Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc};
 use crate::binary::KnownDigest;
 use crate::files::io_context;
 use crate::supervisor::{
@@ -135,6 +135,31 @@ impl ProcessManager for BuiltinManager {
         })
     }
 
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+        let path = self.settings.log.clone();
+        Box::pin(files::run_blocking(move || {
+            supervisor::log::tail(&path, lines)
+                .map_err(|error| Error::Io(io_context("read", &path)(error)))
+        }))
+    }
+
+    fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let status = self.status().await.ok()?;
+            // If the supervisor could not start the database, its log has nothing to add.
+            if status.problem.is_some() && status.database.is_none() {
+                return status.problem;
+            }
+            let crash = status.last_exit.filter(|exit| !exit.stop_requested)?;
+            let code = crash.code.map(|code| format!("exit status {code}"));
+            let last_exit = code.or(crash.signal.map(|signal| format!("signal {signal}")));
+            format_failure(
+                last_exit,
+                &self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default(),
+            )
+        })
+    }
+
     fn restarts_after_crash(&self) -> bool {
         true
     }
@@ -169,6 +194,7 @@ impl ProcessManager for BuiltinManager {
                     ))
                 }),
                 pending_changes: difference.filter(|_| is_supervised),
+                failure: None,
                 log_hint: self.settings.log.display().to_string(),
                 restarts: status.as_ref().map_or(0, |status| status.restarts),
                 problem: status.and_then(|status| status.problem),

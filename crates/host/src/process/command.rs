@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 
 use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
+use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
 use crate::files;
 use crate::install::Install;
@@ -18,7 +19,6 @@ use crate::install::Install;
 pub struct CommandBackend {
     pub start: Vec<String>,
     pub status: Vec<String>,
-    pub install: Install,
     /// The database's port, which distinguishes several databases that run the same binary.
     pub port: u16,
 }
@@ -43,9 +43,12 @@ impl ServiceBackend for CommandBackend {
         format!("command ({})", self.start.join(" "))
     }
 
-    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>> {
+    fn query_status<'a>(
+        &'a self,
+        install: &'a Install,
+    ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
         Box::pin(async move {
-            let (install, port) = (self.install.clone(), self.port);
+            let (install, port) = (install.clone(), self.port);
             let pid = files::run_blocking(move || proc::find_database(&install, port)).await;
             let status = run_unchecked(&self.name(), Self::build_command(&self.status)).await?;
             let state = match status.status.code() {
@@ -58,6 +61,9 @@ impl ServiceBackend for CommandBackend {
                 pid,
                 state,
                 auto_restart: true,
+                restart_delay: Duration::ZERO,
+                launch_inputs: LaunchInputs::default(),
+                last_exit: None,
                 drift: None,
                 stop_blocker: Some(STOP_UNSUPPORTED.to_owned()),
                 restart_count: 0,
@@ -65,7 +71,7 @@ impl ServiceBackend for CommandBackend {
         })
     }
 
-    fn start(&self) -> BoxFuture<'_, Result<(), Error>> {
+    fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             run(&self.name(), Self::build_command(&self.start))
                 .await
@@ -74,7 +80,7 @@ impl ServiceBackend for CommandBackend {
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
-        self.start()
+        self.start(ServiceState::Stopped)
     }
 
     fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -102,19 +108,19 @@ mod tests {
         CommandBackend {
             start: words("true"),
             status: words(status),
-            install: PathBuf::from("/nobody/runs/this").into(),
             port: 1,
         }
     }
 
     #[tokio::test]
     async fn exit_code_determines_the_service_state() {
+        let install = Install::from(PathBuf::from("/no/such/program"));
         assert_eq!(
-            command("true").query_status().await.unwrap().state,
+            command("true").query_status(&install).await.unwrap().state,
             ServiceState::AwaitingRestart
         );
         assert_eq!(
-            command("false").query_status().await.unwrap().state,
+            command("false").query_status(&install).await.unwrap().state,
             ServiceState::Failed
         );
     }

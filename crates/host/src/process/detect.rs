@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 
+use super::systemd::{started_process, unit_of};
 use super::{pm2, proc};
 
 /// Process managers without a dedicated backend, by the program name in their command line.
@@ -35,13 +36,17 @@ pub enum DetectedManager {
     },
     /// Nothing would restart the database.
     Unmanaged,
+    /// The database is in the control group of a unit that does not appear to have started it, such
+    /// as `cron.service`. It is treated as unmanaged.
+    InsideUnit {
+        unit: String,
+    },
 }
 
 /// Returns the nearest ancestor of `pid` that is a process manager, or else its systemd unit.
 /// Blocking.
 pub fn detect_manager(pid: u32) -> DetectedManager {
-    let ancestors = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
-    for parent in ancestors.take_while(|parent| *parent > 1) {
+    for parent in proc::ancestors(pid).take_while(|parent| *parent > 1) {
         let command_line = proc::command_line(parent).unwrap_or_default();
         if command_line.iter().any(|word| word == "run-database") {
             return DetectedManager::Builtin;
@@ -66,50 +71,40 @@ pub fn detect_manager(pid: u32) -> DetectedManager {
         return DetectedManager::Other { program };
     }
     match unit_of(&group) {
-        Some(unit) if is_main_process(pid, &unit) => DetectedManager::Systemd { unit },
+        Some(unit) if started_process(&unit, pid) => DetectedManager::Systemd { unit },
+        Some(unit) if !unit.starts_with("user@") => DetectedManager::InsideUnit { unit },
         _ => DetectedManager::Unmanaged,
     }
 }
 
-/// Reads the PM2 process name from the environment of `pid`, and `PM2_HOME` from the PM2 daemon's
-/// process title.
+/// Reads the PM2 process name and `PM2_HOME` from the environment of `pid`.
+///
+/// The PM2 daemon's process title also has the home, but Node.js truncates a long title, so it is
+/// only a fallback.
 fn identify_pm2(pid: u32, title: &[String]) -> DetectedManager {
     let title = title.first().map_or("", String::as_str);
-    let home = title
+    let home_in_title = title
         .rsplit_once('(')
         .and_then(|(_, home)| home.split(')').next());
     let variables = proc::environment(pid).unwrap_or_default();
+    let home = variables.get("PM2_HOME").map(String::as_str);
     DetectedManager::Pm2 {
         name: variables.get("name").cloned().unwrap_or_default(),
-        home: PathBuf::from(home.unwrap_or_default()),
+        home: PathBuf::from(home.or(home_in_title).unwrap_or_default()),
     }
 }
 
-/// Returns the innermost service in a control group path, such as `aegis.service` in
-/// `/system.slice/aegis.service`.
-fn unit_of(group: &str) -> Option<String> {
-    let unit = group.rsplit('/').find(|part| part.ends_with(".service"))?;
-    Some(unit.to_owned())
+/// Returns whether PM2 restarts process `pid` when a file changes. PM2 passes each of an
+/// application's settings to it as an environment variable.
+pub fn is_watched_by_pm2(pid: u32) -> bool {
+    let variables = proc::environment(pid).unwrap_or_default();
+    variables.contains_key("pm_id") && variables.get("watch").is_some_and(|watch| watch != "false")
 }
 
 /// Whether the control group is a service of a `systemd --user` instance.
 fn is_user_unit(group: &str) -> bool {
     let unit = unit_of(group);
     group.contains("/user@") && unit.is_some_and(|unit| !unit.starts_with("user@"))
-}
-
-/// Whether `pid` is the unit's main process or a child of it. A process that was started from a
-/// shell or a cron job is also inside a unit, but that unit would not restart it.
-fn is_main_process(pid: u32, unit: &str) -> bool {
-    let mut command = std::process::Command::new("systemctl");
-    let output = command
-        .args(["show", "--property", "MainPID", "--value", unit])
-        .output();
-    let main_pid = output.ok().and_then(|output| {
-        let text = String::from_utf8_lossy(&output.stdout).into_owned();
-        text.trim().parse::<u32>().ok()
-    });
-    main_pid.is_some_and(|main_pid| main_pid == pid || proc::parent(pid) == Some(main_pid))
 }
 
 #[cfg(test)]

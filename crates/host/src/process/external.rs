@@ -9,6 +9,7 @@
 //! The daemon stops the database through the manager instead if it must stay down, or if the
 //! manager does not restart it automatically.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::{Output, Stdio};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,15 +22,20 @@ use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Error, ProcessIdentity, ProcessManager, proc};
+use super::dependents::Dependents;
+use super::launch_inputs::LaunchInputs;
+use super::{Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc};
 use crate::files::io_context;
 use crate::install::Install;
 use crate::{files, json_file};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How long to wait for an automatic restart before requesting one. It is usually immediate.
+/// How long to wait for an automatic restart after it was due, before requesting one.
 const AUTO_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
+/// A restart delay up to this length is waited out. A start request could arrive just after the
+/// manager has started the database, and would restart it a second time.
+const SHORT_RESTART_DELAY: Duration = Duration::from_secs(3);
 /// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -43,11 +49,42 @@ pub trait ServiceBackend: Send + Sync + 'static {
         String::new()
     }
 
-    /// Queries the manager for the current status of the service.
-    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>>;
+    /// Returns the last lines of the database's log, if the manager keeps one.
+    fn log_tail(&self, _lines: usize) -> BoxFuture<'_, Result<String, Error>> {
+        let (manager, why) = (
+            self.name(),
+            "the database's log is not available".to_owned(),
+        );
+        Box::pin(async { Err(Error::Manager { manager, why }) })
+    }
 
-    /// Starts a database that is down and that the manager is not about to restart.
-    fn start(&self) -> BoxFuture<'_, Result<(), Error>>;
+    /// Returns the command with which an operator starts the database.
+    fn start_command(&self) -> Option<String> {
+        None
+    }
+
+    /// Queries the manager for the status of the service that runs the binary at `install`.
+    fn query_status<'a>(
+        &'a self,
+        install: &'a Install,
+    ) -> BoxFuture<'a, Result<ServiceStatus, Error>>;
+
+    /// Returns the running services that the manager stops together with the database.
+    fn active_dependents(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
+        Box::pin(async { Ok(BTreeSet::new()) })
+    }
+
+    /// Starts services that `active_dependents` returned earlier.
+    fn start_dependents<'a>(
+        &'a self,
+        _units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    /// Starts a database that is down, and cancels any delayed restart. `state` is the service's
+    /// current state.
+    fn start(&self, state: ServiceState) -> BoxFuture<'_, Result<(), Error>>;
 
     /// Stops and starts the database in a single request, which the manager completes even if the
     /// daemon dies. Used if the manager does not restart processes automatically.
@@ -74,6 +111,12 @@ pub struct ServiceStatus {
     pub state: ServiceState,
     /// Whether the manager restarts the database automatically after a SIGTERM.
     pub auto_restart: bool,
+    /// How long the manager waits before such a restart.
+    pub restart_delay: Duration,
+    /// The settings and files whose effect on the process `drift` cannot cover.
+    pub launch_inputs: LaunchInputs,
+    /// How the last process ended, such as `exit status 3`.
+    pub last_exit: Option<String>,
     /// Why a restart needs an operator's consent, for example because it would apply changes that a
     /// rollback cannot undo.
     pub drift: Option<String>,
@@ -102,6 +145,9 @@ pub struct ExternalManager {
     /// The file that records which process was asked to stop. It survives a daemon restart and
     /// prevents a second SIGTERM, which could interrupt the database while it saves its data.
     stop_record_path: PathBuf,
+    /// The file that records the `LaunchInputs` of the running process.
+    baseline_path: PathBuf,
+    dependents: Dependents,
     cache: Mutex<Cache>,
 }
 
@@ -122,6 +168,8 @@ impl ExternalManager {
             backend: Box::new(backend),
             install: install.into(),
             stop_record_path: data_dir.join("told-to-end.json"),
+            baseline_path: data_dir.join("launch-inputs.json"),
+            dependents: Dependents::new(data_dir),
             cache: Mutex::default(),
         }
     }
@@ -131,7 +179,18 @@ impl ExternalManager {
     }
 
     async fn refresh_status(&self) -> Result<ServiceStatus, Error> {
-        let status = self.backend.query_status().await?;
+        let mut status = self.backend.query_status(&self.install).await?;
+        if let Some(process) = status.pid.and_then(ProcessIdentity::from_pid) {
+            let (inputs, path) = (status.launch_inputs.clone(), self.baseline_path.clone());
+            let changed =
+                files::run_blocking(move || inputs.changed_since_start(process, &path)).await;
+            if !changed.is_empty() {
+                status.drift.get_or_insert(format!(
+                    "{} changed after the database started, and a restart would apply the change, which a rollback cannot undo",
+                    changed.join(" and ")
+                ));
+            }
+        }
         self.cache().status = Some((Instant::now(), status.clone()));
         Ok(status)
     }
@@ -168,6 +227,9 @@ impl ExternalManager {
             return Ok(());
         }
         let status = self.refresh_status().await?;
+        self.dependents
+            .record(&*self.backend, Some(identity))
+            .await?;
         let path = self.stop_record_path.clone();
         let written = files::run_blocking(move || json_file::write(&path, &identity));
         written.await.map_err(Error::Io)?;
@@ -191,9 +253,14 @@ impl ExternalManager {
                 // The old process is still shutting down.
                 Some(_) => {}
                 None => {
-                    let state = self.refresh_status().await?.state;
+                    let ServiceStatus {
+                        state,
+                        restart_delay,
+                        ..
+                    } = self.refresh_status().await?;
                     let expects_auto_restart = state == ServiceState::AwaitingRestart
-                        && started_at.elapsed() < AUTO_RESTART_TIMEOUT;
+                        && restart_delay <= SHORT_RESTART_DELAY
+                        && started_at.elapsed() < restart_delay + AUTO_RESTART_TIMEOUT;
                     if state != ServiceState::Up && !expects_auto_restart {
                         if start_requested && state == ServiceState::Failed {
                             let why =
@@ -201,7 +268,7 @@ impl ExternalManager {
                             return Err(Error::StartFailed { why });
                         }
                         if !start_requested {
-                            self.backend.start().await?;
+                            self.backend.start(state).await?;
                             start_requested = true;
                         }
                     }
@@ -240,6 +307,7 @@ impl ExternalManager {
             restarts: status.as_ref().map_or(0, |status| status.restart_count),
             drift: status.and_then(|status| status.drift).or(query_error),
             pending_changes: None,
+            failure: None,
             log_hint: self.backend.log_command(),
             problem,
         }
@@ -266,6 +334,7 @@ impl ProcessManager for ExternalManager {
     fn stop(&self, stop_timeout: Duration, stays_down: bool) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some(identity) = self.find().await? else {
+                self.dependents.record(&*self.backend, None).await?;
                 // The manager may be about to restart the database.
                 return if stays_down {
                     self.backend.stop().await
@@ -298,7 +367,40 @@ impl ProcessManager for ExternalManager {
     }
 
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, Error>> {
-        Box::pin(async { Ok(None) })
+        Box::pin(async move {
+            // The probes keep the cached process current.
+            let running = self
+                .cache()
+                .identity
+                .filter(|identity| identity.is_running());
+            if let Some(running) = running {
+                self.dependents.start(&*self.backend, running).await?;
+            }
+            Ok(None)
+        })
+    }
+
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+        Box::pin(async move {
+            let text = self.backend.log_tail(lines).await?;
+            let all: Vec<String> = text.lines().map(str::to_owned).collect();
+            Ok(all[all.len().saturating_sub(lines)..].to_vec())
+        })
+    }
+
+    fn describe_failure(&self) -> BoxFuture<'_, Option<String>> {
+        Box::pin(async move {
+            let status = self.cache().status.clone()?.1;
+            let log = self.log_tail(FAILURE_LOG_LINES).await.unwrap_or_default();
+            let is_left_down = matches!(status.state, ServiceState::Failed | ServiceState::Stopped);
+            let advice = self.backend.start_command().filter(|_| is_left_down);
+            let advice = advice.map(|command| format!("to start it, run `{command}` on its host"));
+            let parts: Vec<String> = format_failure(status.last_exit, &log)
+                .into_iter()
+                .chain(advice)
+                .collect();
+            (!parts.is_empty()).then(|| parts.join("; "))
+        })
     }
 
     fn restarts_after_crash(&self) -> bool {

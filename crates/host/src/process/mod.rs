@@ -13,14 +13,16 @@
 
 pub mod builtin;
 mod command;
+mod dependents;
 pub mod detect;
 mod error;
 mod external;
 mod idle;
 pub mod launch;
+mod launch_inputs;
 mod pm2;
 pub mod proc;
-mod systemd;
+pub mod systemd;
 
 use std::io;
 use std::os::fd::OwnedFd;
@@ -92,6 +94,12 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// Returns the manager's view of the database, such as its restart count and any drift (outside
     /// changes that a restart would apply). Called for every health probe, so it must be cheap.
     fn manager_status(&self) -> BoxFuture<'_, ManagerStatus>;
+
+    /// Returns the last `lines` lines of the database's log.
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, Error>>;
+
+    /// Describes why the database is down, with its exit status and last log lines if known.
+    fn describe_failure(&self) -> BoxFuture<'_, Option<String>>;
 
     /// Discards cached status, so that the next decision is based on a fresh query.
     fn invalidate_cache(&self) {}
@@ -180,6 +188,30 @@ impl RunningProcess {
         })
         .await
     }
+}
+
+/// The number of log lines in the description of a failure, and the characters kept of each.
+const FAILURE_LOG_LINES: usize = 4;
+const FAILURE_LINE_MAX: usize = 160;
+
+/// Formats how the database last exited and what it last logged, for a one-line message.
+fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
+    let printable = |line: &String| {
+        let characters = line
+            .trim()
+            .chars()
+            .filter(|character| !character.is_control());
+        characters.take(FAILURE_LINE_MAX).collect::<String>()
+    };
+    let lines: Vec<String> = log
+        .iter()
+        .map(printable)
+        .filter(|line| !line.is_empty())
+        .collect();
+    let exit = last_exit.map(|exit| format!("it last ended with {exit}"));
+    let log = (!lines.is_empty()).then(|| format!("last log lines: {}", lines.join(" | ")));
+    let parts: Vec<String> = exit.into_iter().chain(log).collect();
+    (!parts.is_empty()).then(|| parts.join("; "))
 }
 
 /// Counts the active client connections to the database's port, which a drain waits for.

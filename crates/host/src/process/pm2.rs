@@ -10,10 +10,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use serde::Deserialize;
+use serde_json::Value;
 use tokio::process::Command;
 
-use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, run, run_unchecked};
+use super::launch_inputs::LaunchInputs;
 use super::{Error, proc};
+use crate::install::Install;
 use crate::session::{Owner, ResourceLimits};
 use crate::{files, session};
 
@@ -22,6 +25,9 @@ use crate::{files, session};
 const STATUS_CACHE_TTL: Duration = Duration::from_secs(600);
 /// The shortest safe `kill_timeout`. The database may need this long to save its data.
 const MIN_KILL_TIMEOUT_MS: u64 = 300_000;
+
+/// What Node.js prints when it runs with `--jitless`.
+const JITLESS_WARNING: &str = "Warning: disabling flag";
 
 pub struct Pm2 {
     /// The database's process name in PM2.
@@ -52,8 +58,16 @@ struct Pm2Env {
     autorestart: bool,
     /// A boolean or a list of directories.
     #[serde(default)]
-    watch: serde_json::Value,
-    kill_timeout: Option<u64>,
+    watch: Value,
+    /// PM2 stores these as they were written in the ecosystem file, so they can be strings.
+    #[serde(default)]
+    kill_timeout: Value,
+    #[serde(default)]
+    restart_delay: Value,
+    /// The current delay under `exp_backoff_restart_delay`.
+    #[serde(default)]
+    prev_restart_delay: Value,
+    exit_code: Option<i64>,
     /// The number of restarts, despite its name.
     #[serde(default)]
     restart_time: u64,
@@ -63,12 +77,20 @@ const fn default_true() -> bool {
     true
 }
 
+fn as_number(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
+}
+
 impl Pm2 {
     pub fn new(name: String, home: PathBuf) -> Self {
         Self { name, home }
     }
 
     async fn run_pm2(&self, arguments: &[&str]) -> Result<String, Error> {
+        run(&self.name(), self.pm2_command(arguments).await?).await
+    }
+
+    async fn pm2_command(&self, arguments: &[&str]) -> Result<Command, Error> {
         let home = self.home.clone();
         let pm2_daemon = files::run_blocking(move || pm2_daemon(&home)).await;
         let Some(pm2_daemon) = pm2_daemon else {
@@ -91,12 +113,15 @@ impl Pm2 {
             .env_clear()
             .env("PATH", &pm2_daemon.path)
             .env("HOME", home)
+            // The packaged unit forbids memory that is both writable and executable, which crashes
+            // the JIT compiler of Node.js.
+            .env("NODE_OPTIONS", "--jitless")
             .env("PM2_HOME", &self.home)
             .current_dir("/");
         let is_other_user = rustix::process::getuid().as_raw() != pm2_daemon.owner.user;
         let owner = is_other_user.then_some(&pm2_daemon.owner);
         session::set_new_session(&mut command, ResourceLimits::default(), owner);
-        run(&self.name(), command).await
+        Ok(command)
     }
 
     fn error(&self, why: String) -> Error {
@@ -110,11 +135,16 @@ impl Pm2 {
         // PM2 may print notices before the JSON.
         let list = output.find("[{").or_else(|| output.find("[]"));
         let list = list.and_then(|at| output.get(at..)).unwrap_or_default();
-        let entries: Vec<ProcessEntry> = serde_json::from_str(list.trim())
-            .map_err(|error| self.error(format!("failed to parse the process list: {error}")))?;
-        let mut matching = entries.into_iter().filter(|entry| entry.name == self.name);
+        let parse_error = |error| self.error(format!("failed to parse the process list: {error}"));
+        let entries: Vec<Value> = serde_json::from_str(list.trim()).map_err(parse_error)?;
+        // Decode only the database's entry, because other applications can have any settings.
+        let mut matching = entries
+            .into_iter()
+            .filter(|entry| entry["name"] == self.name);
         match (matching.next(), matching.next()) {
-            (Some(only), None) => Ok(only.into_status()),
+            (Some(only), None) => Ok(ProcessEntry::deserialize(only)
+                .map_err(parse_error)?
+                .into_status()),
             (None, _) => Err(self.error("no process has this name".to_owned())),
             (Some(_), Some(_)) => Err(self.error("several processes have this name".to_owned())),
         }
@@ -128,6 +158,9 @@ impl ProcessEntry {
             autorestart,
             watch,
             kill_timeout,
+            restart_delay,
+            prev_restart_delay,
+            exit_code,
             restart_time,
         } = self.pm2_env;
         let state = match status.as_str() {
@@ -138,12 +171,9 @@ impl ProcessEntry {
             "errored" => ServiceState::Failed,
             _ => ServiceState::Up,
         };
-        let watches_files = !matches!(
-            watch,
-            serde_json::Value::Null | serde_json::Value::Bool(false)
-        );
+        let watches_files = !matches!(watch, Value::Null | Value::Bool(false));
         // PM2's default `kill_timeout` is 1,600 ms.
-        let kills_early = kill_timeout.unwrap_or(1_600) < MIN_KILL_TIMEOUT_MS;
+        let kills_early = as_number(&kill_timeout).unwrap_or(1_600) < MIN_KILL_TIMEOUT_MS;
         let name = &self.name;
         let stop_blocker = kills_early.then(|| {
             format!(
@@ -166,6 +196,16 @@ impl ProcessEntry {
             pid: self.pid.filter(|pid| *pid != 0),
             state,
             auto_restart: autorestart,
+            restart_delay: Duration::from_millis(
+                as_number(&restart_delay)
+                    .max(as_number(&prev_restart_delay))
+                    .unwrap_or(0),
+            ),
+            launch_inputs: LaunchInputs::default(),
+            // PM2 also reports 0 for a process that a signal killed.
+            last_exit: exit_code
+                .filter(|code| *code != 0)
+                .map(|code| format!("exit status {code}")),
             drift,
             stop_blocker,
             restart_count: restart_time,
@@ -224,12 +264,45 @@ impl ServiceBackend for Pm2 {
         format!("pm2 logs {}", self.name)
     }
 
-    fn query_status(&self) -> BoxFuture<'_, Result<ServiceStatus, Error>> {
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
+        // `pm2` reads the files as its own user. The daemon must not open paths that this user
+        // chose.
+        Box::pin(async move {
+            let count = lines.to_string();
+            let command = self
+                .pm2_command(&["logs", &self.name, "--nostream", "--raw", "--lines", &count])
+                .await?;
+            // The application's error log is written to standard error.
+            let output = run_unchecked(&self.name(), command).await?;
+            let output =
+                String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+            let heading = format!("last {lines} lines");
+            let log = output.lines().filter(|line| {
+                !line.is_empty() && !line.contains(&heading) && !line.starts_with(JITLESS_WARNING)
+            });
+            Ok(log.collect::<Vec<_>>().join("\n"))
+        })
+    }
+
+    fn start_command(&self) -> Option<String> {
+        Some(format!("pm2 restart {}", self.name))
+    }
+
+    fn query_status<'a>(
+        &'a self,
+        _install: &'a Install,
+    ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
         Box::pin(async move { self.parse_process_list(&self.run_pm2(&["jlist"]).await?) })
     }
 
-    fn start(&self) -> BoxFuture<'_, Result<(), Error>> {
-        self.restart()
+    fn start(&self, state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            // Only `pm2 stop` cancels a delayed restart. Until then, `pm2 restart` is rejected.
+            if state == ServiceState::AwaitingRestart {
+                self.stop().await?;
+            }
+            self.restart().await
+        })
     }
 
     fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
@@ -248,8 +321,7 @@ impl ServiceBackend for Pm2 {
     /// without a reader. In that state, the Aegis database reports itself as healthy but drops
     /// client writes.
     fn orphan_warning(&self, pid: u32) -> Option<String> {
-        let mut ancestors = std::iter::successors(proc::parent(pid), |next| proc::parent(*next));
-        let orphaned = !ancestors.any(is_pm2);
+        let orphaned = !proc::ancestors(pid).any(is_pm2);
         orphaned.then(|| {
             format!(
                 "the PM2 daemon that started the database (PID {pid}) has exited, and writes may be lost; stop process \
@@ -277,6 +349,9 @@ mod tests {
             pid: Some(7),
             state: ServiceState::Up,
             auto_restart: true,
+            restart_delay: Duration::ZERO,
+            launch_inputs: LaunchInputs::default(),
+            last_exit: None,
             drift: None,
             stop_blocker: status_of("\"status\":\"online\"").stop_blocker,
             restart_count: 4,
@@ -304,5 +379,17 @@ mod tests {
         let drift = status_of("\"status\":\"online\",\"autorestart\":false").drift;
         assert!(drift.unwrap().contains("--kill-timeout"));
         assert!(pm2.parse_process_list("[]").is_err());
+    }
+
+    #[test]
+    fn odd_settings_do_not_break_the_process_list() {
+        let pm2 = Pm2::new("db".to_owned(), PathBuf::from("/srv/.pm2"));
+        let list = r#"[{"name":"web","pm2_env":{"status":"online","kill_timeout":"5s","autorestart":"no"}},
+            {"name":"db","pid":7,"pm2_env":{"status":"online","kill_timeout":"300000","restart_delay":"2000"}}]"#;
+        let status = pm2.parse_process_list(list).unwrap();
+        assert_eq!(
+            (status.stop_blocker, status.restart_delay),
+            (None, Duration::from_secs(2))
+        );
     }
 }

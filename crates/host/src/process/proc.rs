@@ -35,6 +35,21 @@ pub fn session(pid: u32) -> Option<u32> {
     u32::try_from(read_stat(pid)?.session).ok()
 }
 
+/// Returns when the process started, in milliseconds since boot.
+pub fn start_ms(pid: u32) -> Option<u64> {
+    Some(start_ticks(pid)? * 1_000 / procfs::ticks_per_second())
+}
+
+/// Returns the process's parent, grandparent and so on.
+pub fn ancestors(pid: u32) -> impl Iterator<Item = u32> {
+    std::iter::successors(parent(pid), |next| parent(*next)).take(DEPTH_MAX)
+}
+
+/// Returns whether the process is executing one of `programs`.
+pub fn is_executing(pid: u32, programs: &[PathBuf]) -> bool {
+    executable_path(pid).is_some_and(|path| programs.contains(&path))
+}
+
 /// Returns the parent's PID, or `None` for PID 1 and for a process that no longer exists.
 pub fn parent(pid: u32) -> Option<u32> {
     let parent = u32::try_from(read_stat(pid)?.ppid).ok()?;
@@ -127,16 +142,13 @@ pub fn owner_and_file_limit(pid: u32) -> Option<(Owner, Option<u64>)> {
 /// Returns `pid` or one of its descendants, whichever is executing one of `programs`. Descendants
 /// count because a process manager may start the database through a wrapper script.
 pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
-    let runs_program = |pid: u32| executable_path(pid).is_some_and(|path| programs.contains(&path));
-    if runs_program(pid) {
+    if is_executing(pid, programs) {
         return Some(pid);
     }
-    let is_descendant = |child: u32| {
-        let ancestors = std::iter::successors(parent(child), |next| parent(*next));
-        ancestors.take(DEPTH_MAX).any(|ancestors| ancestors == pid)
-    };
     let mut pids = processes().ok()?.into_iter();
-    pids.find(|child| runs_program(*child) && is_descendant(*child))
+    pids.find(|child| {
+        is_executing(*child, programs) && ancestors(*child).any(|parent| parent == pid)
+    })
 }
 
 /// Finds the process that runs the installed binary. If there are several, returns the one that
@@ -157,6 +169,20 @@ pub fn find_database(install: &Install, port: u16) -> Option<u32> {
         [only] => Some(*only),
         _ => find_port_owner(),
     }
+}
+
+/// Returns the other processes that run the same file as `pid`, without its parents and children.
+/// Each is another database node, which an update of that file would change too.
+pub fn others_running_same_binary(pid: u32) -> Vec<u32> {
+    let program: Vec<PathBuf> = executable_path(pid).into_iter().collect();
+    let is_related = |other: u32| {
+        other == pid
+            || ancestors(other).any(|parent| parent == pid)
+            || ancestors(pid).any(|parent| parent == other)
+    };
+    let pids = processes().unwrap_or_default().into_iter();
+    pids.filter(|other| is_executing(*other, &program) && !is_related(*other))
+        .collect()
 }
 
 /// Lists the processes in this PID namespace.

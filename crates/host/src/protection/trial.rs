@@ -285,7 +285,7 @@ async fn start(step: &Step, directory: &Path, install: &Install) -> Result<Child
         .and_then(|()| fs::set_permissions(directory, executable_mode()))
         .map_err(start_error)?;
     // A multi-file release is mounted read-only. A single binary is copied.
-    if install.link().is_some() {
+    if step.release.is_dir() {
         fs::create_dir(&release).map_err(start_error)?;
         run_tool(
             tool_command("mount")

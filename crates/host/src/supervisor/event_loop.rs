@@ -23,7 +23,7 @@ use super::settings::Settings;
 use super::socket::Command;
 use super::state::SupervisorState;
 use super::state_file::StateFile;
-use super::{log, reexec, state};
+use super::{data_guard, log, reexec, state};
 use crate::binary::DigestCache;
 use crate::files;
 use crate::files::Error;
@@ -149,10 +149,20 @@ impl SupervisorLoop {
                 Some((request, reply)) = inbox.recv() => self.handle(request, reply).await,
                 exit = wait_for_exit(&mut self.database) => self.on_exit(exit).await,
                 () = sleep_until_deadline(deadline) => self.on_deadline().await,
-                _ = rotation_timer.tick() => self.rotate_log().await,
+                _ = rotation_timer.tick() => {
+                    self.rotate_log().await;
+                    self.record_data_location().await;
+                }
             }
         }
         self.reexec_path
+    }
+
+    async fn record_data_location(&self) {
+        if self.database.is_some() {
+            let settings = self.settings.clone();
+            files::run_blocking(move || data_guard::record(&settings)).await;
+        }
     }
 
     async fn shut_down(&mut self) {
@@ -347,6 +357,9 @@ impl SupervisorLoop {
         let (digests, settings) = (Arc::clone(&self.digests), self.settings.clone());
         let expected = self.expected_digest;
         let selection = files::run_blocking(move || {
+            if let Some(why) = data_guard::missing_data(&settings) {
+                return Err(why);
+            }
             let allowed = state::allowed(&settings.data_dir).map_err(|error| {
                 format!(
                     "{error}: {}; start the daemon to recreate the file",

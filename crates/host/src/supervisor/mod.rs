@@ -11,6 +11,7 @@
 
 mod backoff;
 mod child;
+mod data_guard;
 mod event_loop;
 pub mod log;
 mod protocol;
@@ -29,6 +30,7 @@ use std::time::Duration;
 pub(crate) use log::open as open_log;
 pub use settings::Settings;
 pub(crate) use socket::call;
+pub use socket::path as socket_path;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub use self::event_loop::SettingsLoader;

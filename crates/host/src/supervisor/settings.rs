@@ -34,6 +34,9 @@ pub struct Settings {
     /// The complete environment. Nothing is inherited.
     pub environment: BTreeMap<String, String>,
     pub working_dir: PathBuf,
+    /// The database's data directory, if known.
+    #[serde(default)]
+    pub database_dir: Option<PathBuf>,
     pub log: PathBuf,
     /// The size limit of each log file, in bytes.
     pub log_size_max: u64,
@@ -73,6 +76,7 @@ impl Settings {
             data_dir,
             install_path,
             release_link: None,
+            database_dir: None,
             port: None,
             arguments,
             environment: BTreeMap::new(),

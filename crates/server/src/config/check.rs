@@ -202,8 +202,8 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
 
 fn check_release_link(database: &Database, problems: &mut Vec<Problem>) {
     if let Some(link) = &database.release_link {
-        if !database.install_path.starts_with(link) || database.install_path == *link {
-            let why = "must be a parent directory of database.install_path";
+        if !database.install_path.starts_with(link) {
+            let why = "must be database.install_path or one of its parent directories";
             problems.push(Problem::new("database.release_link", why));
         }
         if database.data().is_some_and(|data| data.starts_with(link)) {

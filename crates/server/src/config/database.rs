@@ -41,8 +41,9 @@ pub struct Database {
     pub node_id: Option<String>,
     /// The path of the database's binary, which an update replaces.
     pub install_path: PathBuf,
-    /// For multi-file releases, the symbolic link to the release directory. It must be a parent of
-    /// `install_path`. Releases are then archives, and an update replaces this link.
+    /// The symbolic link that selects the installed release, which an update replaces. It is either
+    /// `install_path` itself or a parent of it. If the linked directory has other files, releases
+    /// must be archives.
     pub release_link: Option<PathBuf>,
     /// The database's arguments, without the program name.
     #[serde(default)]

@@ -5,25 +5,30 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
+use aegis_updates_api::summary::Summary;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
+use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_host::binary::archive::release_dirs;
 use aegis_updates_host::binary::{free_space, require_writable};
 use aegis_updates_host::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
+use aegis_updates_host::process::systemd::unit_of;
 use aegis_updates_host::{files, marker};
 use rustix::fs::StatVfsMountFlags;
 
 use super::data_directory::DataDirectory;
-use super::host;
 use super::identity::Identity;
+use super::systemd_unit::DaemonUnit;
+use super::{clone_check, host};
 use crate::config::check::{check, host_is_local};
 use crate::config::database::Manager;
 use crate::config::{Config, DEFAULT_PATH};
@@ -63,7 +68,10 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         ("listen.probes", config.listen.probes),
         ("listen.agent_check", config.listen.agent_check),
     ] {
-        report(&format!("{name} {address}"), check_port(address, path));
+        report(
+            &format!("{name} {address}"),
+            check_port(address, config, path),
+        );
     }
     // The host and the database's health.
     run_host_checks(config, path, &mut report);
@@ -77,8 +85,8 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     // A marker file next to the binary names the cluster that manages the database. It must be
     // ours.
     let identity = Identity::load(&config.node.data_dir, &config.node.name);
-    let cluster = identity.ok().flatten().map(|identity| identity.cluster);
-    let is_member = cluster.is_some();
+    let identity = identity.ok().flatten();
+    let cluster = identity.as_ref().map(|identity| identity.cluster.clone());
     let installed = config.database.install();
     let owner = marker::owner(installed.swap_path());
     let owner = owner
@@ -96,7 +104,8 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
             )
         }),
     );
-    if is_member {
+    if let Some(identity) = &identity {
+        report("daemon", check_daemon(config, path, identity).await);
         report("quorum", check_quorum(config).await);
     }
     // The process manager must be supported, and must report the database as running.
@@ -107,6 +116,14 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         unsupported => unsupported,
     };
     report("process manager", manager_problem);
+    // Never pass a host that `status` flags, whatever the reason.
+    let has_passed = findings.iter().all(|finding| finding.problem.is_none());
+    if has_passed && let Some(problem) = check_status(config).await {
+        findings.push(Finding {
+            name: "status".to_owned(),
+            problem: Some(problem),
+        });
+    }
     findings
 }
 
@@ -127,6 +144,10 @@ pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String>
 fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Option<String>)) {
     report("configuration permissions", check_config_permissions(path));
     report(&member_address_label(config), check_member_address(config));
+    if let Some(unit) = DaemonUnit::for_config(path).filter(|_| is_in_daemon_sandbox()) {
+        report("sandbox", check_sandbox(config, &unit));
+    }
+    report("binary", check_binary_not_shared(config));
     let dirs = DataDirectory::of(config);
     let installed = config.database.install();
     let install_dir = files::parent(installed.swap_path());
@@ -139,6 +160,87 @@ fn run_host_checks(config: &Config, path: &Path, mut report: impl FnMut(&str, Op
         check_disk_space(&dirs.data_dir),
     );
     report("clock", check_clock());
+}
+
+/// Returns whether this process is the daemon under its unit, or a `doctor` in the same sandbox.
+pub fn is_in_daemon_sandbox() -> bool {
+    let group = proc::control_group(std::process::id()).unwrap_or_default();
+    unit_of(&group).is_some_and(|unit| unit.starts_with("aegis-updates"))
+}
+
+/// Checks that the unit's sandbox lets the daemon reach the directories that it needs.
+fn check_sandbox(config: &Config, unit: &DaemonUnit) -> Option<String> {
+    let database = &config.database;
+    let install_dir = files::parent(database.install().swap_path()).to_owned();
+    let data_dir = config
+        .node
+        .data_dir
+        .ancestors()
+        .find(|path| path.exists())
+        .map(Path::to_owned);
+    let mut written = [Some(install_dir), data_dir, database.data()]
+        .into_iter()
+        .flatten();
+    let unwritable = written.find(|directory| require_writable(directory).is_err());
+    let hidden = database.pm2_home.clone().filter(|home| !home.exists());
+    let (directory, name) = (unwritable.or(hidden)?, unit.name());
+    let command = unit.fix_command(config)?;
+    Some(format!(
+        "the sandbox of {name}.service blocks access to {}. Run `{command}`",
+        directory.display()
+    ))
+}
+
+fn check_binary_not_shared(config: &Config) -> Option<String> {
+    let pid = proc::find_database(&config.database.install(), host::port(config)?)?;
+    let other = *proc::others_running_same_binary(pid).first()?;
+    Some(format!(
+        "the database shares {} with process {other}, so an update would change both. Run `aegis-updates adopt` for \
+         the commands that give each node its own binary",
+        config.database.install_path.display()
+    ))
+}
+
+/// Checks that the daemon of a member can start, and will start after a reboot.
+async fn check_daemon(config: &Config, path: &Path, identity: &Identity) -> Option<String> {
+    if let Err(error) = clone_check::check(config, identity).await {
+        return Some(error.to_string());
+    }
+    let unit = DaemonUnit::for_config(path).filter(|unit| !unit.is_enabled())?;
+    // A daemon that runs without the unit has another process manager.
+    (unit.is_active() || !is_daemon_running(config)).then(|| {
+        let name = unit.name();
+        format!("it does not start at boot. Run `systemctl enable --now {name}`")
+    })
+}
+
+pub fn is_daemon_running(config: &Config) -> bool {
+    UnixStream::connect(&config.node.control_socket).is_ok()
+}
+
+/// Returns what `status` reports about this node, if that needs an operator.
+async fn check_status(config: &Config) -> Option<String> {
+    let summary: Summary = local_client(config, None)?.get("/summary").await.ok()?;
+    let mut waits = summary.waits.into_iter();
+    let is_about_node = |wait: &Wait| wait.subject.as_deref() == Some(config.node.name.as_str());
+    Some(
+        waits
+            .find(|wait| wait.kind == WaitKind::NeedsPerson && is_about_node(wait))?
+            .detail,
+    )
+}
+
+fn local_client(config: &Config, consistency: Option<Consistency>) -> Option<Client> {
+    let settings = Settings {
+        endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
+        token: None,
+        authority: None,
+        timeout: REQUEST_TIMEOUT,
+        consistency,
+        reason: None,
+        request_key: None,
+    };
+    Client::new(settings).ok()
 }
 
 /// If releases are installed as directories behind a symlink, checks that link's layout.
@@ -174,7 +276,10 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
     };
     match manager.find_process().await {
         Err(error) => Some(error.to_string()),
-        Ok(Some(_)) => None,
+        Ok(Some(_)) => {
+            let status = manager.manager_status().await;
+            status.drift.or(status.problem)
+        }
         Ok(None) => {
             let unit = config.database.unit.as_deref().unwrap_or("NAME");
             let (start, log) = match config.database.manager {
@@ -195,16 +300,8 @@ async fn check_process_manager(config: &Config, path: &Path) -> Option<String> {
 
 /// Asks the local daemon whether it is in contact with a majority. Passes if no daemon is running.
 async fn check_quorum(config: &Config) -> Option<String> {
-    let client = Client::new(Settings {
-        endpoints: vec![Endpoint::ControlSocket(config.node.control_socket.clone())],
-        token: None,
-        authority: None,
-        timeout: REQUEST_TIMEOUT,
-        consistency: Some(Consistency::Local),
-        reason: None,
-        request_key: None,
-    });
-    let cluster: Cluster = client.ok()?.get("/cluster").await.ok()?;
+    let client = local_client(config, Some(Consistency::Local))?;
+    let cluster: Cluster = client.get("/cluster").await.ok()?;
     let stale_for = Millis(cluster.stale_ms?);
     (stale_for > RECONNECT_GRACE).then(|| {
         format!(
@@ -235,8 +332,14 @@ fn check_member_address(config: &Config) -> Option<String> {
 }
 
 /// Checks that `address` can be bound, or is held by this host's own daemon.
-fn check_port(address: SocketAddr, config_path: &Path) -> Option<String> {
-    let error = TcpListener::bind(address).err()?;
+fn check_port(address: SocketAddr, config: &Config, config_path: &Path) -> Option<String> {
+    let Err(error) = TcpListener::bind(address) else {
+        // A running daemon holds every address that was configured when it started.
+        let needs_restart = address.port() != 0 && is_daemon_running(config);
+        return needs_restart.then(|| {
+            "the running daemon does not listen here. Restart it to apply this key".to_owned()
+        });
+    };
     // The bind failed, so find out which process holds the port.
     let holder = proc::listening(address.port()).ok()?.pid;
     let program = holder.and_then(proc::executable_path);

@@ -28,6 +28,11 @@ pub enum Error {
     Identity(identity::Error),
     Credentials(pki::Error),
     NoCredentials,
+    /// The data directory is a copy of that of `node`, which is still running at `address`.
+    Cloned {
+        node: String,
+        address: String,
+    },
     Tls(String),
     /// The ownership marker, which names the cluster that manages the database, could not be
     /// claimed.
@@ -68,6 +73,7 @@ impl Error {
             Self::NoCluster
             | Self::Identity(identity::Error::Foreign { .. })
             | Self::NoCredentials
+            | Self::Cloned { .. }
             | Self::Tls(_)
             | Self::Marker(_)
             | Self::Host(_)
@@ -107,6 +113,12 @@ impl fmt::Display for Error {
             Self::NoCredentials => f.write_str(
                 "the member key is missing from the data directory; remove this node with \
                  `aegis-updates cluster remove NODE` on another member, then join it again",
+            ),
+            Self::Cloned { node, address } => write!(
+                f,
+                "this host is a copy of {node}, which is still running at {address}. To add it as a new node, run \
+                 `aegis-updates node leave --yes`, change node.name and run \
+                 `aegis-updates cluster join --join-token-file FILE`. To replace {node}, shut that host down first"
             ),
             Self::Tls(reason) => write!(f, "invalid [tls] configuration: {reason}"),
             Self::Marker(error) => error.fmt(f),

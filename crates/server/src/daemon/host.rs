@@ -169,7 +169,6 @@ pub fn process_manager(
             let command = CommandBackend {
                 start,
                 status,
-                install: install.clone(),
                 port,
             };
             Arc::new(ExternalManager::new(command, install, ledger))
@@ -185,16 +184,6 @@ struct ManagerSelection {
     /// The systemd unit or PM2 process name. Empty for other managers.
     unit: String,
     pm2_home: Option<PathBuf>,
-}
-
-/// Returns the command that shows the database's log, if an external process manager keeps it.
-pub fn log_command(database: &Database) -> Option<String> {
-    let unit = database.unit.as_ref()?;
-    match database.manager? {
-        Manager::Systemd => Some(format!("journalctl -u {unit}")),
-        Manager::Pm2 => Some(format!("pm2 logs {unit}")),
-        Manager::Own | Manager::Command => None,
-    }
 }
 
 impl ManagerSelection {
@@ -219,7 +208,9 @@ impl ManagerSelection {
             };
         };
         let detected = match detect_manager(pid) {
-            DetectedManager::Builtin | DetectedManager::Unmanaged => builtin,
+            DetectedManager::Builtin
+            | DetectedManager::Unmanaged
+            | DetectedManager::InsideUnit { .. } => builtin,
             DetectedManager::Systemd { unit } => Self {
                 manager: Manager::Systemd,
                 unit,
@@ -289,6 +280,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
         environment,
         release_link: database.release_link.clone(),
         working_dir: database.works_in(),
+        database_dir: database.data(),
         log: database.log.clone(),
         owner: database.user.as_deref().map(lookup_user).transpose()?,
         limits: ResourceLimits {
@@ -339,7 +331,27 @@ pub fn problems(config: &Config) -> Vec<String> {
     errors
         .chain(origins_error.map(|error| error.to_string()))
         .chain(Keyring::config_error(&config.origins))
+        .chain(socket_path_problems(config))
         .collect()
+}
+
+/// Reports each Unix socket whose path is too long to bind.
+fn socket_path_problems(config: &Config) -> impl Iterator<Item = String> {
+    /// The size of `sun_path` in unix(7), without the terminating null byte.
+    const PATH_MAX: usize = 107;
+    let uses_supervisor = config
+        .database
+        .manager
+        .is_none_or(|manager| manager == Manager::Own);
+    let supervisor_socket = supervisor::socket_path(&DataDirectory::of(config).supervisor);
+    let sockets = [
+        uses_supervisor.then_some(("node.data_dir", supervisor_socket)),
+        Some(("node.control_socket", config.node.control_socket.clone())),
+    ];
+    sockets.into_iter().flatten().filter_map(|(key, socket)| {
+        let excess = socket.as_os_str().len().checked_sub(PATH_MAX).filter(|excess| *excess > 0)?;
+        Some(format!("{key}: the socket {} exceeds the limit of {PATH_MAX} bytes for its path. Shorten this key by {excess} bytes", socket.display()))
+    })
 }
 
 /// Returns the `host:port` of a configured database address, or an error if it has no port.

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::{Origins, archive_digest};
+use aegis_updates_core::plans::origins::Origins;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::adapter::{Adapter, Peer};
@@ -22,9 +22,9 @@ use aegis_updates_host::binary::{
     Client, Error, Limits, archive, download_binary, free_space, published_digest, require_writable,
 };
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
+use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
-use aegis_updates_host::supervisor::log;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_host::trust::transport::MetadataSource;
 use aegis_updates_host::{files, trust};
@@ -34,7 +34,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-use super::host::database_endpoint;
+use super::host::{self, database_endpoint};
 use crate::control::member_service::{Keys, LocalHost};
 use crate::control::peers::wire::{HostCheck, HostCheckRequest};
 use crate::control::reconciler::Probe;
@@ -57,10 +57,9 @@ pub struct DaemonHost {
     pub addresses: UpdateAddresses,
     /// The directory with this member's certificates and keys.
     pub tls: PathBuf,
-    /// The database's log file under the built-in supervisor.
-    pub log: PathBuf,
-    /// The command that shows the log instead, if systemd or PM2 manages the database.
-    pub log_command: Option<String>,
+    /// Connects to the database's process manager, which keeps its log. Blocking.
+    pub process_manager:
+        Arc<dyn Fn() -> Result<Arc<dyn ProcessManager>, host::Error> + Send + Sync>,
     /// Runs the host checks of `doctor` and returns the problems. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
     /// Supplies the data-loss warnings for a plan preview. `None` if the database adapter cannot be
@@ -81,9 +80,9 @@ impl LocalHost for DaemonHost {
             let install = &self.paths.install;
             // A host that installs release directories behind a symlink needs an archive, not a
             // single binary.
-            let archive = archive_digest(&request.url).filter(|_| install.link().is_some());
+            let archive = install.archive_to_unpack(&request.url);
             let unfit_reason = match require_writable(files::parent(install.swap_path())) {
-                Ok(()) if install.link().is_some() && archive.is_none() => {
+                Ok(()) if archive.is_none() && install.has_other_files() => {
                     Some(SINGLE_BINARY_RELEASE.to_owned())
                 }
                 Ok(()) => None,
@@ -220,15 +219,15 @@ impl LocalHost for DaemonHost {
     }
 
     fn database_log(&self, lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
-        let (path, command) = (self.log.clone(), self.log_command.clone());
-        Box::pin(files::run_blocking(move || {
-            if let Some(command) = command {
-                return Err(format!(
-                    "its process manager keeps the log; run `{command}` on that host"
-                ));
-            }
-            log::tail(&path, lines).map_err(|error| format!("{}: {error}", path.display()))
-        }))
+        let connect = self.process_manager.clone();
+        Box::pin(async move {
+            let manager = files::run_blocking(move || connect()).await;
+            let manager = manager.map_err(|error| error.to_string())?;
+            manager
+                .log_tail(lines)
+                .await
+                .map_err(|error| error.to_string())
+        })
     }
 
     fn database_ready(&self) -> bool {
@@ -328,8 +327,7 @@ mod tests {
                     peer: String::new(),
                 },
                 tls: path.clone(),
-                log: path.clone(),
-                log_command: None,
+                process_manager: Arc::new(|| Err(host::Error::Pm2Home)),
             };
             assert_eq!(host.read_chunk(digest, 0).await.is_some(), is_served);
         }

@@ -9,6 +9,7 @@
 
 pub mod adopt;
 pub mod bootstrap;
+mod clone_check;
 mod data_directory;
 pub mod data_helper;
 pub mod doctor;
@@ -19,6 +20,7 @@ pub mod leave;
 mod listeners;
 mod local_host;
 mod memory;
+mod ownership;
 mod raft_runtime;
 mod random;
 pub mod recover;
@@ -27,6 +29,7 @@ mod sd_notify;
 pub mod serve;
 mod stored_format;
 mod supervisor_commands;
+pub mod systemd_unit;
 mod worker;
 
 pub use self::bootstrap::{Error as FormError, Formed, init, join};

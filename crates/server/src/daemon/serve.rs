@@ -21,7 +21,7 @@ use aegis_updates_host::data::DatabaseDataDir;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_host::{executor, ledger_file, marker};
+use aegis_updates_host::{executor, ledger_file};
 use aegis_updates_raft::application::Node as RaftNode;
 use aegis_updates_raft::fatal::Fatal;
 use aegis_updates_raft::member::{self, Member, PeerSettings, Timing};
@@ -41,7 +41,8 @@ use super::identity::Identity;
 use super::listeners::Listeners;
 use super::raft_runtime::RaftRuntime;
 use super::{
-    bootstrap, host, listeners, local_host, memory, rejoin, sd_notify, stored_format, worker,
+    bootstrap, clone_check, host, listeners, local_host, memory, ownership, rejoin, sd_notify,
+    stored_format, worker,
 };
 use crate::config::Config;
 use crate::control::agent_link::AgentLink;
@@ -80,16 +81,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
     stored_format::prepare(&config).map_err(Error::Format)?;
     dirs.create().map_err(Error::Files)?;
     let mut identity = identity(&config, &options).await?;
-    // Claim the database with a marker file next to its binary, so that no other cluster manages
-    // it.
-    match marker::claim(config.database.install().swap_path(), &identity.cluster) {
-        // Start anyway, so that the database does not stay down. A plan preview reports the
-        // problem.
-        Err(marker::Error::Io(error)) if error.is_not_writable() => {
-            tracing::error!(%error, source = %error.source, "the install directory is not writable; releases cannot be installed");
-        }
-        claimed => drop(claimed.map_err(Error::Marker)?),
-    }
+    clone_check::check(&config, &identity).await?;
+    let is_claimed = ownership::claim(&config, &identity.cluster).map_err(Error::Marker)?;
     let adapter = host::adapter(&config).map_err(Error::Host)?;
     // The ledger is the host agent's durable record of its progress.
     let ledger = ledger_file::LedgerFile::new(&dirs.ledger, &dirs.supervisor);
@@ -121,6 +114,20 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         adapter.clone(),
         &stop_receiver,
     );
+    clone_check::record_address(&config);
+    background_tasks.spawn({
+        let (config, cluster, replica) = (
+            config.clone(),
+            identity.cluster.clone(),
+            control.replica.clone(),
+        );
+        async move {
+            if !is_claimed {
+                ownership::claim_when_possible(&config, &cluster).await;
+            }
+            stored_format::record_when_finalized(config, replica).await;
+        }
+    });
     listeners::serve(
         &mut servers,
         listeners,
@@ -233,8 +240,10 @@ async fn start_control_plane(
             peer: config.listen.members_address(),
         },
         tls: dirs.tls.clone(),
-        log: config.database.log.clone(),
-        log_command: host::log_command(&config.database),
+        process_manager: {
+            let (config, path) = (config.clone(), config_path.to_owned());
+            Arc::new(move || host::process_manager(&config, &path))
+        },
         data_preview: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
         }),
@@ -373,10 +382,6 @@ fn spawn_background_tasks(
         stop_receiver.clone(),
     ));
     background_tasks.spawn(term::run_ticks(replica.clone(), stop_receiver.clone()));
-    background_tasks.spawn(stored_format::record_when_finalized(
-        config.clone(),
-        replica.clone(),
-    ));
     background_tasks.spawn(memory::trim_after_startup());
     background_tasks.spawn(rejoin::log_rejoin_instructions(
         replica.member().participation(),

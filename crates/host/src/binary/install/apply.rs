@@ -141,7 +141,7 @@ pub async fn is_durably_installed(
 ) -> Result<bool, Error> {
     let (install, digest) = (install.into(), *digest);
     files::run_blocking(move || {
-        let is_installed = digest_at(install.program())? == Some(digest);
+        let is_installed = digest_at(&install.installed_file())? == Some(digest);
         if is_installed {
             files::sync_parent(install.swap_path()).map_err(Error::Applying)?;
         }
@@ -177,7 +177,7 @@ fn partial_path(install: &Install) -> PathBuf {
 /// prepared path. Each `fail_point` lets a test crash the process at that step.
 fn write_prepared(source: &Path, install: &Install, expected: &Digest) -> Result<(), Error> {
     let path = partial_path(install);
-    let installed = open_plain(install.program())?;
+    let installed = open_plain(&install.installed_file())?;
     // Never write through a file or link that an earlier attempt or another process left there.
     remove_prepared_files(install)?;
     if install.link().is_some() {
@@ -264,7 +264,7 @@ impl Prepared {
             if plain_identity(&prepared.program())? != Some(prepared.identity) {
                 return Ok(false);
             }
-            match open_plain(prepared.install.program())? {
+            match open_plain(&prepared.install.installed_file())? {
                 Some(installed) => {
                     attributes::are_preserved(&installed, &prepared.file, &prepared.path)
                 }
@@ -315,7 +315,7 @@ impl Prepared {
     /// disk must not swap after its permit has expired.
     fn apply(&self, not_after_ms: Option<u64>) -> Result<Applied, Error> {
         let (program, swap_target) = (self.install.program(), self.install.swap_path());
-        let installed = plain_identity(program)?;
+        let installed = plain_identity(&self.install.installed_file())?;
         match self.identity_at(&self.program())? {
             // The prepared file is unchanged.
             Some(actual) if actual == self.identity => {}
@@ -334,7 +334,7 @@ impl Prepared {
         fail_point("swap.after");
         // A process with write access to the directory could have replaced the file between the
         // check and the rename.
-        match self.identity_at(program)? {
+        match self.identity_at(&self.install.installed_file())? {
             now if now.is_some() && now == self.current_identity() => Ok(Applied::Renamed),
             _ => Err(self.modified_error(program)),
         }

@@ -6,7 +6,7 @@ mod tests;
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
 
 use zip::ZipArchive;
@@ -44,10 +44,10 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
         }
         let path = directory.join(file.enclosed_name().ok_or_else(|| escape_error(&name))?);
         if file.is_dir() {
-            fs::create_dir_all(&path)?;
+            files::create_public_dirs(&path)?;
             continue;
         }
-        fs::create_dir_all(files::parent(&path))?;
+        files::create_public_dirs(files::parent(&path))?;
         // Keep only the permission bits, which drops set-UID, set-GID and sticky.
         let mode = file.unix_mode().unwrap_or(0o644) & 0o777;
         let output = OpenOptions::new()
@@ -55,6 +55,8 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
             .create_new(true)
             .mode(mode)
             .open(&path)?;
+        // The mode given to `open` is reduced by the umask.
+        output.set_permissions(fs::Permissions::from_mode(mode))?;
         let mut input = LimitedReader {
             reader: &mut file,
             remaining: &mut remaining,
@@ -89,6 +91,10 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
             .into_iter()
             .flatten()
             .any(|path| !is_inside(directory, path));
+        if !is_outside {
+            // An archive need not list its directories.
+            files::create_public_dirs(files::parent(&directory.join(&name)))?;
+        }
         if is_outside || !entry.unpack_in(directory)? {
             return Err(escape_error(&name.to_string_lossy()));
         }

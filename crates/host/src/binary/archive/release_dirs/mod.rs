@@ -35,7 +35,7 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
             why: "is installed as a single file; set `database.release_link` to use multi-file releases",
         });
     };
-    fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
+    files::create_public_dirs(&store).map_err(staging_error("create the directory", &store))?;
     register_installed(install)?;
     let release_dir = store.join(digest.to_string());
     let binary_path = install.program_of(&release_dir);
@@ -47,7 +47,8 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     for leftover in [&temp_dir, &release_dir] {
         remove(leftover)?;
     }
-    fs::create_dir(&temp_dir).map_err(staging_error("create the directory", &temp_dir))?;
+    files::create_public_dirs(&temp_dir)
+        .map_err(staging_error("create the directory", &temp_dir))?;
     let opened = File::open(archive).map_err(staging_error("open", archive))?;
     extract(&opened, &temp_dir)
         .map_err(|error| classify_error(&error, "unpack into", &temp_dir))?;
@@ -77,6 +78,30 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     Ok(binary_path)
 }
 
+/// Copies a single binary into the store as a release of its own. Does nothing if the host has no
+/// release link. Blocking.
+pub fn store_binary(binary: &Path, install: &Install, digest: &Digest) -> Result<(), Error> {
+    let Some(store) = install.releases_dir() else {
+        return Ok(());
+    };
+    register_installed(install)?;
+    let (release, temporary) = (store.join(digest.to_string()), store.join(TEMP_DIR_NAME));
+    if verify::verify(&install.program_of(&release), digest).is_ok() {
+        return Ok(());
+    }
+    for leftover in [&temporary, &release] {
+        remove(leftover)?;
+    }
+    let copy = install.program_of(&temporary);
+    let directory = files::parent(&copy);
+    files::create_public_dirs(directory)
+        .map_err(staging_error("create the directory", directory))?;
+    fs::copy(binary, &copy).map_err(staging_error("copy to", &copy))?;
+    // `None`: the binary gets its owner and mode when it is prepared for the swap.
+    finalize_tree(&temporary, &temporary, None)?;
+    files::rename_durably(&temporary, &release).map_err(Error::Staging)
+}
+
 /// Returns the directory that the release link currently points to. Blocking.
 pub fn root(install: &Install) -> Result<PathBuf, Error> {
     let link = install.swap_path();
@@ -100,7 +125,7 @@ pub fn register_installed(install: &Install) -> Result<(), Error> {
     let program = install.program_of(&root);
     let opened = File::open(&program).map_err(staging_error("open", &program))?;
     let digest = verify::digest_of(&opened).map_err(staging_error("read", &program))?;
-    fs::create_dir_all(&store).map_err(staging_error("create the directory", &store))?;
+    files::create_public_dirs(&store).map_err(staging_error("create the directory", &store))?;
     let store_entry = store.join(digest.to_string());
     if store_entry.exists() {
         return Ok(());

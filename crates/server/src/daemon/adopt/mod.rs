@@ -1,24 +1,36 @@
-//! Implements `adopt`, which finds the database that is running on this host and generates a
-//! configuration that matches it.
+//! Implements `adopt`, which finds the databases that are running on this host and generates a
+//! configuration for each.
 //!
-//! It does not start or stop anything. It writes only the configuration file and, if needed, an
-//! environment file for variables that may be secret.
+//! It does not start or stop anything. `discovery` inspects the processes, and `shared_binary`
+//! rejects nodes that run the same file.
+
+mod discovery;
+mod shared_binary;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::files;
 use aegis_updates_host::files::io_context;
-use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::install::Install;
+use aegis_updates_host::process::detect::DetectedManager;
 use aegis_updates_host::process::launch::Launch;
-use aegis_updates_host::process::proc;
 use toml::{Table, Value};
 
+use self::discovery::{RunningDatabase, VersionLink, find_databases};
+use super::systemd_unit::instance_name;
+use crate::config::DEFAULT_PATH;
 use crate::config::database::argument;
 
-/// The name of the database's binary, and its default port.
-const BINARY_NAME: &str = "aegis-server";
-const DEFAULT_PORT: u16 = 9090;
+/// The default port of each listener.
+const LISTENERS: [(&str, u16); 4] = [
+    ("api", 7460),
+    ("members", 7461),
+    ("probes", 7462),
+    ("agent_check", 7463),
+];
+/// The distance between the ports of two daemons on one host.
+const PORT_STEP: u16 = 10;
 
 /// The arguments of `adopt`.
 pub struct AdoptOptions {
@@ -29,6 +41,10 @@ pub struct AdoptOptions {
 
 /// The generated configuration, before it is written.
 pub struct GeneratedConfig {
+    /// The file to write it to.
+    pub path: PathBuf,
+    /// The daemon's control socket, if it is not the default.
+    pub control_socket: Option<String>,
     /// A description of what was detected, as lines to show the user.
     pub summary: Vec<String>,
     pub config: String,
@@ -36,30 +52,49 @@ pub struct GeneratedConfig {
     pub environment: Option<(PathBuf, String)>,
 }
 
-/// A running database process, as detected through `/proc`.
-struct RunningDatabase {
-    pid: u32,
-    binary: PathBuf,
-    port: u16,
-    /// The address that it listens on. `None` if it listens on all addresses or on loopback.
-    host: Option<String>,
-    /// Whether other hosts can reach it.
-    is_exposed: bool,
-    launch: Launch,
-    manager: DetectedManager,
+/// Detects the databases and generates their configurations. Blocking.
+pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
+    let databases = find_databases(options.port)?;
+    databases.iter().try_for_each(shared_binary::check)?;
+    let host = host_name().unwrap_or_else(|| "node-1".to_owned());
+    let node_id = |database: &RunningDatabase| argument(&database.launch.arguments, &["--node-id"]);
+    if let [database] = &databases[..] {
+        let name = options
+            .name
+            .clone()
+            .or_else(|| node_id(database))
+            .unwrap_or(host);
+        return Ok(vec![generate(
+            database,
+            node_name(&name),
+            options.config.clone(),
+        )?]);
+    }
+    if options.name.is_some() || options.config != Path::new(DEFAULT_PATH) {
+        let ports: Vec<u16> = databases.iter().map(|database| database.port).collect();
+        return Err(format!(
+            "found databases on ports {ports:?}; select one with --port, or omit --name and --config to adopt all"
+        ));
+    }
+    // Each node gets its own file, which an instance of the template unit runs.
+    let configs = databases.iter().map(|database| {
+        let name =
+            node_name(&node_id(database).unwrap_or_else(|| format!("{host}-{}", database.port)));
+        let path = options.config.with_file_name(format!("{name}.toml"));
+        generate(database, name, path)
+    });
+    configs.collect()
 }
 
-/// Detects the database and generates its configuration. Blocking.
-pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
-    // Derive the node's name and the database's URL from the running process's arguments.
-    let database = find_database(options.port)?;
-    let argument_value = |names: &[&str]| argument(&database.launch.arguments, names);
-    let node_id = argument_value(&["--node-id"]);
-    let name = options.name.clone().or_else(|| node_id.clone());
-    let name = name.unwrap_or_else(|| host_name().unwrap_or_else(|| "node-1".to_owned()));
-    let name = node_name(&name);
-    let tls_certificate =
-        argument_value(&["--tls-cert"]).filter(|_| has_flag(&database.launch, "--tls"));
+/// Generates the configuration of the node `name`, to be written to `path`.
+fn generate(
+    database: &RunningDatabase,
+    name: String,
+    path: PathBuf,
+) -> Result<GeneratedConfig, String> {
+    let mut summary = database.describe();
+    let node_id = argument(&database.launch.arguments, &["--node-id"]);
+    let tls_certificate = database.tls_certificate();
     let scheme = if tls_certificate.is_some() {
         "https"
     } else {
@@ -73,6 +108,32 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
     // arm`.
     node.insert("joins_watched".to_owned(), Value::Boolean(true));
     let (mut listen, mut database_table) = (Table::new(), Table::new());
+    // One of several daemons on this host needs its own directories and ports.
+    let instance = instance_name(&path);
+    let control_socket = instance
+        .as_ref()
+        .map(|instance| format!("/run/aegis-updates-{instance}/control.sock"));
+    let port_offset = instance.as_ref().map_or(0, |_| port_offset(database));
+    if let Some((instance, socket)) = instance.as_ref().zip(control_socket.as_ref()) {
+        set_string(
+            &mut node,
+            "data_dir",
+            format!("/var/lib/aegis-updates-{instance}"),
+        );
+        set_string(&mut node, "control_socket", socket);
+        set_string(
+            &mut database_table,
+            "log",
+            format!("/var/log/aegis-updates-{instance}/database.log"),
+        );
+        for (key, port) in LISTENERS {
+            set_string(
+                &mut listen,
+                key,
+                format!("127.0.0.1:{}", port + port_offset),
+            );
+        }
+    }
     let host = database.host.as_deref().unwrap_or("127.0.0.1");
     set_string(&mut database_table, "address", url(host));
     // If other hosts can reach the database, they also need a reachable address for this daemon.
@@ -83,8 +144,8 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
     {
         // `members` is for other daemons, and the other two are for the load balancer's health
         // checks.
-        for (key, port) in [("members", 7461), ("probes", 7462), ("agent_check", 7463)] {
-            set_string(&mut listen, key, SocketAddr::new(ip, port));
+        for (key, port) in LISTENERS.into_iter().filter(|(key, _)| *key != "api") {
+            set_string(&mut listen, key, SocketAddr::new(ip, port + port_offset));
         }
         if database.host.is_none() {
             set_string(
@@ -98,27 +159,22 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         set_string(&mut database_table, "node_id", node_id);
     }
     if let Some(certificate) = tls_certificate {
-        set_string(&mut database_table, "ca_file", certificate);
+        set_string(&mut database_table, "ca_file", certificate.display());
     }
-    set_string(
-        &mut database_table,
-        "install_path",
-        database.binary.display(),
-    );
-    let data_dir = argument_value(&["--data-dir", "-d"]).map(PathBuf::from);
+    summary.extend(configure_install(&mut database_table, database));
+    let data_dir = database.data_dir();
+    if data_dir.is_none() {
+        summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll is refused until you add one.".to_owned());
+    }
     // With the built-in supervisor, the data directory is already in the configured arguments.
     let has_external_manager = matches!(
         database.manager,
         DetectedManager::Systemd { .. } | DetectedManager::Pm2 { .. }
     );
     if let Some(data_dir) = data_dir.filter(|_| has_external_manager) {
-        set_string(
-            &mut database_table,
-            "data_dir",
-            database.launch.working_dir.join(data_dir).display(),
-        );
+        set_string(&mut database_table, "data_dir", data_dir.display());
     }
-    let environment = configure_manager(&mut database_table, &database, &options.config)?;
+    let environment = configure_manager(&mut database_table, database, &path)?;
     // Assemble the file, omitting empty tables.
     let mut document = Table::new();
     for (key, table) in [
@@ -131,9 +187,42 @@ pub fn adopt(options: &AdoptOptions) -> Result<GeneratedConfig, String> {
         }
     }
     Ok(GeneratedConfig {
-        summary: database.describe(),
+        path,
+        control_socket,
+        summary,
         config: toml::to_string(&document).map_err(|error| error.to_string())?,
         environment,
+    })
+}
+
+/// Returns how far this database's daemon is from the default ports, by the database's position
+/// among those on this host.
+fn port_offset(database: &RunningDatabase) -> u16 {
+    let all = find_databases(None).unwrap_or_default();
+    let lower = all.iter().filter(|other| other.port < database.port);
+    lower.map(|_| PORT_STEP).sum()
+}
+
+/// Sets the path that an update replaces. Returns a note for the user if a link is involved.
+fn configure_install(database_table: &mut Table, database: &RunningDatabase) -> Option<String> {
+    let Some(VersionLink { link, program }) = database.version_link() else {
+        set_string(database_table, "install_path", database.binary.display());
+        return None;
+    };
+    set_string(database_table, "install_path", program.display());
+    let has_other_files = Install::new(program, Some(link.clone())).has_other_files();
+    let link = link.display();
+    Some(if has_other_files {
+        format!(
+            "{link} links to a directory with several files, and `adopt` cannot tell how you publish releases. If they \
+             are archives of that directory, add release_link = \"{link}\" under [database]. Otherwise an update \
+             replaces the binary inside the directory."
+        )
+    } else {
+        set_string(database_table, "release_link", &link);
+        format!(
+            "It was started through the link {link}. An update moves that link and keeps the old file."
+        )
     })
 }
 
@@ -163,7 +252,9 @@ fn configure_manager(
                 database.pid
             ));
         }
-        DetectedManager::Builtin | DetectedManager::Unmanaged => {
+        DetectedManager::Builtin
+        | DetectedManager::Unmanaged
+        | DetectedManager::InsideUnit { .. } => {
             let launch = &database.launch;
             // "own" selects the daemon's built-in supervisor.
             set_string(database_table, "manager", "own");
@@ -189,7 +280,8 @@ fn configure_manager(
             });
             let lines: String = lines.collect();
             if !lines.is_empty() {
-                let path = files::parent(config).join("database.env");
+                let name = instance_name(config).unwrap_or_else(|| "database".to_owned());
+                let path = files::parent(config).join(format!("{name}.env"));
                 set_string(database_table, "environment_file", path.display());
                 return Ok(Some((path, lines)));
             }
@@ -201,7 +293,8 @@ fn configure_manager(
 impl GeneratedConfig {
     /// Writes the files, readable only by their owner because the arguments can also contain
     /// secrets. Blocking.
-    pub fn write(&self, config: &Path) -> Result<(), files::Error> {
+    pub fn write(&self) -> Result<(), files::Error> {
+        let config = &self.path;
         let directory = files::parent(config);
         std::fs::create_dir_all(directory)
             .map_err(io_context("create the directory", directory))?;
@@ -210,92 +303,6 @@ impl GeneratedConfig {
         }
         files::write_durably(config, self.config.as_bytes(), 0o600)
     }
-}
-
-impl RunningDatabase {
-    /// Describes the process and its manager, as lines to show the user.
-    fn describe(&self) -> Vec<String> {
-        let manager = match &self.manager {
-            DetectedManager::Systemd { unit } => format!("It is managed by systemd ({unit}), which will continue to manage it."),
-            DetectedManager::Pm2 { name, .. } => format!("It is managed by PM2 ({name}), which will continue to manage it."),
-            DetectedManager::Builtin => "It is managed by the built-in supervisor.".to_owned(),
-            DetectedManager::Other { program } => format!("It is managed by `{program}`."),
-            DetectedManager::Unmanaged => {
-                "It has no process manager. Once the daemon is running, it will restart the database after a crash."
-                    .to_owned()
-            }
-        };
-        let (program, port) = (self.binary.display(), self.port);
-        vec![
-            format!("Found {program} (PID {}) on port {port}.", self.pid),
-            manager,
-        ]
-    }
-}
-
-/// Finds the database that listens on `port`. Without a port, finds it by its binary's name, and
-/// then by the default port.
-fn find_database(port: Option<u16>) -> Result<RunningDatabase, String> {
-    let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
-    let pid = match port {
-        Some(port) => proc::listening(port).map_err(proc_error)?.pid,
-        None => {
-            let is_database_binary = |pid: &u32| {
-                let path = proc::executable_path(*pid);
-                path.is_some_and(|path| path.file_name().is_some_and(|name| name == BINARY_NAME))
-            };
-            let found: Vec<u32> = proc::processes()
-                .map_err(proc_error)?
-                .into_iter()
-                .filter(is_database_binary)
-                .collect();
-            match found.as_slice() {
-                [] => proc::listening(DEFAULT_PORT).map_err(proc_error)?.pid,
-                [only_pid] => Some(*only_pid),
-                several => {
-                    return Err(format!(
-                        "found {} database processes (PIDs {several:?}); select one with --port",
-                        several.len()
-                    ));
-                }
-            }
-        }
-    };
-    let not_found = || match port {
-        Some(port) => {
-            format!(
-                "found no process listening on port {port}; if it belongs to another user, run as root"
-            )
-        }
-        None => format!(
-            "found no {BINARY_NAME} process, and no process visible to this user listens on port {DEFAULT_PORT}; \
-             specify the database's port with --port"
-        ),
-    };
-    let pid = pid.ok_or_else(not_found)?;
-    let launch = Launch::from_pid(pid).ok_or_else(not_found)?;
-    let port_argument =
-        argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
-    let port = port.or(port_argument).unwrap_or(DEFAULT_PORT);
-    let host = argument(&launch.arguments, &["--host", "-H"]);
-    let is_wildcard = |host: &str| host == "0.0.0.0" || host == "::";
-    let is_remote = |host: &String| !crate::config::check::host_is_local(host);
-    Ok(RunningDatabase {
-        pid,
-        binary: proc::executable_path(pid).ok_or_else(not_found)?,
-        port,
-        is_exposed: host
-            .as_ref()
-            .is_some_and(|host| is_remote(host) || is_wildcard(host)),
-        host: host.filter(|host| is_remote(host) && !is_wildcard(host)),
-        launch,
-        manager: detect_manager(pid),
-    })
-}
-
-/// Whether the database was started with `flag`.
-fn has_flag(launch: &Launch, flag: &str) -> bool {
-    launch.arguments.iter().any(|word| word == flag)
 }
 
 /// Sets `key` to `value` as a TOML string.

@@ -1,0 +1,107 @@
+//! Restarts the services that depend on the database after an update.
+//!
+//! systemd stops a unit's dependents together with it, but starts them again only as part of a
+//! single `systemctl restart`. An update stops and starts the database separately, so it records
+//! the active dependents before the stop and starts them itself.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::external::ServiceBackend;
+use super::{Error, ProcessIdentity, proc};
+use crate::files::run_blocking;
+use crate::{boot_clock, files, json_file};
+
+/// How long a new database process must run before the record is dropped. Until then, a bad release
+/// can still crash and take the dependents down again.
+const STABLE_AFTER_MS: u64 = 600_000;
+
+/// The file that lists the dependents to start. It survives a daemon restart.
+pub struct Dependents(PathBuf);
+
+#[derive(Default, Serialize, Deserialize)]
+struct Record {
+    units: BTreeSet<String>,
+    /// The database process for which the units are known to have been started.
+    started_for: Option<ProcessIdentity>,
+    /// Whether that process has been asked to stop since.
+    is_stopping: bool,
+}
+
+impl Dependents {
+    pub fn new(directory: &Path) -> Self {
+        Self(directory.join("dependents.json"))
+    }
+
+    /// Records the active dependents. Call it before stopping `running`, the database's process.
+    pub async fn record(
+        &self,
+        backend: &dyn ServiceBackend,
+        running: Option<ProcessIdentity>,
+    ) -> Result<(), Error> {
+        let mut units = backend.active_dependents().await?;
+        // Keep earlier units if they went down with the database, and were not stopped on purpose.
+        let earlier = self
+            .read()
+            .await
+            .filter(|earlier| earlier.is_stopping || earlier.started_for != running);
+        units.extend(earlier.unwrap_or_default().units);
+        self.write(Record {
+            units,
+            started_for: running,
+            is_stopping: true,
+        })
+        .await
+    }
+
+    /// Starts the recorded dependents once for each new database process.
+    pub async fn start(
+        &self,
+        backend: &dyn ServiceBackend,
+        running: ProcessIdentity,
+    ) -> Result<(), Error> {
+        let Some(Record {
+            units,
+            started_for,
+            is_stopping,
+        }) = self.read().await
+        else {
+            return Ok(());
+        };
+        if started_for != Some(running) {
+            backend.start_dependents(&units).await?;
+            tracing::info!(?units, "started the units that depend on the database");
+            return self
+                .write(Record {
+                    units,
+                    started_for: Some(running),
+                    is_stopping: false,
+                })
+                .await;
+        }
+        let is_stable = proc::start_ms(running.pid)
+            .is_some_and(|start_ms| boot_clock::now_ms() > start_ms + STABLE_AFTER_MS);
+        if is_stable && !is_stopping {
+            self.write(Record::default()).await?;
+        }
+        Ok(())
+    }
+
+    async fn read(&self) -> Option<Record> {
+        let path = self.0.clone();
+        run_blocking(move || json_file::read(&path)).await.ok()?
+    }
+
+    /// Removes the file if the record has no units.
+    async fn write(&self, record: Record) -> Result<(), Error> {
+        let path = self.0.clone();
+        let written = run_blocking(move || match (record.units.is_empty(), path.exists()) {
+            (false, _) => json_file::write(&path, &record),
+            (true, true) => files::remove_durably(&path),
+            (true, false) => Ok(()),
+        });
+        written.await.map_err(Error::Io)
+    }
+}

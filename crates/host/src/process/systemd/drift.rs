@@ -1,0 +1,167 @@
+//! Detects drift in a systemd unit: a change that the next restart would apply to the database and
+//! that a rollback could not undo.
+//!
+//! If the unit runs the database directly, its arguments and variables are compared with those of
+//! the process. That is impossible through a wrapper script or an environment file, so those are
+//! reported as `LaunchInputs`, which the caller compares with their earlier values.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read as _;
+use std::path::Path;
+
+use super::Properties;
+use crate::process::launch_inputs::LaunchInputs;
+use crate::process::proc;
+
+/// The command line and environment of a database that its unit runs without a wrapper.
+pub struct DirectProcess {
+    pub arguments: Vec<String>,
+    pub environment: BTreeMap<String, String>,
+}
+
+impl DirectProcess {
+    /// Returns `None` if the unit starts process `pid` through a wrapper.
+    pub fn read(properties: &Properties, pid: u32) -> Option<Self> {
+        let arguments = proc::command_line(pid)?;
+        let configured_program = command_line(properties)?.split(' ').next()?;
+        // A wrapper that calls `exec` leaves the database as the main process, under another name.
+        let is_direct = properties.main_pid() == Some(pid)
+            && (arguments.first()? == configured_program || !is_wrapper(configured_program));
+        is_direct.then_some(Self {
+            arguments,
+            environment: proc::environment(pid)?,
+        })
+    }
+
+    /// Describes how a restart would change the arguments or the environment.
+    pub fn drift(&self, unit: &str, properties: &Properties) -> Option<String> {
+        // systemd expands variables only at start, so such a command line cannot be compared.
+        let configured = command_line(properties).filter(|line| !line.contains('$'));
+        if let Some(configured) = configured.filter(|line| *line != self.arguments.join(" ")) {
+            let change = describe_argument_change(&self.arguments, configured);
+            return Some(format!(
+                "{unit} would restart the database {change}, which a rollback cannot undo"
+            ));
+        }
+        // `EnvironmentFile=` overrides `Environment=`.
+        if !properties.get("EnvironmentFiles").is_empty() {
+            return None;
+        }
+        let names = changed_variables(&words(properties.get("Environment")), &self.environment);
+        (!names.is_empty()).then(|| {
+            let names = names.join("`, `");
+            format!("{unit} would restart the database with different values for `{names}`, which a rollback cannot undo")
+        })
+    }
+}
+
+/// Returns the settings and files that determine how the unit starts process `pid`. Blocking.
+pub fn launch_inputs(properties: &Properties, pid: u32, is_direct: bool) -> LaunchInputs {
+    let mut inputs = LaunchInputs::default();
+    let command_line = command_line(properties).unwrap_or_default();
+    let environment_files = properties.get("EnvironmentFiles");
+    if !is_direct || command_line.contains('$') || !environment_files.is_empty() {
+        inputs.add_setting("ExecStart=", command_line);
+        inputs.add_setting("Environment=", properties.get("Environment"));
+    }
+    // Each line has the form `/etc/default/aegis (ignore_errors=no)`.
+    for line in environment_files.lines() {
+        let path = line.rsplit_once(" (").map_or(line, |(path, _)| path);
+        inputs.add_file(Path::new(path));
+    }
+    // A wrapper script is named in `ExecStart=`, or in the command line of a process that is
+    // between the main process and the database.
+    let group = proc::control_group(pid);
+    let wrappers = proc::ancestors(pid).take_while(|parent| proc::control_group(*parent) == group);
+    let wrapper_words = wrappers.filter_map(proc::command_line).flatten();
+    let words = command_line.split(' ').map(str::to_owned);
+    for word in words.chain(wrapper_words) {
+        if word.starts_with('/') && is_script(&word) {
+            inputs.add_file(Path::new(&word));
+        }
+    }
+    inputs
+}
+
+/// Extracts the command line from the `ExecStart` property, which looks like
+/// `{ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; … }`.
+fn command_line(properties: &Properties) -> Option<&str> {
+    let (_, rest) = properties.get("ExecStart").split_once("argv[]=")?;
+    Some(rest.split_once(" ; ignore_errors=")?.0)
+}
+
+fn is_wrapper(program: &str) -> bool {
+    let name = program.rsplit('/').next().unwrap_or(program);
+    super::ownership::WRAPPERS.contains(&name) || is_script(program)
+}
+
+fn is_script(path: &str) -> bool {
+    let mut magic = [0; 2];
+    // Opening anything but a regular file could block.
+    Path::new(path).is_file()
+        && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())
+        && magic == *b"#!"
+}
+
+/// Describes how the unit's command line differs from that of the running process, as in "with `2`
+/// instead of `1`".
+fn describe_argument_change(running: &[String], unit_args: &str) -> String {
+    let unit_args: Vec<&str> = unit_args.split(' ').collect();
+    let running: Vec<&str> = running.iter().flat_map(|word| word.split(' ')).collect();
+    let difference = |these: &[&str], those: &[&str]| {
+        let difference = these.iter().filter(|word| !those.contains(word));
+        difference.copied().collect::<Vec<_>>().join(" ")
+    };
+    match (
+        difference(&unit_args, &running),
+        difference(&running, &unit_args),
+    ) {
+        (added, removed) if added.is_empty() && removed.is_empty() => {
+            "with its arguments in a different order".to_owned()
+        }
+        (added, removed) if removed.is_empty() => {
+            format!("with the additional arguments `{added}`")
+        }
+        (added, removed) if added.is_empty() => format!("without `{removed}`"),
+        (added, removed) => format!("with `{added}` instead of `{removed}`"),
+    }
+}
+
+/// Returns the names of the unit's variables that are missing or different in the process. The
+/// values are left out because they may be secrets.
+fn changed_variables(
+    unit_variables: &[String],
+    process_env: &BTreeMap<String, String>,
+) -> Vec<String> {
+    let pairs = unit_variables
+        .iter()
+        .filter_map(|word| word.split_once('='));
+    let differs = |(name, value): &(&str, &str)| {
+        process_env
+            .get(*name)
+            .is_none_or(|process_env| process_env != value)
+    };
+    pairs
+        .filter(differs)
+        .map(|(name, _)| name.to_owned())
+        .collect()
+}
+
+/// Splits a list that systemd printed. It quotes words that contain spaces, and escapes quotes and
+/// backslashes with a backslash.
+fn words(text: &str) -> Vec<String> {
+    let (mut words, mut word, mut quoted) = (Vec::new(), String::new(), false);
+    let mut characters = text.chars();
+    while let Some(character) = characters.next() {
+        match character {
+            '"' => quoted = !quoted,
+            '\\' => word.extend(characters.next()),
+            ' ' if !quoted => words.push(std::mem::take(&mut word)),
+            character => word.push(character),
+        }
+    }
+    words.push(word);
+    words.retain(|word| !word.is_empty());
+    words
+}

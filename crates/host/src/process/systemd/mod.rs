@@ -1,0 +1,462 @@
+//! Queries and controls a database that runs as a systemd unit, using `systemctl`. This is one of
+//! the backends of `ExternalManager`.
+//!
+//! `ownership` decides which processes belong to a unit, and `drift` detects changes to the unit.
+
+mod drift;
+mod ownership;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::process::Command;
+
+use self::drift::DirectProcess;
+pub use self::ownership::{started_process, unit_of};
+use super::external::{ServiceBackend, ServiceState, ServiceStatus, run};
+use super::launch_inputs::LaunchInputs;
+use super::{Error, proc};
+use crate::files;
+use crate::install::Install;
+
+/// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
+const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
+const PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
+    ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles";
+/// The properties that list the units which systemd stops together with this one: those with
+/// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
+const DEPENDENTS: [&str; 4] = ["RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"];
+
+/// The output of `systemctl show`.
+struct Properties(BTreeMap<String, String>);
+
+impl Properties {
+    /// A property that is printed several times gets one line per value.
+    fn parse(output: &str) -> Self {
+        let mut values: BTreeMap<String, String> = BTreeMap::new();
+        for (name, value) in output.lines().filter_map(|line| line.split_once('=')) {
+            let entry = values.entry(name.to_owned());
+            entry
+                .and_modify(|earlier| *earlier = format!("{earlier}\n{value}"))
+                .or_insert_with(|| value.to_owned());
+        }
+        Self(values)
+    }
+
+    /// Returns an empty string for a missing property.
+    fn get(&self, name: &str) -> &str {
+        self.0.get(name).map_or("", String::as_str)
+    }
+
+    fn main_pid(&self) -> Option<u32> {
+        self.get("MainPID").parse().ok().filter(|pid| *pid != 0)
+    }
+
+    /// Describes how the main process ended. `ExecMainCode` is a `CLD_*` value from waitid(2).
+    fn last_exit(&self) -> Option<String> {
+        let status = self.get("ExecMainStatus");
+        match self.get("ExecMainCode") {
+            "1" => Some(format!("exit status {status}")),
+            "2" | "3" => Some(format!("signal {status}")),
+            _ => None,
+        }
+    }
+}
+
+pub struct Systemd {
+    unit: String,
+}
+
+impl Systemd {
+    /// Takes a unit name such as `aegis.service`. The suffix is optional.
+    pub fn new(unit: &str) -> Self {
+        let unit = if unit.contains('.') {
+            unit.to_owned()
+        } else {
+            format!("{unit}.service")
+        };
+        Self { unit }
+    }
+
+    async fn run_systemctl(&self, arguments: &[&str]) -> Result<(), Error> {
+        let mut command = systemctl();
+        command.args(arguments).arg(&self.unit);
+        run(&self.name(), command).await.map(drop)
+    }
+
+    async fn show(&self, unit: &str, properties: &str) -> Result<Properties, Error> {
+        let mut command = systemctl();
+        command.args(["show", "--property", properties, "--", unit]);
+        Ok(Properties::parse(&run(&self.name(), command).await?))
+    }
+
+    async fn properties(&self) -> Result<Properties, Error> {
+        let properties = self.show(&self.unit, PROPERTIES).await?;
+        let why = match properties.get("LoadState") {
+            "loaded" => return Ok(properties),
+            "masked" => format!("the unit is masked; run `systemctl unmask {}`", self.unit),
+            state => format!("unit not found ({state}); check `database.unit`"),
+        };
+        Err(Error::Manager {
+            manager: self.name(),
+            why,
+        })
+    }
+}
+
+fn systemctl() -> Command {
+    let mut command = Command::new("systemctl");
+    command.env("LC_ALL", "C").arg("--no-pager");
+    command
+}
+
+/// What `/proc` shows of a unit's processes.
+#[derive(Default)]
+struct UnitProcesses {
+    /// Whether any process is in the unit's control group.
+    any: bool,
+    /// The database's PID.
+    database: Option<u32>,
+    direct: Option<DirectProcess>,
+    launch_inputs: LaunchInputs,
+}
+
+impl UnitProcesses {
+    /// `programs` are the paths that the database may be executing. Blocking.
+    fn read(unit: &str, properties: &Properties, programs: &[PathBuf]) -> Self {
+        let main = properties.main_pid();
+        // The database is outside the main process's tree if a script put it in the background.
+        let in_unit = || {
+            let pids = proc::processes().unwrap_or_default().into_iter();
+            pids.filter(|pid| ownership::is_in_unit(*pid, unit))
+        };
+        let database = main.and_then(|main| proc::find_in_process_tree(main, programs));
+        let database =
+            database.or_else(|| in_unit().find(|pid| proc::is_executing(*pid, programs)));
+        let direct = database.and_then(|pid| DirectProcess::read(properties, pid));
+        let inputs = database.map(|pid| drift::launch_inputs(properties, pid, direct.is_some()));
+        Self {
+            any: main.or(database).or_else(|| in_unit().next()).is_some(),
+            database,
+            direct,
+            launch_inputs: inputs.unwrap_or_default(),
+        }
+    }
+}
+
+fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses) -> ServiceStatus {
+    let state = match (properties.get("ActiveState"), properties.get("SubState")) {
+        (_, "auto-restart" | "auto-restart-queued") => ServiceState::AwaitingRestart,
+        // A `Type=oneshot` unit stays active after the database that it started has exited.
+        ("active", "exited") if !processes.any => ServiceState::Failed,
+        ("failed", _) => ServiceState::Failed,
+        ("inactive", _) => ServiceState::Stopped,
+        _ => ServiceState::Up,
+    };
+    // systemd treats death by SIGTERM, or exit status 0 after it, as a clean exit.
+    let auto_restart = matches!(properties.get("Restart"), "always" | "on-success")
+        && properties.get("SubState") != "exited";
+    let is_wrapped = processes.database.is_some() && processes.database != properties.main_pid();
+    let stop_blocker = stop_blocker(unit, properties, is_wrapped);
+    // Without automatic restarts, every update stops the database through systemd.
+    let unsafe_restart = stop_blocker.clone().filter(|_| !auto_restart);
+    let changes = || processes.direct.as_ref()?.drift(unit, properties);
+    ServiceStatus {
+        pid: processes.database,
+        state,
+        auto_restart,
+        restart_delay: parse_time_span(properties.get("RestartUSec")).unwrap_or_default(),
+        drift: unsafe_restart.or_else(changes),
+        launch_inputs: processes.launch_inputs,
+        stop_blocker,
+        restart_count: properties.get("NRestarts").parse().unwrap_or(0),
+        last_exit: properties.last_exit(),
+    }
+}
+
+/// Explains why `systemctl stop` would not let the database exit cleanly, with the commands that
+/// correct the unit. `is_wrapped` is set if the database is not the unit's main process.
+fn stop_blocker(unit: &str, properties: &Properties, is_wrapped: bool) -> Option<String> {
+    let timeout = properties.get("TimeoutStopUSec");
+    let kills_early = parse_time_span(timeout).is_some_and(|after| after < MIN_STOP_TIMEOUT);
+    let kill_mode = properties.get("KillMode");
+    let (why, settings) = if kill_mode == "none"
+        || (is_wrapped && matches!(kill_mode, "process" | "mixed"))
+    {
+        let why =
+            format!("with KillMode={kill_mode}, systemd would not send SIGTERM to the database");
+        (why, "KillMode=control-group\nTimeoutStopSec=300")
+    } else if kills_early {
+        let why = format!(
+            "systemd would kill the database {timeout} into a shutdown, possibly while it is saving data"
+        );
+        (why, "TimeoutStopSec=300")
+    } else {
+        return None;
+    };
+    let command = drop_in_command(unit, "stop", settings);
+    Some(format!("{why}; run `{command}`"))
+}
+
+/// Returns a shell command that appends `[Service]` settings, one per line, to the drop-in file
+/// `name.conf` of a unit and reloads systemd.
+pub fn drop_in_command(unit: &str, name: &str, settings: &str) -> String {
+    let directory = format!("/etc/systemd/system/{unit}.d");
+    let lines: Vec<String> = settings.lines().map(shell_quote).collect();
+    format!(
+        "mkdir -p {directory} && printf '%s\\n' '[Service]' {} >> {directory}/{name}.conf && systemctl daemon-reload",
+        lines.join(" ")
+    )
+}
+
+/// Quotes `word` for a POSIX shell, unless it needs no quoting.
+pub fn shell_quote(word: &str) -> String {
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._-=:,@+".contains(character);
+    if !word.is_empty() && word.chars().all(is_plain) {
+        word.to_owned()
+    } else {
+        format!("'{}'", word.replace('\'', r"'\''"))
+    }
+}
+
+/// Parses a systemd time span such as `1min 30s`. Returns `None` for `infinity`.
+fn parse_time_span(text: &str) -> Option<Duration> {
+    let units = [
+        ("us", 0.000_001),
+        ("ms", 0.001),
+        ("min", 60.0),
+        ("s", 1.0),
+        ("h", 3_600.0),
+        ("d", 86_400.0),
+        ("w", 604_800.0),
+    ];
+    let seconds = text.split_whitespace().map(|part| {
+        let (_, unit_seconds) = units.iter().find(|(unit, _)| {
+            let number = part.strip_suffix(unit);
+            number.is_some_and(|number| number.parse::<f64>().is_ok())
+        })?;
+        let number = part.trim_end_matches(|char: char| char.is_ascii_alphabetic());
+        Some(number.parse::<f64>().ok()? * unit_seconds)
+    });
+    let seconds: Option<f64> = seconds.sum();
+    seconds.map(|seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
+}
+
+impl ServiceBackend for Systemd {
+    fn name(&self) -> String {
+        format!("systemd ({})", self.unit)
+    }
+
+    fn log_command(&self) -> String {
+        format!("journalctl -u {}", self.unit)
+    }
+
+    fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
+        let mut command = Command::new("journalctl");
+        command.args([
+            "--no-pager",
+            "--quiet",
+            "--output=cat",
+            "--unit",
+            &self.unit,
+        ]);
+        command.arg(format!("--lines={lines}"));
+        Box::pin(async move { run(&self.name(), command).await })
+    }
+
+    fn start_command(&self) -> Option<String> {
+        let unit = &self.unit;
+        Some(format!(
+            "systemctl reset-failed {unit}; systemctl restart {unit}"
+        ))
+    }
+
+    fn query_status<'a>(
+        &'a self,
+        install: &'a Install,
+    ) -> BoxFuture<'a, Result<ServiceStatus, Error>> {
+        Box::pin(async move {
+            let properties = self.properties().await?;
+            let (unit, install) = (self.unit.clone(), install.clone());
+            let status = files::run_blocking(move || {
+                let processes =
+                    UnitProcesses::read(&unit, &properties, &install.executable_paths());
+                service_status(&unit, &properties, processes)
+            });
+            Ok(status.await)
+        })
+    }
+
+    fn active_dependents(&self) -> BoxFuture<'_, Result<BTreeSet<String>, Error>> {
+        Box::pin(async move {
+            let wanted = format!("ActiveState,{}", DEPENDENTS.join(","));
+            let (mut visited, mut active) = (BTreeSet::new(), BTreeSet::new());
+            // A stop also propagates to the dependents of dependents.
+            let mut queue = vec![self.unit.clone()];
+            while let Some(unit) = queue.pop() {
+                if !visited.insert(unit.clone()) {
+                    continue;
+                }
+                let properties = self.show(&unit, &wanted).await?;
+                let is_active = matches!(
+                    properties.get("ActiveState"),
+                    "active" | "activating" | "reloading"
+                );
+                if is_active || unit == self.unit {
+                    let names = DEPENDENTS
+                        .iter()
+                        .flat_map(|name| properties.get(name).split_whitespace());
+                    queue.extend(names.map(str::to_owned));
+                    active.insert(unit);
+                }
+            }
+            active.remove(&self.unit);
+            Ok(active)
+        })
+    }
+
+    fn start_dependents<'a>(
+        &'a self,
+        units: &'a BTreeSet<String>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            // A dependent may have reached its start limit while the database was down.
+            for verb in ["reset-failed", "start"] {
+                let mut command = systemctl();
+                command.args([verb, "--no-block", "--"]).args(units);
+                let result = run(&self.name(), command).await;
+                if verb == "start" {
+                    result?;
+                }
+            }
+            Ok(())
+        })
+    }
+
+    fn start(&self, _state: ServiceState) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            // This fails if systemd has unloaded the unit, but then there is nothing to reset.
+            let _ = self.run_systemctl(&["reset-failed"]).await;
+            // `start` would wait for a pending automatic restart. `restart` does not, and it is
+            // safe because the database is not running.
+            self.run_systemctl(&["restart", "--no-block"]).await
+        })
+    }
+
+    fn restart(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.run_systemctl(&["restart", "--no-block"]))
+    }
+
+    fn stop(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.run_systemctl(&["stop", "--no-block"]))
+    }
+
+    fn status_cache_ttl(&self) -> Duration {
+        Duration::from_secs(30)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ACTIVE: &str = "ActiveState=active\nSubState=running\nMainPID=12\nNRestarts=2\nRestart=always\nKillMode=control-group\n\
+        TimeoutStopUSec=1min 30s\nExecStart={ path=/x/db ; argv[]=/x/db --port 1 ; ignore_errors=no ; pid=12 }";
+
+    /// Returns the status for the `systemctl show` output `text` and a main process with this
+    /// command line.
+    fn direct_status(text: &str, command_line: &str) -> ServiceStatus {
+        let environment = [("A", "1"), ("B", "two \"words\"")];
+        let direct = DirectProcess {
+            arguments: command_line.split(' ').map(str::to_owned).collect(),
+            environment: environment
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+        };
+        let processes = UnitProcesses {
+            any: true,
+            database: Some(12),
+            direct: Some(direct),
+            ..UnitProcesses::default()
+        };
+        service_status("aegis.service", &Properties::parse(text), processes)
+    }
+
+    #[test]
+    fn changed_arguments_and_variables_are_drift() {
+        let drift =
+            |extra: &str| direct_status(&format!("{ACTIVE}\n{extra}"), "/x/db --port 1").drift;
+        assert_eq!(drift("Environment=A=1 \"B=two \\\"words\\\"\""), None);
+        assert_eq!(
+            drift("Environment=A=2\nEnvironmentFiles=/etc/aegis (ignore_errors=no)"),
+            None
+        );
+        let variables = drift("Environment=A=2 C=3").unwrap();
+        assert!(
+            variables.contains("different values for `A`, `C`"),
+            "{variables}"
+        );
+        let arguments = direct_status(ACTIVE, "/x/db --port 2").drift.unwrap();
+        assert!(arguments.contains("with `1` instead of `2`"), "{arguments}");
+    }
+
+    #[test]
+    fn short_stop_timeout_is_drift_without_automatic_restarts() {
+        let status = direct_status(ACTIVE, "/x/db --port 1");
+        assert_eq!((status.drift, status.restart_count), (None, 2));
+        for policy in ["no", "on-failure", "on-abnormal"] {
+            let unit = ACTIVE.replace("always", policy);
+            let drift = direct_status(&unit, "/x/db --port 1").drift.unwrap();
+            assert!(
+                drift.contains("TimeoutStopSec=300 >> /etc/systemd/system/aegis.service.d/"),
+                "{drift}"
+            );
+            let unit = unit.replace("1min 30s", "infinity");
+            assert_eq!(direct_status(&unit, "/x/db --port 1").drift, None);
+        }
+    }
+
+    #[test]
+    fn kill_mode_must_reach_a_wrapped_database() {
+        for (kill_mode, is_blocked) in
+            [("control-group", false), ("mixed", true), ("process", true)]
+        {
+            let unit = ACTIVE
+                .replace("control-group", kill_mode)
+                .replace("1min 30s", "infinity");
+            let blocker = stop_blocker("aegis.service", &Properties::parse(&unit), true);
+            assert_eq!(blocker.is_some(), is_blocked, "{kill_mode}");
+        }
+    }
+
+    #[test]
+    fn state_without_a_process() {
+        for (text, state) in [
+            (
+                "ActiveState=activating\nSubState=auto-restart",
+                ServiceState::AwaitingRestart,
+            ),
+            ("ActiveState=failed\nMainPID=0", ServiceState::Failed),
+            ("ActiveState=active\nSubState=exited", ServiceState::Failed),
+            ("ActiveState=inactive\nMainPID=0", ServiceState::Stopped),
+        ] {
+            let status = service_status(
+                "aegis.service",
+                &Properties::parse(text),
+                UnitProcesses::default(),
+            );
+            assert_eq!((status.pid, status.state), (None, state));
+        }
+    }
+
+    #[test]
+    fn parses_time_spans() {
+        assert_eq!(parse_time_span("1min 30s"), Some(Duration::from_secs(90)));
+        assert_eq!(parse_time_span("1.5s"), Some(Duration::from_millis(1_500)));
+        assert_eq!(parse_time_span("500ms"), Some(Duration::from_millis(500)));
+        assert_eq!(parse_time_span("infinity"), None);
+    }
+}

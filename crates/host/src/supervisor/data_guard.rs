@@ -1,0 +1,118 @@
+//! Holds the database's start if its data is missing.
+//!
+//! If a data disk is not mounted at boot, the database would create an empty directory, report
+//! itself healthy and serve no data. The supervisor therefore records where the data was while the
+//! database ran. All functions block.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::Settings;
+use crate::json_file;
+
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+struct DataLocation {
+    directory: PathBuf,
+    /// The mount point of the file system that holds `directory`.
+    mount_point: PathBuf,
+}
+
+impl DataLocation {
+    /// Returns `None` if the directory does not exist.
+    fn find(directory: &Path) -> Option<Self> {
+        let resolved = directory.canonicalize().ok()?;
+        let mounts = procfs::process::Process::myself().ok()?.mountinfo().ok()?;
+        let mount_points = mounts.into_iter().map(|mount| mount.mount_point);
+        let containing = mount_points.filter(|mount_point| resolved.starts_with(mount_point));
+        Some(Self {
+            directory: directory.to_owned(),
+            mount_point: containing.max()?,
+        })
+    }
+}
+
+fn record_path(settings: &Settings) -> PathBuf {
+    settings.data_dir.join("data-location.json")
+}
+
+fn recorded(settings: &Settings) -> Option<DataLocation> {
+    json_file::read(&record_path(settings)).ok()?
+}
+
+/// Records the location of a running database's data, if it is not recorded yet.
+pub fn record(settings: &Settings) {
+    let current = settings
+        .database_dir
+        .as_deref()
+        .and_then(DataLocation::find);
+    if current.is_some()
+        && current != recorded(settings)
+        && let Err(error) = json_file::write(&record_path(settings), &current)
+    {
+        tracing::debug!(%error, "failed to record the location of the database's data");
+    }
+}
+
+/// Explains why the database must not start, if its data directory has disappeared or is no longer
+/// on its own file system.
+pub fn missing_data(settings: &Settings) -> Option<String> {
+    let before = recorded(settings)?;
+    let directory = settings
+        .database_dir
+        .as_ref()
+        .filter(|directory| **directory == before.directory)?;
+    let is_empty = || {
+        directory
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_none())
+    };
+    let problem = match DataLocation::find(directory) {
+        None => "does not exist",
+        // A directory with files in it was moved, and is not a bare mount point.
+        Some(now) if now != before && is_empty() => "is empty",
+        Some(_) => return None,
+    };
+    Some(format!(
+        "the start is held because the data directory {} {problem}. It was on the file system at {}; mount \
+         that, or run `rm {}` to start without the data",
+        directory.display(),
+        before.mount_point.display(),
+        record_path(settings).display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn start_is_held_only_while_recorded_data_is_missing() {
+        let root = tempfile::tempdir().unwrap();
+        let data = root.path().join("data");
+        let mut settings = Settings::new(root.path().to_owned(), "db".into(), Vec::new());
+        settings.database_dir = Some(data.clone());
+        assert_eq!(
+            missing_data(&settings),
+            None,
+            "a first start creates the directory"
+        );
+
+        std::fs::create_dir(&data).unwrap();
+        record(&settings);
+        assert_eq!(missing_data(&settings), None);
+        std::fs::remove_dir(&data).unwrap();
+        assert!(missing_data(&settings).unwrap().contains("does not exist"));
+
+        // An unmounted disk leaves an empty directory on another file system.
+        std::fs::create_dir(&data).unwrap();
+        let own_disk = DataLocation {
+            directory: data.clone(),
+            mount_point: data.clone(),
+        };
+        json_file::write(&record_path(&settings), &own_disk).unwrap();
+        assert!(missing_data(&settings).unwrap().contains("is empty"));
+        std::fs::write(data.join("keys"), "").unwrap();
+        assert_eq!(missing_data(&settings), None);
+    }
+}

@@ -1,0 +1,219 @@
+//! Finds the databases that are running on this host, and describes each as seen through `/proc`.
+//! All functions block.
+
+use std::path::{Path, PathBuf};
+
+use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
+use aegis_updates_host::process::launch::{Launch, argument};
+use aegis_updates_host::process::proc;
+
+use crate::config::check::host_is_local;
+
+/// The name of the database's binary, and its default port.
+const BINARY_NAME: &str = "aegis-server";
+const DEFAULT_PORT: u16 = 9090;
+
+pub struct RunningDatabase {
+    pub pid: u32,
+    /// The file that it is executing, with all symbolic links resolved.
+    pub binary: PathBuf,
+    pub port: u16,
+    /// The address that it listens on. `None` if it listens on all addresses or on loopback.
+    pub host: Option<String>,
+    /// Whether other hosts can reach it.
+    pub is_exposed: bool,
+    pub launch: Launch,
+    pub manager: DetectedManager,
+}
+
+/// A symbolic link through which the database was started, and whose target has a version in its
+/// name.
+#[derive(Debug, PartialEq, Eq)]
+pub struct VersionLink {
+    pub link: PathBuf,
+    /// The binary's path through the link. It equals `link` if that points to the binary itself.
+    pub program: PathBuf,
+}
+
+/// Finds the database that listens on `port`. Without a port, finds all databases by their binary's
+/// name, or else the one on the default port. They are sorted by port.
+pub fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, String> {
+    let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
+    let mut pids = Vec::new();
+    if port.is_none() {
+        pids = proc::processes().map_err(proc_error)?;
+        pids.retain(|pid| has_database_name(*pid));
+    }
+    if pids.is_empty() {
+        pids.extend(
+            proc::listening(port.unwrap_or(DEFAULT_PORT))
+                .map_err(proc_error)?
+                .pid,
+        );
+    }
+    let mut databases: Vec<_> = pids
+        .into_iter()
+        .filter_map(|pid| RunningDatabase::read(pid, port))
+        .collect();
+    databases.sort_by_key(|database| database.port);
+    match port {
+        _ if !databases.is_empty() => Ok(databases),
+        Some(port) => Err(format!(
+            "found no process listening on port {port}; if it belongs to another user, run as root"
+        )),
+        None => Err(format!(
+            "found no {BINARY_NAME} process, and no process visible to this user listens on port {DEFAULT_PORT}; \
+             specify the database's port with --port"
+        )),
+    }
+}
+
+/// Returns whether the process executes the database's binary, or was started through a link of
+/// that name.
+fn has_database_name(pid: u32) -> bool {
+    let paths = [proc::executable_path(pid), started_as(pid)];
+    paths
+        .into_iter()
+        .flatten()
+        .any(|path| path.ends_with(BINARY_NAME))
+}
+
+/// Returns the path by which the process was started, if that leads to the file it is executing.
+fn started_as(pid: u32) -> Option<PathBuf> {
+    let working_dir = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
+    let path: PathBuf = working_dir
+        .join(proc::command_line(pid)?.first()?)
+        .components()
+        .collect();
+    (path.canonicalize().ok()? == proc::executable_path(pid)?).then_some(path)
+}
+
+impl RunningDatabase {
+    /// Returns `None` if the process has exited or this user may not inspect it.
+    pub fn read(pid: u32, port: Option<u16>) -> Option<Self> {
+        let launch = Launch::from_pid(pid)?;
+        let port_argument =
+            argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
+        let host = argument(&launch.arguments, &["--host", "-H"]);
+        let is_wildcard = |host: &str| host == "0.0.0.0" || host == "::";
+        Some(Self {
+            pid,
+            binary: proc::executable_path(pid)?,
+            port: port.or(port_argument).unwrap_or(DEFAULT_PORT),
+            is_exposed: host
+                .as_ref()
+                .is_some_and(|host| !host_is_local(host) || is_wildcard(host)),
+            host: host.filter(|host| !host_is_local(host) && !is_wildcard(host)),
+            launch,
+            manager: detect_manager(pid),
+        })
+    }
+
+    pub fn data_dir(&self) -> Option<PathBuf> {
+        let directory = argument(&self.launch.arguments, &["--data-dir", "-d"])?;
+        Some(self.launch.working_dir.join(directory))
+    }
+
+    /// Returns the certificate with which the database serves HTTPS, if it does.
+    pub fn tls_certificate(&self) -> Option<PathBuf> {
+        tls_certificate(&self.launch)
+    }
+
+    pub fn version_link(&self) -> Option<VersionLink> {
+        version_link(started_as(self.pid)?)
+    }
+
+    /// Describes the process and its manager, as lines to show the user.
+    pub fn describe(&self) -> Vec<String> {
+        const UNMANAGED: &str =
+            "Once the daemon is running, it will restart the database after a crash.";
+        let manager = match &self.manager {
+            DetectedManager::Systemd { unit } => {
+                format!("It is managed by systemd ({unit}), which will continue to manage it.")
+            }
+            DetectedManager::Pm2 { name, .. } => {
+                format!("It is managed by PM2 ({name}), which will continue to manage it.")
+            }
+            DetectedManager::Builtin => "It is managed by the built-in supervisor.".to_owned(),
+            DetectedManager::Other { program } => format!("It is managed by `{program}`."),
+            DetectedManager::Unmanaged => format!("It has no process manager. {UNMANAGED}"),
+            DetectedManager::InsideUnit { unit } => format!(
+                "It runs inside {unit}, but that unit does not appear to have started it. {UNMANAGED} If {unit} does \
+                 manage it, set database.manager = \"systemd\" and database.unit = \"{unit}\"."
+            ),
+        };
+        let (program, port) = (self.binary.display(), self.port);
+        vec![
+            format!("Found {program} (PID {}) on port {port}.", self.pid),
+            manager,
+        ]
+    }
+}
+
+/// Reads the certificate's path as `aegis-server` does: from `--tls-cert`, or else from
+/// `AEGIS_TLS_CERT`, relative to its working directory.
+fn tls_certificate(launch: &Launch) -> Option<PathBuf> {
+    let from_environment = || launch.environment.get("AEGIS_TLS_CERT").cloned();
+    let path = argument(&launch.arguments, &["--tls-cert"]).or_else(from_environment)?;
+    let uses_tls = launch.arguments.iter().any(|word| word == "--tls");
+    uses_tls.then(|| launch.working_dir.join(path))
+}
+
+/// Finds the innermost link in `program` whose target is named like `db-1.2` or `1.2.0/db`.
+fn version_link(program: PathBuf) -> Option<VersionLink> {
+    let has_version = |path: &Path| {
+        let bytes = path.as_os_str().as_encoded_bytes();
+        bytes
+            .windows(3)
+            .any(|three| three[0].is_ascii_digit() && three[1] == b'.' && three[2].is_ascii_digit())
+    };
+    let mut candidates = program.ancestors();
+    let link = candidates.find(|path| path.read_link().is_ok_and(|target| has_version(&target)))?;
+    Some(VersionLink {
+        link: link.to_owned(),
+        program,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn certificate_comes_from_the_flag_or_the_environment() {
+        let certificate = |arguments: &str, variable: Option<&str>| {
+            let variable = variable.map(|path| ("AEGIS_TLS_CERT".to_owned(), path.to_owned()));
+            tls_certificate(&Launch {
+                arguments: arguments.split(' ').map(str::to_owned).collect(),
+                environment: variable.into_iter().collect(),
+                working_dir: "/srv".into(),
+                owner: None,
+                limits: Default::default(),
+            })
+        };
+        assert_eq!(
+            certificate("--tls", Some("/etc/a.pem")),
+            Some("/etc/a.pem".into())
+        );
+        assert_eq!(
+            certificate("--tls --tls-cert b.pem", Some("/etc/a.pem")),
+            Some("/srv/b.pem".into())
+        );
+        assert_eq!(certificate("--port 1", Some("/etc/a.pem")), None);
+    }
+
+    #[test]
+    fn only_a_link_to_a_versioned_name_selects_the_release() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = |name: &str| directory.path().join(name);
+        for (link, target) in [("db", "db-1.0.0"), ("current", "1.0.0"), ("bin", "usr/bin")] {
+            symlink(target, path(link)).unwrap();
+        }
+        let link_of = |program| version_link(path(program)).map(|found| found.link);
+        assert_eq!(link_of("db"), Some(path("db")));
+        assert_eq!(link_of("current/db"), Some(path("current")));
+        assert_eq!(link_of("bin/db"), None);
+    }
+}

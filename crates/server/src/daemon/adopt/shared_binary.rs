@@ -1,0 +1,79 @@
+//! Explains how to give each database node on a host its own binary.
+//!
+//! An update replaces one node's binary at a time. If several nodes ran the same file, the others
+//! would switch to an untested release at their next crash, and a rollback of one would undo all.
+
+use std::path::PathBuf;
+
+use aegis_updates_host::files;
+use aegis_updates_host::process::detect::DetectedManager;
+use aegis_updates_host::process::proc;
+use aegis_updates_host::process::systemd::{drop_in_command, shell_quote};
+
+use super::discovery::RunningDatabase;
+
+/// Fails, with instructions, if another database runs the same file as `database`. Blocking.
+pub fn check(database: &RunningDatabase) -> Result<(), String> {
+    let others = proc::others_running_same_binary(database.pid).into_iter();
+    let others: Vec<_> = others
+        .filter_map(|pid| RunningDatabase::read(pid, None))
+        .collect();
+    if others.is_empty() {
+        return Ok(());
+    }
+    let mut nodes: Vec<&RunningDatabase> = others.iter().chain([database]).collect();
+    nodes.sort_by_key(|node| node.port);
+    let steps: Vec<String> = nodes.iter().map(|node| instructions(node)).collect();
+    Err(format!(
+        "{} databases share {}, so they cannot be updated one at a time. Nothing was changed.\n\
+         Give each its own copy, and then run `aegis-updates adopt` again. Each step restarts one database, so wait \
+         until it is healthy before the next.\n\n{}",
+        nodes.len(),
+        database.binary.display(),
+        steps.join("\n\n")
+    ))
+}
+
+/// Returns a comment and the commands that move one database to its own copy of the binary.
+fn instructions(database: &RunningDatabase) -> String {
+    let port = database.port;
+    let file_name = database.binary.file_name().unwrap_or_default();
+    let directory = files::parent(&database.binary).join(format!("node-{port}"));
+    let quote = |path: PathBuf| shell_quote(&path.to_string_lossy());
+    let (original, copy) = (
+        quote(database.binary.clone()),
+        quote(directory.join(file_name)),
+    );
+    let mut lines = vec![format!("# The database on port {port}")];
+    if database.data_dir().is_none() {
+        lines.push("# WARNING: it has no --data-dir, so a restart loses all its data. Export the data first, and add that flag".to_owned());
+    }
+    lines.push(format!(
+        "install -d {} && cp -p {original} {copy}",
+        quote(directory)
+    ));
+    match &database.manager {
+        DetectedManager::Systemd { unit } => {
+            // systemd would expand `%` and `$`.
+            let escape = |word: &String| shell_quote(word).replace('%', "%%").replace('$', "$$");
+            let arguments: Vec<String> = database.launch.arguments.iter().map(escape).collect();
+            let settings = format!("ExecStart=\nExecStart={copy} {}", arguments.join(" "));
+            lines.push("# If the unit runs a wrapper script, change the path in that script instead of the next line".to_owned());
+            lines.push(drop_in_command(unit, "binary", &settings));
+            lines.push(format!("systemctl restart {unit}"));
+        }
+        DetectedManager::Pm2 { name, .. } => {
+            lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
+            // The first restart raises the timeout, so that `delete` lets the database save its
+            // data.
+            lines.push(format!(
+                "pm2 restart {name} --kill-timeout 300000 && pm2 delete {name} && pm2 start ECOSYSTEM_FILE --only {name} && pm2 save"
+            ));
+        }
+        _ => lines.push(format!(
+            "# Stop process {} with SIGTERM, and start {copy} with the same arguments",
+            database.pid
+        )),
+    }
+    lines.join("\n")
+}

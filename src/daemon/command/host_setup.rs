@@ -1,0 +1,178 @@
+//! Runs `adopt` and `doctor`, which prepare a host before it joins a cluster, and prints their
+//! results.
+
+use std::path::Path;
+
+use aegis_updates_cli::Exit;
+use aegis_updates_cli::output::term;
+use aegis_updates_cli::output::term::note;
+use aegis_updates_server::config::DEFAULT_PATH;
+use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
+use aegis_updates_server::daemon::doctor;
+use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+
+use super::{fail, read};
+
+/// Runs `adopt`, which writes a configuration for each database that is running on this host.
+pub fn adopt(options: &AdoptOptions) -> Exit {
+    let configs = match adopt::adopt(options) {
+        Ok(configs) => configs,
+        Err(message) => return fail(Exit::Refused, message),
+    };
+    let summaries = configs.iter().flat_map(|config| &config.summary);
+    summaries.for_each(|line| note!("{line}"));
+    if let Some(existing) = configs.iter().find(|config| config.path.exists()) {
+        term::data(existing.config.trim_end());
+        let message = format!(
+            "{} already exists and was not overwritten; the generated configuration is printed above",
+            existing.path.display()
+        );
+        return fail(Exit::Refused, message);
+    }
+    for config in &configs {
+        if let Err(exit) = write(config) {
+            return exit;
+        }
+    }
+    note!("The database was not changed and is still running.");
+    match &configs[..] {
+        [only] => {
+            let config_flag = config_flag(&only.path);
+            note!(
+                "Next, run `aegis-updates doctor{config_flag}`. Then run `aegis-updates cluster init{config_flag}` on the \
+                 first host, or `aegis-updates cluster join{config_flag} --join-token-file FILE` on the others."
+            );
+        }
+        several => note!(
+            "Next, to form a cluster of these nodes, run:\n\n{}",
+            cluster_commands(several).join("\n")
+        ),
+    }
+    Exit::Reached
+}
+
+/// Writes a configuration, and the drop-in that lets the daemon's unit manage this database.
+fn write(generated: &GeneratedConfig) -> Result<(), Exit> {
+    let storage_error = |error: aegis_updates_host::files::Error| {
+        fail(Exit::Storage, format!("{error}: {}", error.source))
+    };
+    generated.write().map_err(storage_error)?;
+    note!("Wrote {}.", generated.path.display());
+    if let Some(unit) = DaemonUnit::for_config(&generated.path) {
+        let config = read(&generated.path).map_err(|()| Exit::Configuration)?;
+        if let Some(drop_in) = unit.write_drop_in(&config).map_err(storage_error)? {
+            note!(
+                "Wrote {}, which gives the daemon access to this database.",
+                drop_in.display()
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Returns the shell commands that check the nodes of this host and form a cluster of them.
+fn cluster_commands(configs: &[GeneratedConfig]) -> Vec<String> {
+    let checks = configs
+        .iter()
+        .map(|config| format!("aegis-updates doctor{}", config_flag(&config.path)));
+    let mut commands: Vec<String> = checks.collect();
+    commands.push("umask 077".to_owned());
+    for (index, config) in configs.iter().enumerate() {
+        let config_flag = config_flag(&config.path);
+        if index == 0 {
+            let socket = config.control_socket.as_deref().unwrap_or_default();
+            commands.push(format!("export AEGIS_UPDATES_CONTROL_SOCKET={socket}"));
+            commands.push(format!(
+                "aegis-updates cluster init{config_flag} > admin.token"
+            ));
+        } else {
+            commands.push(
+                "until aegis-updates cluster join-token > join.token; do sleep 1; done".to_owned(),
+            );
+            commands.push(format!(
+                "aegis-updates cluster join{config_flag} --join-token-file join.token"
+            ));
+        }
+        let background = if DaemonUnit::for_config(&config.path).is_some() {
+            ""
+        } else {
+            " &"
+        };
+        commands.push(start_command(&config.path, "enable --now") + background);
+    }
+    commands.push("aegis-updates status".to_owned());
+    commands
+}
+
+/// Returns the command to suggest for starting the daemon: `systemctl` for a packaged installation,
+/// and otherwise `serve`.
+pub fn start_command(config: &Path, systemctl_verb: &str) -> String {
+    match DaemonUnit::for_config(config) {
+        Some(unit) => format!("systemctl {systemctl_verb} {}", unit.name()),
+        None => format!("aegis-updates serve{}", config_flag(config)),
+    }
+}
+
+/// Returns the `--config` argument for a suggested command, or an empty string for the default
+/// path.
+fn config_flag(config: &Path) -> String {
+    if config == Path::new(DEFAULT_PATH) {
+        String::new()
+    } else {
+        format!(" --config {}", config.display())
+    }
+}
+
+/// Runs `doctor`, which checks this host's setup and prints one line per check.
+pub async fn doctor(path: &Path) -> Exit {
+    let Ok(config) = read(path) else {
+        return Exit::Configuration;
+    };
+    // If the daemon runs under its unit, or will, check the host as the daemon sees it.
+    let unit = DaemonUnit::for_config(path).filter(|_| !doctor::is_in_daemon_sandbox());
+    if let Some(unit) = unit.filter(|unit| unit.is_active() || !doctor::is_daemon_running(&config))
+    {
+        match doctor_in_sandbox(&unit, path) {
+            Some(exit) => return exit,
+            None => note!(
+                "warning: could not run in the sandbox of {}.service, so the daemon may have less access than shown here",
+                unit.name()
+            ),
+        }
+    }
+    let mut exit = Exit::Reached;
+    for finding in doctor::run_checks(&config, path).await {
+        match finding.problem {
+            None => term::data(&format!("ok   {}", finding.name)),
+            Some(problem) => {
+                exit = Exit::Configuration;
+                term::data(&format!("FAIL {}: {problem}", finding.name));
+            }
+        }
+    }
+    exit
+}
+
+/// Runs `doctor` again in the unit's sandbox and prints its output. Returns `None` if it could not
+/// start there.
+fn doctor_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Exit> {
+    let mut command = unit.sandboxed_command();
+    command.arg(format!(
+        "--unit=aegis-updates-doctor-{}",
+        std::process::id()
+    ));
+    command
+        .arg(std::env::current_exe().ok()?)
+        .args(["doctor", "--config"])
+        .arg(path);
+    let output = command
+        .output()
+        .ok()
+        .filter(|output| !output.stdout.is_empty())?;
+    term::data(String::from_utf8_lossy(&output.stdout).trim_end());
+    Some(if output.status.success() {
+        Exit::Reached
+    } else {
+        Exit::Configuration
+    })
+}
