@@ -95,6 +95,52 @@ async fn successor_plan_is_atomic_and_inherits_nodes_and_strategy() {
     rig.shutdown().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn supersede_cancels_nothing_if_another_plan_has_the_nodes() {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    for (plan, node) in [("p-1", "node-2"), ("p-2", "node-3")] {
+        send_expecting(&rig, plan_request(json!({ "nodes": [node] })), 201).await;
+        send_expecting(
+            &rig,
+            ApiRequest::post("/execute", json!({ "plan_id": plan })),
+            202,
+        )
+        .await;
+    }
+    let both = json!({ "version": "1.2.0", "nodes": ["node-2", "node-3"] });
+    assert_rejected(
+        &rig,
+        post_release("/plans/p-1/supersede", both),
+        409,
+        "plan_live",
+    )
+    .await;
+    assert_eq!(rig.state().plans[&PLAN].status, Status::InProgress);
+    rig.shutdown().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn hard_fork_is_remembered_with_its_release() {
+    let rig = Rig::with_nodes(3).await;
+    rig.send_health_samples();
+    let hard_fork = json!({ "strategy": { "hard_fork": true } });
+    send_expecting(&rig, plan_request(hard_fork), 201).await;
+    rig.execute_plan().await;
+    send_expecting(&rig, plan_action("cancel"), 200).await;
+
+    let again = send_expecting(&rig, plan_request(json!({})), 201).await;
+    let strategy = &again["plan"]["strategy"];
+    assert_eq!(
+        (&strategy["hard_fork"], &strategy["unreachable_after"]),
+        (&json!(true), &json!("20s"))
+    );
+    let other_release = plan_request(json!({ "version": "1.2.0", "sha256": "cd".repeat(32) }));
+    let other = send_expecting(&rig, other_release, 201).await;
+    assert_ne!(other["plan"]["strategy"]["hard_fork"], true);
+    rig.shutdown().await;
+}
+
 /// The CLI refuses in this case. The route has always accepted it, because the check may clear.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_plan_starts_although_a_safety_check_blocks_it() {

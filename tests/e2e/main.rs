@@ -25,6 +25,7 @@ mod data_loss;
 mod data_rollback;
 mod endurance;
 mod hard_fork;
+mod host_setups;
 mod plan_editing;
 mod real_aegis;
 mod release_archives;

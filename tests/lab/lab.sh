@@ -3,7 +3,7 @@
 # its own. Wants root, iproute2 and systemd. For a shell: `. lab.sh`, then `lab_up`, `on 1 COMMAND …`, `lab_reboot 2`,
 # `lab_down`.
 LAB=${LAB:-/tmp/aegis-lab}
-HOSTS="1 2 3"
+HOSTS=${HOSTS:-1 2 3}
 
 lab_boot() { # HOST
     local i=$1 at="$LAB/$1"

@@ -19,10 +19,14 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let (manager, use_real_database) = match words.as_slice() {
         [manager @ ("systemd" | "pm2")] => (*manager, false),
         [manager @ ("systemd" | "pm2"), "--aegis"] => (*manager, true),
-        [manager @ ("systemd" | "pm2"), "--data"] => return run_data_checks(manager),
+        [manager @ ("systemd" | "pm2"), "--data"] => {
+            return run_tests("real_aegis::packaged", manager);
+        }
+        ["setups"] => return run_tests("host_setups", ""),
         _ => {
             return Err(Failure(
-                "usage: cargo xtask lab systemd|pm2 [--aegis | --data]".to_owned(),
+                "usage: cargo xtask lab setups, or cargo xtask lab systemd|pm2 [--aegis | --data]"
+                    .to_owned(),
             ));
         }
     };
@@ -48,9 +52,14 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     run(&mut script)
 }
 
-/// Updates the real `aegis-server` and rolls it back, with writes to every data model.
-fn run_data_checks(manager: &str) -> Result<(), Failure> {
+/// Runs the end-to-end tests that match `filter` and install the package. They share the lab's
+/// addresses, so they run one at a time.
+fn run_tests(filter: &str, manager: &str) -> Result<(), Failure> {
     let build_env = setup::build_env()?;
+    run(build_env
+        .cargo()
+        .args(["build", "--workspace", "--examples"])
+        .args(FEATURES))?;
     run(build_env
         .cargo()
         .env("MANAGER", manager)
@@ -58,7 +67,7 @@ fn run_data_checks(manager: &str) -> Result<(), Failure> {
         .env(real_aegis::ENV_VAR, real_aegis::ensure_servers(&build_env)?)
         .args(["test", "--workspace", "--test", "e2e"])
         .args(FEATURES)
-        .args(["--", "--ignored", "--nocapture", "real_aegis::packaged"]))
+        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]))
 }
 
 /// Creates three releases of the reference node, the test database. The last never becomes healthy.

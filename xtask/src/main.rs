@@ -59,7 +59,7 @@ Test:
   real-aegis [--rounds N [--from N]]
            Roll the real aegis-server from 0.2.6 to 0.3.0 behind HAProxy. With --rounds, roll
            forward and back N times, and kill the leader's daemon in every second round
-  lab systemd|pm2 [--aegis | --data]
+  lab setups | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
            with killed daemons, a power cut and a bad release. Needs root
 

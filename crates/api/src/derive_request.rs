@@ -113,6 +113,24 @@ pub enum Obstacle<'a, R> {
     Blocked(&'a [BlockedGate]),
 }
 
+/// Returns an active plan, other than the `superseded` one, that shares a node with the previewed
+/// plan. A preview names only its first conflict, which may be the plan that is being replaced.
+pub fn other_conflict(
+    plans: &[Plan],
+    waves: &[Vec<PreviewNode>],
+    superseded: PlanId,
+) -> Option<PlanId> {
+    let is_selected = |name| waves.iter().flatten().any(|node| node.node == name);
+    let mut active = plans.iter().filter(|plan| {
+        plan.id != superseded && plan.status != PlanStatus::Pending && !has_ended(plan)
+    });
+    Some(
+        active
+            .find(|plan| plan.nodes.iter().any(|node| is_selected(node.node.clone())))?
+            .id,
+    )
+}
+
 /// Returns every reason that a previewed plan cannot start now, in the order of the variants.
 ///
 /// A conflict with the `superseded` plan is ignored, because that plan is about to be cancelled. A

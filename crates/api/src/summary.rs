@@ -13,6 +13,7 @@ use std::collections::BTreeSet;
 
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::base::limits::STUCK_AFTER;
 use aegis_updates_core::decision::wait_reasons;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::journal::messages::detail_suffix;
@@ -197,8 +198,8 @@ impl Summary {
 /// Chooses the overall verdict. A lost quorum takes precedence, then a wait that needs an operator,
 /// then the active plan.
 fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
-    // An unreachable host does not need attention while a running plan waits for it: the plan
-    // reports the wait, and pauses if it lasts. This does not apply to a drain, which waits for no
+    // For `STUCK_AFTER`, an unreachable host does not need attention while a running plan waits
+    // for it, because it may only be restarting. This does not apply to a drain, which waits for no
     // host.
     let waits_for_hosts =
         |plan: &&Plan| plan.status == Status::InProgress && plan.kind != Kind::Drain;
@@ -206,6 +207,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     let is_awaited = |wait: &Wait| {
         let mut hosts = running_plan.iter().flat_map(|plan| plan.nodes.keys());
         wait.code == "daemon_silent"
+            && wait.for_ms.is_none_or(|for_ms| for_ms <= STUCK_AFTER.0)
             && hosts.any(|host| wait.subject.as_deref() == Some(host.as_str()))
     };
     let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);

@@ -121,13 +121,34 @@ async fn print_verbose_status(session: &Session) -> CommandResult {
 /// Runs `upgrade status`: prints how many nodes of each running update have the release ready.
 async fn upgrade_status(session: &Session) -> CommandResult {
     let mut response: Plans = session.client.get("/plans").await?;
+    let is_unapproved =
+        |plan: &&Plan| plan.status == PlanStatus::Pending && plan.approvals_needed > 0;
+    let unapproved: Vec<Plan> = response
+        .plans
+        .iter()
+        .filter(is_unapproved)
+        .cloned()
+        .collect();
     // Keep the running updates. Only an update has a version.
     response.plans.retain(|plan| {
         plan.version.is_some() && plan.executed_at.is_some() && plan.ended_at.is_none()
     });
     match session.globals.output {
-        Format::Table if response.plans.is_empty() => note!("no update is in progress"),
+        Format::Table if response.plans.is_empty() && unapproved.is_empty() => {
+            note!("no update is in progress")
+        }
         Format::Table => {
+            for plan in &unapproved {
+                let (version, approvals, threshold) = (
+                    output::cell(&plan.version),
+                    plan.approved_by.len(),
+                    plan.approvals_needed,
+                );
+                output::line(&format!(
+                    "Upgrade: version {version} ({}, not started)\n  Approvals: {approvals}\n  Threshold: {threshold}",
+                    plan.id
+                ));
+            }
             for plan in &response.plans {
                 let (version, ready, total) = (
                     output::cell(&plan.version),

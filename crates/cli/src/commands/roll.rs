@@ -13,12 +13,12 @@ use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::derive_request::{
     CannotSupersede, Obstacle, check_can_continue, check_can_supersede, find_obstacles,
-    strategy_json,
+    other_conflict, strategy_json,
 };
 use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
-    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Preview,
+    CreatePlan, Execute, PlanRef, PlanResponse, PlanWriteResponse, Plans, Preview,
 };
 use aegis_updates_api::summary::Summary;
 use aegis_updates_core::base::duration::format_duration;
@@ -213,7 +213,14 @@ fn check_predecessor(plan: &Plan) -> Result<(), Failure> {
 /// cannot start.
 async fn check_successor(session: &Session, id: PlanId, body: &CreatePlan) -> Result<(), Failure> {
     let preview: Preview = session.client.preview("/plans/preview", body).await?;
-    match describe_obstacles(&preview, Some(id)).first() {
+    let Plans { plans, .. } = session.client.get("/plans").await?;
+    let conflict = other_conflict(&plans, &preview.waves, id)
+        .map(|other| format!("{other} is active on some of the same nodes"));
+    match describe_obstacles(&preview, Some(id))
+        .into_iter()
+        .next()
+        .or(conflict)
+    {
         Some(problem) => Err(Failure::NotConfirmed(format!(
             "{id} was not cancelled, because the new plan cannot start\n  {problem}"
         ))),

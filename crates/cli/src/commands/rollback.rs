@@ -14,6 +14,7 @@ use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse, Restora
 use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::quorum_math::majority;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use clap::Args;
@@ -288,6 +289,38 @@ pub fn way_back(summary: &Summary, update: &NewestUpdate) -> String {
             "{unaffected} will stay on {to}, which was installed by a different update"
         ));
     }
-    let question = format!("Roll back {nodes} from {to} to {from} (takes about {duration})?");
+    let delay = unreachable_host_warning(summary, update);
+    let duration = if delay.is_some() {
+        "it may have to wait".to_owned()
+    } else {
+        format!("takes about {duration}")
+    };
+    cautions.extend(delay);
+    let question = format!("Roll back {nodes} from {to} to {from} ({duration})?");
     with_warnings(question, &cautions)
+}
+
+/// Explains why an unreachable host would stall the rollback, and how to proceed without it.
+fn unreachable_host_warning(summary: &Summary, update: &NewestUpdate) -> Option<String> {
+    // `in_balancer` is unknown while a node's daemon is unreachable.
+    let unreachable = summary
+        .nodes
+        .iter()
+        .filter(|node| node.in_balancer.is_none());
+    let unreachable: Vec<&NodeName> = unreachable.map(|node| &node.node).collect();
+    let first = unreachable
+        .first()
+        .filter(|_| summary.verdict != Verdict::Starting)?;
+    let total = summary.nodes.len();
+    if total - unreachable.len() <= majority(total) {
+        return Some(format!(
+            "{first} is unreachable. If its database is down, stopping another node would lose the majority, so the \
+             rollback waits. Start that host, or have an administrator run `aegis-updates cluster remove {first}`"
+        ));
+    }
+    let awaited = unreachable.iter().find(|name| update.back.contains(name))?;
+    Some(format!(
+        "the rollback waits for {awaited}, which is unreachable. To finish without it, run `aegis-updates node skip {awaited}` \
+         after the rollback has started"
+    ))
 }

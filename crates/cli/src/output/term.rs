@@ -35,22 +35,11 @@ pub fn tell(text: &str) {
 /// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts
 /// with `aegis-updates` and text in backticks are never split.
 fn wrap_message(text: &str) -> String {
-    // Stands in for the spaces inside backticks, so that no line breaks there.
-    const SPACE_PLACEHOLDER: &str = "\0";
     let wrap_line = |line: &str| {
         if line.trim_start().starts_with("aegis-updates ") {
             return line.to_owned();
         }
-        // The odd-numbered parts are inside backticks.
-        let parts = line
-            .split('`')
-            .enumerate()
-            .map(|(index, part)| match index % 2 {
-                0 => part.to_owned(),
-                _ => part.replace(' ', SPACE_PLACEHOLDER),
-            });
-        let lines = wrapped(&parts.collect::<Vec<_>>().join("`"), WIDTH, "    ");
-        lines.join("\n").replace(SPACE_PLACEHOLDER, " ")
+        wrapped(line, WIDTH, "    ").join("\n")
     };
     text.lines().map(wrap_line).collect::<Vec<_>>().join("\n")
 }

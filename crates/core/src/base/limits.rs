@@ -42,6 +42,10 @@ pub const ROLLBACK_NOTICE: Millis = Millis(10_000);
 pub const PROBE_AGE_MAX: Millis = Millis(1_000);
 /// Default for how long a plan waits for an unreachable host. A reboot takes three to five minutes.
 pub const UNREACHABLE_AFTER: Millis = Millis(300_000);
+/// The default `unreachable_after` of a hard fork, during which no node may be serving.
+pub const HARD_FORK_UNREACHABLE_AFTER: Millis = Millis::seconds(20);
+/// How long a plan may wait for an unreachable host before `status` asks for an operator.
+pub const STUCK_AFTER: Millis = Millis::seconds(30);
 /// Attempts at a leadership transfer. Three distinguish a slow voter from one that cannot take
 /// over.
 pub const HANDOFF_TRIES_MAX: u32 = 3;

@@ -16,7 +16,7 @@ use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
 use super::wait::ROLL_FORWARD_COMMAND;
 use super::wait_reasons::{Help, Wait, WaitKind};
-use super::{automatic, ca_rotation, mixed_versions, wait_reasons};
+use super::{automatic, ca_rotation, mixed_versions, outage, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -26,7 +26,7 @@ use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::gates::Gate;
 use crate::plans::plan::{Plan, Status};
-use crate::plans::spec::Release;
+use crate::plans::spec::{Kind, Release};
 use crate::plans::{progress, version};
 use crate::releases::quarantine::Quarantine;
 use crate::snapshots;
@@ -87,6 +87,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     apply_no_return(state, &mut waits);
     suggest_restore(state, &mut waits);
     add_degraded_flags(state, view, &mut waits);
+    outage::escalate_stuck_waits(view, &mut waits);
+    waits.splice(0..0, outage::wait(state, view));
     waits.sort_by_key(|wait| wait.kind);
     waits
 }
@@ -362,14 +364,14 @@ fn changed_settings<'a>(
     })
 }
 
-/// Reports nodes that run different binaries while no plan is active.
+/// Reports nodes that run different binaries, unless an active plan is changing them.
 fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     let running_digests = running_digests(state, view);
     let mut versions: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
     for (name, digest) in &running_digests {
         versions.entry(*digest).or_default().push(name.as_str());
     }
-    if versions.len() < 2 || state.active_plan().is_some() {
+    if versions.len() < 2 || state.active_plans().any(|plan| plan.kind != Kind::Drain) {
         return None;
     }
     let summary = versions.iter().map(|(digest, nodes)| {
@@ -378,8 +380,10 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
     });
     let summary = summary.collect::<Vec<_>>().join("; ");
     let mut wait = wait_reasons::mixed_versions(&summary, is_by_scope(state, &running_digests));
-    // Do not suggest undoing versions that differ by scope on purpose.
-    if wait.kind != WaitKind::Offer {
+    // Suggest nothing during a drain, or for versions that differ by scope on purpose.
+    if state.active_plan().is_some() {
+        wait = wait.then("no roll or rollback can start until the drain ends");
+    } else if wait.kind != WaitKind::Offer {
         wait.help = mixed_versions::suggest(state, &running_digests, None);
     }
     Some(wait)

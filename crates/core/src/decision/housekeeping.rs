@@ -98,6 +98,7 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
                     .filter(|_| drain_expired);
             }
             fail_if_unhealthy(state, view, plan, node, host, progress)
+                .or_else(|| fail_if_process_not_found(state, plan, node, host, progress))
                 .or_else(|| fail_if_overdue(state, plan, node, host, progress))
                 .or_else(|| give_up_if_unreachable(plan, node, host, progress))
         })
@@ -129,6 +130,28 @@ fn fail_if_unhealthy(
         format_duration(unhealthy_duration.0)
     );
     Some(fail(plan, node, Class::HealthGateFailed, detail))
+}
+
+/// Fails a node that is waiting to stage a release if its database responds but its host cannot
+/// find the process. Such a host does not act, so the plan would wait until the staging deadline.
+fn fail_if_process_not_found(
+    state: &State,
+    plan: &Plan,
+    node: &Node,
+    host: &Host,
+    progress: &Progress,
+) -> Option<Command> {
+    let sample = host
+        .fresh_sample()
+        .filter(|sample| sample.healthy && sample.digest.is_none())?;
+    let problem = sample.remarks.problem.clone()?;
+    let is_staging = matches!(
+        progress.status,
+        progress::Status::Pending | progress::Status::Staging
+    );
+    let is_lasting = state.run_ms().saturating_sub(progress.since_run_ms) > RECONNECT_GRACE.0;
+    (plan.is_advancing() && is_staging && is_lasting)
+        .then(|| fail(plan, node, Class::StagingFailed, problem))
 }
 
 /// Fails a node whose host is reachable but has not finished a step well after the host's own

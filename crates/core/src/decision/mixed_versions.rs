@@ -60,8 +60,12 @@ pub fn suggest(
             continue;
         }
         let candidate = rollback_remedy(plan, &rollback_targets, node_binaries);
-        // Suggest rolling back an older plan only if that ends on one version.
-        if candidate.0 == RemedyRank::FullRollback || candidates.is_empty() {
+        // A partial rollback is only a first step, so it is suggested for one plan at most. After a
+        // newer irreversible plan it would move nodes away from the only version that all can run.
+        let is_superseded = updates
+            .iter()
+            .any(|newer| newer.id > plan.id && newer.past_point_of_no_return);
+        if candidate.0 == RemedyRank::FullRollback || (candidates.is_empty() && !is_superseded) {
             candidates.push(candidate);
         }
     }

@@ -20,6 +20,7 @@ pub mod handoff;
 pub mod housekeeping;
 pub mod mixed_versions;
 pub mod order;
+mod outage;
 pub mod paused;
 pub mod permit;
 pub mod quorum;

@@ -9,6 +9,7 @@
 //! submodules implement them by topic.
 
 mod artifacts;
+mod crashes;
 mod data;
 mod failures;
 mod fetching;
@@ -66,7 +67,7 @@ pub struct Executor {
     /// The file lock that lets only one daemon modify this host. Child processes inherit it.
     lock: ExecutorLock,
     digests: Arc<DigestCache>,
-    failure_cause: Arc<std::sync::Mutex<probes::FailureCause>>,
+    crashes: crashes::CrashTracker,
     /// The copy of the new binary that waits next to the install path, if this daemon has verified
     /// it. The mutex also serializes all work on those files.
     prepared_binary: Arc<Mutex<Option<Prepared>>>,
@@ -115,7 +116,7 @@ impl Executor {
             protector: None,
             lock,
             digests: Arc::default(),
-            failure_cause: Arc::default(),
+            crashes: crashes::CrashTracker::default(),
             prepared_binary: Arc::default(),
             needed_binaries: Arc::default(),
             last_pruned: std::sync::Mutex::default(),

@@ -1,15 +1,13 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health
 //! sample for the leader. The host state machine interprets the results.
 
-use std::sync::PoisonError;
-use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::observation::Database;
 use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{HealthProbe, Ledger};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::process::to_process;
 use super::{Executor, HostPaths};
@@ -23,17 +21,6 @@ use crate::readiness::{ReadinessSwitch, State};
 
 /// The health detail for a database that is down because its binary has no execute permission.
 const LOCKED_DETAIL: &str = "the binary is locked until a plan starts the database";
-
-const CAUSE_FIRST_DELAY: Duration = Duration::from_millis(500);
-const CAUSE_REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The cached description of why the database is down.
-#[derive(Default)]
-pub(super) struct FailureCause {
-    text: Option<String>,
-    /// `None` if the database has not been down since it was last healthy.
-    refresh_at: Option<Instant>,
-}
 
 impl Executor {
     /// Runs one health probe. `drained`, which is whether the node is out of rotation, is copied
@@ -66,7 +53,10 @@ impl Executor {
         let (is_running, healthy) = (running.is_some(), health.healthy && running.is_some());
         let mut manager_state = self.process.manager_status().await;
         let is_locked = !is_running && self.is_locked().await;
-        manager_state.failure = self.failure_cause(healthy, !is_running && !is_locked);
+        if !is_locked {
+            let identity = running.map(|running| running.identity);
+            manager_state.failure = self.crashes.observe(&*self.process, identity).await;
+        }
         HealthProbe {
             at_ms,
             database: Database {
@@ -89,34 +79,6 @@ impl Executor {
             serves_alone: self.adapter.serves_without_peers(),
             manager: manager_state,
         }
-    }
-
-    /// Returns the last known reason that the database is down, and refreshes it in the background
-    /// if `is_down`. Reading the log can take a second, which must not delay a probe.
-    ///
-    /// The reason is kept until the database is healthy, so that a crash loop shows it throughout.
-    fn failure_cause(&self, is_healthy: bool, is_down: bool) -> Option<String> {
-        let mut cause = self
-            .failure_cause
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        if is_healthy {
-            *cause = FailureCause::default();
-        } else if is_down {
-            // Wait before the first refresh too, because a planned restart is over by then.
-            let due = cause
-                .refresh_at
-                .get_or_insert(Instant::now() + CAUSE_FIRST_DELAY);
-            if Instant::now() >= *due {
-                *due = Instant::now() + CAUSE_REFRESH_INTERVAL;
-                let (process, shared) = (self.process.clone(), self.failure_cause.clone());
-                tokio::spawn(async move {
-                    let text = process.describe_failure().await;
-                    shared.lock().unwrap_or_else(PoisonError::into_inner).text = text;
-                });
-            }
-        }
-        cause.text.clone().filter(|_| cause.refresh_at.is_some())
     }
 
     /// Whether the installed binary's execute permission has been removed to delay its start.

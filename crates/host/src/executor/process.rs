@@ -21,6 +21,7 @@ impl Executor {
         stays_down: bool,
     ) -> Result<EffectOutput, Failure> {
         fail_point("stop.before");
+        self.crashes.begin_restart();
         let stays_down = stays_down || self.must_stay_down().await;
         let stopped = self
             .process
@@ -56,6 +57,8 @@ impl Executor {
             Ok(started) => started.map_err(process_failure),
             Err(_) => Err(timed_out("starting the database", time_limit)),
         };
+        self.crashes
+            .end_restart(started.as_ref().ok().map(|running| running.identity));
         let running = match started {
             Ok(running) => running,
             Err(mut failure) => {

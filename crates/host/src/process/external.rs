@@ -36,6 +36,8 @@ const AUTO_RESTART_TIMEOUT: Duration = Duration::from_secs(1);
 /// A restart delay up to this length is waited out. A start request could arrive just after the
 /// manager has started the database, and would restart it a second time.
 const SHORT_RESTART_DELAY: Duration = Duration::from_secs(3);
+/// How long a status that reports drift is cached. An operator is probably correcting it.
+const DRIFT_CACHE_TTL: Duration = Duration::from_secs(3);
 /// Keeps a hung `systemctl`, `pm2` or configured command from blocking the daemon.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -280,7 +282,10 @@ impl ExternalManager {
 
     async fn build_manager_status(&self) -> ManagerStatus {
         let recent = self.cache().status.clone();
-        let recent = recent.filter(|(at, _)| at.elapsed() < self.backend.status_cache_ttl());
+        let recent = recent.filter(|(queried_at, status)| match status.drift {
+            Some(_) => queried_at.elapsed() < DRIFT_CACHE_TTL,
+            None => queried_at.elapsed() < self.backend.status_cache_ttl(),
+        });
         let status = match recent {
             Some((_, status)) => Ok(status),
             None => self.refresh_status().await,

@@ -163,6 +163,15 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
             (_, "Cancelled") => ("plan_cancelled", "aegis-updates status"),
             _ => return None,
         },
+        // The host of a drained node is expected to go down.
+        Fact::CutOff { plan, .. }
+            if state
+                .plans
+                .get(plan)
+                .is_some_and(|plan| plan.kind != Kind::Drain) =>
+        {
+            ("host_unreachable", "aegis-updates status")
+        }
         Fact::QuorumLost { .. } => ("quorum_lost", "aegis-updates status"),
         Fact::BuildersDisagree { .. } => ("builders_disagree", "aegis-updates status"),
         Fact::Alarm { .. } => ("alarm", "aegis-updates journal list"),

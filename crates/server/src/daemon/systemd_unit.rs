@@ -105,10 +105,14 @@ impl DaemonUnit {
         missing.retain(|setting| !self.definition.lines().any(|line| line == setting));
         let name = self.name();
         let add = drop_in_command(&format!("{name}.service"), "host", &missing.join("\n"));
+        let restart = if self.is_enabled() || self.is_active() {
+            format!(" && systemctl restart {name}")
+        } else {
+            String::new()
+        };
         // systemd ignores an exception for a directory that does not exist yet.
         let data_dir = shell_quote(&config.node.data_dir.to_string_lossy());
-        (!missing.is_empty())
-            .then(|| format!("mkdir -p -m 700 {data_dir} && {add} && systemctl try-restart {name}"))
+        (!missing.is_empty()).then(|| format!("mkdir -p -m 700 {data_dir} && {add}{restart}"))
     }
 
     /// Returns a `systemd-run` command that waits for a program with this unit's sandbox and
@@ -116,22 +120,43 @@ impl DaemonUnit {
     pub fn sandboxed_command(&self) -> Command {
         let mut command = Command::new("systemd-run");
         command.args(["--quiet", "--collect", "--pipe", "--wait"]);
-        let mut section = "";
-        for line in self.definition.replace("\\\n", " ").lines().map(str::trim) {
-            if line.starts_with('[') {
-                section = if line == "[Service]" { "service" } else { "" };
-            }
-            let is_setting = line.contains('=') && !line.starts_with(['#', ';']);
-            if section == "service"
-                && is_setting
-                && !LIFE_CYCLE.iter().any(|prefix| line.starts_with(prefix))
-            {
-                let setting = line.replace("%i", self.instance.as_deref().unwrap_or_default());
-                command.arg(format!("--property={setting}"));
-            }
-        }
+        let definition = self
+            .definition
+            .replace("%i", self.instance.as_deref().unwrap_or_default());
+        command.args(
+            sandbox_settings(&definition)
+                .iter()
+                .map(|setting| format!("--property={setting}")),
+        );
         command
     }
+}
+
+/// Extracts the sandbox and environment settings from the output of `systemctl cat`.
+fn sandbox_settings(definition: &str) -> Vec<String> {
+    const CAPABILITIES: &str = "CapabilityBoundingSet=";
+    let (mut settings, mut is_service) = (Vec::<String>::new(), false);
+    for line in definition.replace("\\\n", " ").lines().map(str::trim) {
+        if line.starts_with('[') {
+            is_service = line == "[Service]";
+        }
+        let is_setting = is_service && line.contains('=') && !line.starts_with(['#', ';']);
+        if !is_setting || LIFE_CYCLE.iter().any(|prefix| line.starts_with(prefix)) {
+            continue;
+        }
+        // Capability lists add up in a unit file, but `systemd-run` keeps only the last one.
+        let added = line
+            .strip_prefix(CAPABILITIES)
+            .filter(|names| names.starts_with("CAP_"));
+        let earlier = settings
+            .iter_mut()
+            .rfind(|setting| setting.starts_with(CAPABILITIES));
+        match added.zip(earlier) {
+            Some((added, earlier)) => *earlier = format!("{earlier} {added}"),
+            None => settings.push(line.to_owned()),
+        }
+    }
+    settings
 }
 
 /// Returns the `[Service]` settings that the packaged unit needs in order to manage this host.
@@ -218,17 +243,30 @@ mod tests {
             ]
         );
         assert_eq!(
-            settings("install_path = '/home/absent/.cargo/bin/db'"),
+            settings("install_path = '/run/user/9/bin/db'"),
             [
-                "ReadWritePaths=\"-/home/absent/.cargo/bin\"",
+                "ReadWritePaths=\"-/run/user/9/bin\"",
                 "ProtectHome=read-only"
             ]
         );
         assert_eq!(
-            settings("install_path = '/opt/aegis/db'\npm2_home = '/home/absent/.pm2'"),
+            settings("install_path = '/opt/aegis/db'\npm2_home = '/run/user/9/.pm2'"),
             [
                 "ProtectHome=read-only",
                 "CapabilityBoundingSet=CAP_SETGID CAP_SETUID"
+            ]
+        );
+    }
+
+    #[test]
+    fn sandbox_combines_the_unit_and_its_drop_ins() {
+        let definition = "[Unit]\nAfter=x\n[Service]\nExecStart=/bin/x\n# A=b\nCapabilityBoundingSet=CAP_KILL\nProtectHome=yes\n\
+            [Install]\nWantedBy=y\n[Service]\nCapabilityBoundingSet=CAP_SETUID\n";
+        assert_eq!(
+            sandbox_settings(definition),
+            [
+                "CapabilityBoundingSet=CAP_KILL CAP_SETUID",
+                "ProtectHome=yes"
             ]
         );
     }

@@ -410,10 +410,17 @@ fn render_remedies(help: &[Help]) -> Vec<String> {
 }
 
 /// Wraps text at spaces to `width` columns. Continuation lines start with `indent`.
+///
+/// Text in backticks is never split, so that a command can be copied.
 pub fn wrapped(text: &str, width: usize, indent: &str) -> Vec<String> {
     let mut lines = vec![String::new()];
     let mut length = 0;
-    for (number, word) in text.split(' ').enumerate() {
+    let (mut is_quoted, has_pairs) = (false, text.matches('`').count().is_multiple_of(2));
+    let words = text.split(|character| {
+        is_quoted ^= has_pairs && character == '`';
+        character == ' ' && !is_quoted
+    });
+    for (number, word) in words.enumerate() {
         let word_width = word.chars().count();
         if number > 0 && length + 1 + word_width > width {
             lines.push(indent.to_owned());

@@ -15,6 +15,7 @@ use crate::plans::plan::{Direction, Status};
 use crate::plans::progress::{self, Step};
 use crate::plans::spec::{Binary, Kind};
 use crate::plans::strategy::OnNodeFailure;
+use crate::state_machine::commands::Command;
 
 fn explain_waits(fixture: &Fixture) -> Vec<Wait> {
     explain(&fixture.state, &fixture.view)
@@ -221,4 +222,76 @@ fn new_leader_reports_no_unreachable_hosts() {
         single_wait(&fixture).subject.as_deref(),
         Some(name(2).as_str())
     );
+}
+
+fn needs_operator(fixture: &Fixture) -> bool {
+    let waits = explain_waits(fixture);
+    waits.iter().any(|wait| wait.kind == WaitKind::NeedsPerson)
+}
+
+#[test]
+fn plan_that_waits_for_a_dead_host_needs_an_operator() {
+    let mut fixture = in_step(Step::Restarting);
+    fixture.set_unreachable(2, 10_000);
+    assert!(!needs_operator(&fixture), "the host may only be rebooting");
+    fixture.set_unreachable(2, 40_000);
+    assert!(needs_operator(&fixture));
+    fixture.begin_rollback();
+    assert!(needs_operator(&fixture));
+}
+
+#[test]
+fn outage_is_reported_first() {
+    let mut fixture = in_step(Step::Restarting);
+    fixture.plan().strategy.hard_fork = true;
+    for number in 1..=3 {
+        fixture.give_slot(number);
+        fixture.set_unhealthy(number, 1_000);
+    }
+    let has_outage = |fixture: &Fixture| {
+        explain_waits(fixture)
+            .iter()
+            .any(|wait| wait.code == "outage")
+    };
+    assert!(
+        !has_outage(&fixture),
+        "a hard fork is expected to stop every node"
+    );
+
+    fixture.set_unreachable(2, 5_000);
+    let first = explain_waits(&fixture).remove(0);
+    assert_eq!(
+        (first.code.as_str(), first.kind),
+        ("outage", WaitKind::NeedsPerson)
+    );
+    assert_eq!(commands(&first)[0], "systemctl start aegis-updates");
+}
+
+#[test]
+fn drain_does_not_hide_mixed_versions() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().kind = Kind::Drain;
+    set_running(&mut fixture, 3, "1.1.0", b"new");
+    let waits = explain_waits(&fixture);
+    let mixed = waits.iter().find(|wait| wait.code == "mixed").unwrap();
+    assert_eq!(mixed.kind, WaitKind::NeedsPerson);
+    assert!(mixed.help.is_empty(), "no plan can start during a drain");
+}
+
+#[test]
+fn staging_fails_if_the_host_cannot_find_its_database() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.progress(2).status = progress::Status::Pending;
+    let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    let sample = std::sync::Arc::make_mut(sample);
+    (sample.digest, sample.remarks.problem) = (None, Some("no process was found".to_owned()));
+    assert_eq!(fixture.decide().proposal, None);
+
+    fixture.state.head.clock.run_ms += 20_000;
+    let Some(Command::FailNode(failure)) = fixture.decide().proposal else {
+        panic!("{:?}", fixture.decide());
+    };
+    assert_eq!(failure.detail, "no process was found");
 }

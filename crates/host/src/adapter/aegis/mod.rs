@@ -185,8 +185,17 @@ impl Aegis {
             ..
         } = &self.settings;
         let address = advertised.as_ref().unwrap_or(address);
+        // With `--host 0.0.0.0`, nodes on the same port all advertise one address and overwrite each
+        // other's rows. Such a row can disappear at any time, so it proves nothing.
+        let peer_port = peer.address.rsplit(':').next().unwrap_or_default();
+        let shared_addresses = ["0.0.0.0", "::", "[::]"].map(|host| format!("{host}:{peer_port}"));
         let local_row = rows
             .iter()
+            .filter(|row| {
+                !shared_addresses
+                    .iter()
+                    .any(|shared| row["address"] == *shared)
+            })
             .filter(|row| row["id"] == node_id.as_str() || row["address"] == address.as_str());
         let local_row = local_row.max_by_key(|row| row["last_seen"].as_u64());
         let Some(local_row) = local_row else {

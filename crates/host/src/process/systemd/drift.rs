@@ -21,16 +21,18 @@ pub struct DirectProcess {
 }
 
 impl DirectProcess {
-    /// Returns `None` if the unit starts process `pid` through a wrapper.
+    /// Returns `None` if the unit starts process `pid` through a wrapper, or it cannot be read.
     pub fn read(properties: &Properties, pid: u32) -> Option<Self> {
-        let arguments = proc::command_line(pid)?;
+        // Both are empty for a moment while the process is executing a new program.
+        let arguments = proc::command_line(pid).filter(|words| !words.concat().is_empty())?;
+        let environment = proc::environment(pid).filter(|variables| !variables.is_empty())?;
         let configured_program = command_line(properties)?.split(' ').next()?;
         // A wrapper that calls `exec` leaves the database as the main process, under another name.
         let is_direct = properties.main_pid() == Some(pid)
             && (arguments.first()? == configured_program || !is_wrapper(configured_program));
         is_direct.then_some(Self {
             arguments,
-            environment: proc::environment(pid)?,
+            environment,
         })
     }
 

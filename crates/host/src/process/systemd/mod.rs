@@ -256,13 +256,9 @@ impl ServiceBackend for Systemd {
 
     fn log_tail(&self, lines: usize) -> BoxFuture<'_, Result<String, Error>> {
         let mut command = Command::new("journalctl");
-        command.args([
-            "--no-pager",
-            "--quiet",
-            "--output=cat",
-            "--unit",
-            &self.unit,
-        ]);
+        command.args(["--no-pager", "--quiet", "--output=cat"]);
+        // Unlike `--unit`, this leaves out the messages of systemd itself.
+        command.arg(format!("_SYSTEMD_UNIT={}", self.unit));
         command.arg(format!("--lines={lines}"));
         Box::pin(async move { run(&self.name(), command).await })
     }

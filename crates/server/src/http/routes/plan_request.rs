@@ -6,12 +6,15 @@ use std::collections::BTreeSet;
 use aegis_updates_api::plans::CreatePlan;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::ids::NodeName;
+use aegis_updates_core::base::limits::HARD_FORK_UNREACHABLE_AFTER;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::spec as plans;
-use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
+use aegis_updates_core::plans::version::is_newer;
 use aegis_updates_core::releases::repository::Metadata;
 use aegis_updates_core::state_machine::no_return;
 use aegis_updates_core::state_machine::refusal::Refusal;
@@ -60,6 +63,10 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
             .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
     }
     let nodes = select_nodes(call, &body).await?;
+    let has_own_wait = body
+        .strategy
+        .as_ref()
+        .is_some_and(|strategy| strategy.get("unreachable_after").is_some());
     let mut strategy = match body.strategy {
         Some(strategy_json) => strategy(call, strategy_json).await?,
         None => Strategy::default(),
@@ -69,7 +76,13 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         return Err(Kind::MalformedBody.problem(message));
     }
     // The release itself can require a hard fork, which stops every node before starting any.
-    strategy.hard_fork |= release.as_ref().is_some_and(|release| release.hard_fork);
+    let state = call.read().await?.state;
+    strategy.hard_fork |= release
+        .as_ref()
+        .is_some_and(|release| release.hard_fork || was_hard_fork(&state, release));
+    if strategy.hard_fork && !has_own_wait {
+        strategy.unreachable_after = HARD_FORK_UNREACHABLE_AFTER;
+    }
     let mut spec = Spec {
         drain_ms: drain.map(|drain| drain.0),
         release,
@@ -79,10 +92,27 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     };
     // The update is also irreversible if it repeats an earlier plan's data conversion on more nodes.
     if let Some(release) = &mut spec.release {
-        let state = call.read().await?.state;
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
     }
     Ok(ValidatedPlan { spec, metadata })
+}
+
+/// Returns whether an earlier plan rolled this release as a hard fork, and every node still has to
+/// cross that fork. This is the case after the plan was rolled back.
+fn was_hard_fork(state: &State, release: &Release) -> bool {
+    let is_same_fork = |plan: &Plan| {
+        let has_release = plan
+            .release
+            .as_ref()
+            .is_some_and(|other| other.sha256 == release.sha256);
+        has_release && plan.strategy.hard_fork && plan.executed_wall_ms.is_some()
+    };
+    let mut running = state
+        .nodes
+        .values()
+        .filter_map(|node| node.database.version.as_deref());
+    state.plans.values().any(is_same_fork)
+        && running.all(|running| is_newer(&release.version, running))
 }
 
 /// Builds the plan's data policy: which kinds of data loss the operator accepts, and whether to

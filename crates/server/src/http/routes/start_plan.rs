@@ -6,7 +6,7 @@
 //! written.
 
 use aegis_updates_api::derive_request::{
-    Obstacle, check_can_continue, check_can_supersede, find_obstacles,
+    Obstacle, check_can_continue, check_can_supersede, find_obstacles, other_conflict,
 };
 use aegis_updates_api::plan::Plan;
 use aegis_updates_api::plans::{CreatePlan, PlanWriteResponse};
@@ -17,6 +17,7 @@ use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::plans::{plan, spec};
 use aegis_updates_core::state_machine::commands::{CancelPlan, ExecutePlan};
+use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -123,6 +124,16 @@ async fn check_preview(
     superseded: Option<PlanId>,
 ) -> Result<(), Problem> {
     let preview = call.api.core.preview(request.spec.clone()).await?;
+    if let Some(superseded) = superseded {
+        let state = call.read().await?.state;
+        let active: Vec<Plan> = state
+            .active_plans()
+            .map(|plan| Plan::from_state(plan, &state))
+            .collect();
+        if let Some(plan) = other_conflict(&active, &preview.waves, superseded) {
+            return Err(Refusal::PlanLive { plan }.into());
+        }
+    }
     let rejection = preview.refused.as_ref();
     let obstacles = find_obstacles(rejection, &preview.waves, &preview.blocked, superseded);
     match obstacles.into_iter().next() {

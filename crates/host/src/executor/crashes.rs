@@ -1,0 +1,77 @@
+//! Notices when the database exits unexpectedly, and keeps the cause for the failure reports and
+//! health samples that follow.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout};
+
+use crate::process::{ProcessIdentity, ProcessManager};
+
+/// Reading the log delays a probe, so it is limited in time and in frequency.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
+const READ_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a cause is reported after the database is running again.
+const CAUSE_LIFETIME: Duration = Duration::from_secs(60);
+
+#[derive(Default)]
+pub struct CrashTracker(Mutex<Tracked>);
+
+#[derive(Default)]
+struct Tracked {
+    /// The process that should be running.
+    expected: Option<ProcessIdentity>,
+    /// Set between a planned stop and the end of the following start.
+    is_restarting: bool,
+    /// When the cause was last read, and the result.
+    cause: Option<(Instant, Option<String>)>,
+}
+
+impl CrashTracker {
+    pub fn begin_restart(&self) {
+        *self.lock() = Tracked {
+            is_restarting: true,
+            ..Tracked::default()
+        };
+    }
+
+    /// `started` is `None` if the start failed.
+    pub fn end_restart(&self, started: Option<ProcessIdentity>) {
+        *self.lock() = Tracked {
+            expected: started,
+            ..Tracked::default()
+        };
+    }
+
+    /// Takes the process that a probe found, and returns the cause of a recent unexpected exit.
+    pub async fn observe(
+        &self,
+        manager: &dyn ProcessManager,
+        running: Option<ProcessIdentity>,
+    ) -> Option<String> {
+        let needs_read = {
+            let mut tracked = self.lock();
+            let previous = std::mem::replace(&mut tracked.expected, running);
+            let has_exited =
+                running.is_none() || previous.is_some_and(|previous| Some(previous) != running);
+            let is_fresh = tracked
+                .cause
+                .as_ref()
+                .is_some_and(|(at, cause)| cause.is_some() && at.elapsed() < READ_INTERVAL);
+            has_exited && !tracked.is_restarting && !is_fresh
+        };
+        if needs_read {
+            let cause = timeout(READ_TIMEOUT, manager.describe_failure())
+                .await
+                .ok()
+                .flatten();
+            self.lock().cause = Some((Instant::now(), cause));
+        }
+        let (read_at, cause) = self.lock().cause.clone()?;
+        cause.filter(|_| read_at.elapsed() < CAUSE_LIFETIME)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Tracked> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
