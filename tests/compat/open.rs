@@ -172,7 +172,13 @@ async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, sce
 fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
     match recorded_value {
         Value::Object(fields) => {
-            let fields = fields.iter();
+            // Released builds dropped a node's failure class once it was rolled back.
+            let is_corrected = |name: &str| {
+                name == "class"
+                    && recorded_value["status"] == "RolledBack"
+                    && recorded_value["class"].is_null()
+            };
+            let fields = fields.iter().filter(|(name, _)| !is_corrected(name));
             for (name, value) in fields.filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str())) {
                 assert_contains(&current[name], value, &format!("{path}/{name}"));
             }

@@ -107,7 +107,7 @@ pub struct PlanNode {
     pub status: NodeStatus,
     pub step: Option<Step>,
     pub for_ms: u64,
-    // The failure class, if the node failed or needs an operator.
+    // The failure class, if the node failed, needs an operator or was rolled back for a failure.
     pub class: Option<Class>,
     pub detail: Option<String>,
     pub in_hand: bool,
@@ -291,6 +291,9 @@ impl PlanNode {
             progress::Status::Failed { class, detail }
             | progress::Status::NeedsOperator { class, detail } => (Some(*class), Some(detail)),
             progress::Status::Skipped { reason } => (None, Some(reason)),
+            progress::Status::RollingBack { .. } | progress::Status::RolledBack => {
+                (rollback_class(plan, name), None)
+            }
             _ => (None, None),
         };
         let step = match progress.status {
@@ -334,6 +337,13 @@ fn node_statuses(
         .into_iter()
         .map(|name| (name, NodeStatus::Pending))
         .collect()
+}
+
+/// Returns why a node was rolled back, if the rollback named that node. A rollback of all nodes
+/// does not record which one failed.
+fn rollback_class(plan: &plan::Plan, node: &NodeName) -> Option<Class> {
+    let cause = plan.rollback.as_ref()?;
+    matches!(&cause.scope, plan::Scope::Nodes(nodes) if nodes.contains(node)).then_some(cause.class)
 }
 
 /// Returns the number of approvals that a pending plan needs, and the required approvers who have

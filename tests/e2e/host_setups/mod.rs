@@ -16,7 +16,7 @@ const WRAPPER: &str = r#"printf '#!/bin/bash\n/opt/aegis/aegis-server %s\n' "$AR
 fn wrapped_database_stays_in_its_unit() {
     for settings in [
         r#"Restart=always "ExecStart=/bin/sh -c '/opt/aegis/run.sh >> /var/log/aegis.log'""#,
-        r#"Restart=always "ExecStartPre=/bin/chown aegis /var/lib/aegis" "ExecStart=/usr/sbin/runuser -u aegis -- /opt/aegis/run.sh""#,
+        r#"Restart=always StateDirectoryMode=0777 "ExecStart=/usr/sbin/runuser -u aegis -- /opt/aegis/run.sh""#,
         r#"Type=oneshot RemainAfterExit=yes TimeoutStopSec=300 "ExecStart=/bin/sh -c 'nohup /opt/aegis/run.sh &'""#,
     ] {
         Host::boot().run(&format!(

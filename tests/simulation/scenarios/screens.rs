@@ -20,6 +20,7 @@ use aegis_updates_cli::commands::status::{reasons, screen, wrapped};
 use aegis_updates_cli::commands::watch::{Teller, receipt};
 use aegis_updates_cli::exit::Failure;
 use aegis_updates_cli::output::records;
+use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{MemberId, PlanId};
 use aegis_updates_core::decision::attention::explain;
 use aegis_updates_core::plans::plan::Status;
@@ -339,6 +340,13 @@ fn cli_output_matches_golden_file() {
 }
 
 /// The output must stay short: no leader changes, and no step printed twice for the same operation.
+#[test]
+fn rolled_back_node_keeps_its_failure_class() {
+    let plan = ended(&mixed()).unwrap();
+    let classes: Vec<_> = plan.nodes.iter().filter_map(|node| node.class).collect();
+    assert_eq!(classes, [Class::HealthGateFailed]);
+}
+
 /// A script may wait for `OK` after `cluster join` and then roll. The roll is rejected during a
 /// membership change, so `status` must not report `OK` until the last promotion has finished.
 #[test]

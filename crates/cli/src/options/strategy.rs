@@ -80,7 +80,8 @@ pub struct StrategyArgs {
     hooks: Vec<NodeName>,
     #[command(flatten)]
     deadlines: DeadlineArgs,
-    /// Treat a host as unreachable after this long without contact
+    /// Treat a host as unreachable after this long without contact (a hard fork waits only 20s
+    /// unless you set this)
     #[arg(long, value_name = "DURATION", hide = true)]
     unreachable_after: Option<Millis>,
     /// Pause the plan if no node makes progress for this long

@@ -1,7 +1,6 @@
 //! Probes the database's process, installed binary and health endpoint, and builds the health
 //! sample for the leader. The host state machine interprets the results.
 
-
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::observation::Database;

@@ -2,6 +2,7 @@
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
 use aegis_updates_fail_point::fail_point;
 use tokio::time::timeout;
@@ -10,7 +11,7 @@ use super::Executor;
 use super::failures::{process_failure, timed_out};
 use crate::binary::install::start_lock;
 use crate::files::run_blocking;
-use crate::process::{Error, ProcessIdentity, RunningProcess};
+use crate::process::{Error, ProcessIdentity, RunningProcess, proc};
 
 impl Executor {
     /// Stops the database. The process manager must not restart it if `stays_down` is set or its
@@ -27,9 +28,30 @@ impl Executor {
             .process
             .stop(time_limit.as_duration(), stays_down)
             .await;
-        stopped.map_err(process_failure)?;
+        if let Err(error) = stopped {
+            let is_still_running = matches!(error, Error::StillStopping { .. });
+            let mut failure = process_failure(error);
+            if is_still_running && let Some(hint) = self.explain_slow_exit().await {
+                failure.detail = format!("{}; {hint}", failure.detail);
+            }
+            return Err(failure);
+        }
         fail_point("stop.after");
         Ok(EffectOutput::Nothing)
+    }
+
+    /// Names the connections that keep a database alive after it has closed its port.
+    async fn explain_slow_exit(&self) -> Option<String> {
+        let port = self.paths.port;
+        let clients = run_blocking(move || proc::clients_of_closed_port(port)).await?;
+        let clients: Vec<String> = clients.iter().map(ToString::to_string).collect();
+        let clients: Vec<&str> = clients.iter().map(String::as_str).collect();
+        (!clients.is_empty()).then(|| {
+            format!(
+                "it has closed its port but still has connections from {}. Disconnect those clients, and it can exit",
+                format_names(&clients)
+            )
+        })
     }
 
     /// Restores the binary's execute permission if it was removed, starts the database, and

@@ -71,8 +71,13 @@ impl Dependents {
             return Ok(());
         };
         if started_for != Some(running) {
-            backend.start_dependents(&units).await?;
-            tracing::info!(?units, "started the units that depend on the database");
+            // Try only once. Repeating the request would also restart units that an operator stopped.
+            match backend.start_dependents(&units).await {
+                Ok(()) => tracing::info!(?units, "started the units that depend on the database"),
+                Err(error) => {
+                    tracing::error!(?units, %error, "failed to start a unit that depends on the database")
+                }
+            }
             return self
                 .write(Record {
                     units,

@@ -6,10 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::Read as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
 use aegis_updates_core::base::digest::Digest;
+use rustix::fs::{Mode, OFlags};
 use rustix::time::{ClockId, clock_gettime};
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +20,9 @@ use crate::json_file;
 
 /// Allows for the rounding of file times and process start times.
 const TIME_TOLERANCE_SECONDS: i64 = 2;
+
+/// Only this much of a file is compared.
+const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The digest of each setting and file. Values are not kept, because they can hold secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -38,7 +43,7 @@ impl LaunchInputs {
 
     /// Adds a file, which may be missing. `path` must be absolute. Blocking.
     pub fn add_file(&mut self, path: &Path) {
-        let content = fs::read(path).unwrap_or_default();
+        let content = read_start(path, FILE_BYTES_MAX).unwrap_or_default();
         self.0
             .insert(path.display().to_string(), Some(Digest::of(&content)));
     }
@@ -88,6 +93,17 @@ impl LaunchInputs {
                 .collect(),
         )
     }
+}
+
+/// Reads up to `limit` bytes of a regular file. The database's user may control `path`, and must not
+/// be able to block the daemon with a FIFO or a device.
+pub fn read_start(path: &Path, limit: u64) -> Option<Vec<u8>> {
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC | OFlags::NOCTTY;
+    let file = fs::File::from(rustix::fs::open(path, flags, Mode::empty()).ok()?);
+    file.metadata().ok().filter(fs::Metadata::is_file)?;
+    let mut bytes = Vec::new();
+    file.take(limit).read_to_end(&mut bytes).ok()?;
+    Some(bytes)
 }
 
 #[cfg(test)]

@@ -249,6 +249,20 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
     owned_socket.map(|socket| socket.local_address.port())
 }
 
+/// Returns the addresses of the clients that are connected to local port `port`, or `None` while a
+/// socket still listens on it.
+pub fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
+    let mut on_port = sockets().ok()?;
+    on_port.retain(|socket| socket.local_address.port() == port);
+    let is_closed = on_port
+        .iter()
+        .all(|socket| socket.state != TcpState::Listen);
+    let connected = on_port
+        .iter()
+        .filter(|socket| socket.state == TcpState::Established);
+    is_closed.then(|| connected.map(|socket| socket.remote_address).collect())
+}
+
 /// Counts the established connections to local port `port` that are not idle and whose client is
 /// not process `own_pid`. These are the requests that a drained database is still serving.
 pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
@@ -424,8 +438,13 @@ mod tests {
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let (_served, _) = listener.accept().unwrap();
         assert_eq!(connections(port, NO_PID).unwrap(), 1);
+        assert_eq!(clients_of_closed_port(port), None);
         drop(listener);
         assert_eq!(listening(port).unwrap(), Listening::default());
+        assert_eq!(
+            clients_of_closed_port(port),
+            Some(vec![client.local_addr().unwrap()])
+        );
         drop(client);
     }
 

@@ -203,7 +203,10 @@ fn check_binary_not_shared(config: &Config) -> Option<String> {
 
 /// Checks that the daemon of a member can start, and will start after a reboot.
 async fn check_daemon(config: &Config, path: &Path, identity: &Identity) -> Option<String> {
-    if let Err(error) = clone_check::check(config, identity).await {
+    // This host's own daemon still listens at the old address after that key is edited.
+    if !is_daemon_running(config)
+        && let Err(error) = clone_check::check(config, identity).await
+    {
         return Some(error.to_string());
     }
     let unit = DaemonUnit::for_config(path).filter(|unit| !unit.is_enabled())?;

@@ -25,6 +25,7 @@ mod raft_runtime;
 mod random;
 pub mod recover;
 mod rejoin;
+mod reload;
 mod sd_notify;
 pub mod serve;
 mod stored_format;

@@ -115,6 +115,7 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         &stop_receiver,
     );
     clone_check::record_address(&config);
+    background_tasks.spawn(super::reload::warn_of_unapplied_keys(path.clone()));
     background_tasks.spawn({
         let (config, cluster, replica) = (
             config.clone(),

@@ -179,6 +179,9 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
     written.retain(|path| {
         !is_under(path, &WRITABLE) && !own_directories.iter().any(|own| path.starts_with(own))
     });
+    // The database's user can choose its data directory, and must not be able to add settings.
+    let is_special = |character: char| character.is_control() || "\"\\%".contains(character);
+    written.retain(|path| !path.to_string_lossy().contains(is_special));
     written.dedup();
 
     // The `-` prefix lets the daemon start while a disk is not mounted.
@@ -256,6 +259,12 @@ mod tests {
                 "CapabilityBoundingSet=CAP_SETGID CAP_SETUID"
             ]
         );
+    }
+
+    #[test]
+    fn path_cannot_add_settings_to_the_unit() {
+        let database = "install_path = '/opt/db'\ndata_dir = \"/x\\\"\\nExecStartPre=/bin/evil\"";
+        assert_eq!(settings(database), Vec::<String>::new());
     }
 
     #[test]

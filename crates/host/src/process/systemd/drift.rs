@@ -6,12 +6,10 @@
 //! reported as `LaunchInputs`, which the caller compares with their earlier values.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::Read as _;
 use std::path::Path;
 
 use super::Properties;
-use crate::process::launch_inputs::LaunchInputs;
+use crate::process::launch_inputs::{LaunchInputs, read_start};
 use crate::process::proc;
 
 /// The command line and environment of a database that its unit runs without a wrapper.
@@ -99,11 +97,7 @@ fn is_wrapper(program: &str) -> bool {
 }
 
 fn is_script(path: &str) -> bool {
-    let mut magic = [0; 2];
-    // Opening anything but a regular file could block.
-    Path::new(path).is_file()
-        && File::open(path).is_ok_and(|mut file| file.read_exact(&mut magic).is_ok())
-        && magic == *b"#!"
+    read_start(Path::new(path), 2).is_some_and(|start| start == b"#!")
 }
 
 /// Describes how the unit's command line differs from that of the running process, as in "with `2`

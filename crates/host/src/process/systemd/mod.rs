@@ -23,7 +23,7 @@ use crate::install::Install;
 
 /// The shortest safe `TimeoutStopSec`. The database may need this long to save its data.
 const MIN_STOP_TIMEOUT: Duration = Duration::from_secs(300);
-const PROPERTIES: &str = "LoadState,ActiveState,SubState,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
+const PROPERTIES: &str = "LoadState,ActiveState,SubState,Job,MainPID,NRestarts,Restart,RestartUSec,KillMode,TimeoutStopUSec,\
     ExecStart,ExecMainCode,ExecMainStatus,Environment,EnvironmentFiles";
 /// The properties that list the units which systemd stops together with this one: those with
 /// `Requires=`, `Requisite=`, `BindsTo=` or `PartOf=` on it.
@@ -135,6 +135,8 @@ impl UnitProcesses {
         let database = main.and_then(|main| proc::find_in_process_tree(main, programs));
         let database =
             database.or_else(|| in_unit().find(|pid| proc::is_executing(*pid, programs)));
+        // `ExecStartPre=` may run the same binary, for example to check its configuration.
+        let database = database.filter(|_| properties.get("SubState") != "start-pre");
         let direct = database.and_then(|pid| DirectProcess::read(properties, pid));
         let inputs = database.map(|pid| drift::launch_inputs(properties, pid, direct.is_some()));
         Self {
@@ -150,7 +152,9 @@ fn service_status(unit: &str, properties: &Properties, processes: UnitProcesses)
     let state = match (properties.get("ActiveState"), properties.get("SubState")) {
         (_, "auto-restart" | "auto-restart-queued") => ServiceState::AwaitingRestart,
         // A `Type=oneshot` unit stays active after the database that it started has exited.
-        ("active", "exited") if !processes.any => ServiceState::Failed,
+        ("active", "exited") if !processes.any && properties.get("Job").is_empty() => {
+            ServiceState::Failed
+        }
         ("failed", _) => ServiceState::Failed,
         ("inactive", _) => ServiceState::Stopped,
         _ => ServiceState::Up,
@@ -297,10 +301,7 @@ impl ServiceBackend for Systemd {
                     continue;
                 }
                 let properties = self.show(&unit, &wanted).await?;
-                let is_active = matches!(
-                    properties.get("ActiveState"),
-                    "active" | "activating" | "reloading"
-                );
+                let is_active = matches!(properties.get("ActiveState"), "active" | "reloading");
                 if is_active || unit == self.unit {
                     let names = DEPENDENTS
                         .iter()

@@ -56,11 +56,8 @@ pub fn started_process(unit: &str, pid: u32) -> bool {
         return false;
     };
     let properties = Properties::parse(&String::from_utf8_lossy(&output.stdout));
-    if properties
-        .main_pid()
-        .is_some_and(|main| runs_through_wrappers(main, pid))
-    {
-        return true;
+    if let Some(main) = properties.main_pid() {
+        return runs_through_wrappers(main, pid);
     }
     // A script may have put the database in the background and exited, as with `Type=oneshot`.
     let unit_started_us = properties

@@ -8,6 +8,7 @@ mod discovery;
 mod shared_binary;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use aegis_updates_host::files;
@@ -209,6 +210,17 @@ fn configure_install(database_table: &mut Table, database: &RunningDatabase) -> 
         set_string(database_table, "install_path", database.binary.display());
         return None;
     };
+    // Releases are stored beside the link, where another user could swap them for links to any file.
+    let directory = files::parent(&link).metadata().ok();
+    if directory.is_none_or(|directory| directory.uid() != rustix::process::geteuid().as_raw()) {
+        set_string(database_table, "install_path", database.binary.display());
+        return Some(format!(
+            "warning: it was started through the link {}, but another user owns that directory. An update will \
+             overwrite {} instead of moving the link.",
+            link.display(),
+            database.binary.display()
+        ));
+    }
     set_string(database_table, "install_path", program.display());
     let has_other_files = Install::new(program, Some(link.clone())).has_other_files();
     let link = link.display();

@@ -52,8 +52,14 @@ fn instructions(database: &RunningDatabase) -> String {
         "install -d {} && cp -p {original} {copy}",
         quote(directory)
     ));
+    // The database's user chooses its arguments, and a line break would add a setting to the unit.
+    let is_printable = !database
+        .launch
+        .arguments
+        .concat()
+        .contains(char::is_control);
     match &database.manager {
-        DetectedManager::Systemd { unit } => {
+        DetectedManager::Systemd { unit } if is_printable => {
             // systemd would expand `%` and `$`.
             let escape = |word: &String| shell_quote(word).replace('%', "%%").replace('$', "$$");
             let arguments: Vec<String> = database.launch.arguments.iter().map(escape).collect();
@@ -62,7 +68,8 @@ fn instructions(database: &RunningDatabase) -> String {
             lines.push(drop_in_command(unit, "binary", &settings));
             lines.push(format!("systemctl restart {unit}"));
         }
-        DetectedManager::Pm2 { name, .. } => {
+        DetectedManager::Pm2 { name, .. } if !name.contains(char::is_control) => {
+            let name = shell_quote(name);
             lines.push(format!("# In your ecosystem file, set `script` of {name} to {copy} and `kill_timeout` to 300000"));
             // The first restart raises the timeout, so that `delete` lets the database save its
             // data.
