@@ -107,6 +107,12 @@ pub(crate) async fn rollback(
                 return watch::watch(session, &rollback_plan.to_string(), PlanStatus::RolledBack)
                     .await;
             }
+            // `--yes` skips the prompt, but a script's log should still show why it may hang.
+            if let Some(warning) =
+                unreachable_host_warning(&summary, update).filter(|_| session.globals.yes)
+            {
+                note!("warning: {warning}");
+            }
             confirm::yes_no(session, &question)?;
             update.plan.to_string()
         }
