@@ -4,6 +4,8 @@
 //! The lab is three hosts on this machine, each with its own systemd. This module builds the Debian
 //! package and the releases. The scenario is in `tests/lab/kept.sh`. It uses a small test database,
 //! or the real `aegis-server` with `--aegis`. `--data` runs a data integrity test instead.
+//!
+//! `cargo xtask lab setups` runs the tests of wrappers, links and other host setups on one host.
 
 use std::fs;
 use std::path::{Path, PathBuf};

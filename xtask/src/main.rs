@@ -61,7 +61,8 @@ Test:
            forward and back N times, and kill the leader's daemon in every second round
   lab setups | systemd|pm2 [--aegis | --data]
            Adopt and roll databases under a process manager on three local hosts, under load,
-           with killed daemons, a power cut and a bad release. Needs root
+           with killed daemons, a power cut and a bad release. `setups` tests wrappers, links and
+           other host setups instead. Needs root
 
 Compatibility:
   fixture COMMIT

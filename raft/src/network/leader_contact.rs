@@ -137,7 +137,7 @@ mod tests {
 
     const LEASE: Duration = Duration::from_millis(300);
 
-    /// Records `times` messages from the leader of `term`, `every_ms` apart, and returns the
+    /// Records `times` messages from the leader of `term`, `interval_ms` apart, and returns the
     /// resulting election timeout.
     fn receive_messages(
         contact: &LeaderContact,

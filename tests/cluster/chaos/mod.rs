@@ -6,7 +6,7 @@
 //! choices but not its timing, so a failure may not reproduce. The replay suite runs the same
 //! modules deterministically, with its own `member` and `platform`.
 //!
-//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `BATCH_SIZE` the concurrency.
+//! `ROUNDS` sets the number of rounds, `FROM` the first seed, and `AT_ONCE` the concurrency.
 
 pub mod backup;
 pub mod bootstrap;

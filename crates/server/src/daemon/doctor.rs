@@ -1,5 +1,5 @@
 //! Implements `doctor`, which checks this host for problems and suggests a fix for each. It does
-//! not start or change anything. Plan previews run some of the same checks.
+//! not change the database or the configuration. Plan previews run some of the same checks.
 //!
 //! Each check returns `Some` with a message if it finds a problem.
 
