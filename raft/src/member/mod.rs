@@ -133,6 +133,17 @@ impl Member {
         self.0.network.unreachable_reason()
     }
 
+    /// Returns whether a peer currently rejects this member as removed. That can also happen
+    /// briefly to a member that is being added.
+    pub fn is_rejected_as_removed(&self) -> bool {
+        self.0.network.removals().is_rejected()
+    }
+
+    /// Returns the ID and address of each removed member that has recently called this one.
+    pub fn removed_callers(&self) -> Vec<(u64, std::net::IpAddr)> {
+        self.0.network.removals().recent_callers()
+    }
+
     /// Wakes on every change of applied index, leader, term, role or running state.
     pub fn watch(&self) -> watch::Receiver<Progress> {
         self.0.progress.clone()

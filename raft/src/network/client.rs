@@ -366,8 +366,7 @@ impl PeerLink {
                 Err(CallError::NotSent(format!("{status} on {path}: {reason}")))
             }
         });
-        // Record rejections too. They are the only way for a member to learn that it was removed
-        // while offline.
+        // Record rejections too, so that their reason is logged.
         reachability.record(self.to, outcome.as_ref().err().map(|error| error as _));
         let response = outcome?;
         decode(path, response.body()).map_err(|error| CallError::NoResponse(error.to_string()))

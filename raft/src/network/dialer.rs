@@ -16,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::connections::{Connections, Lane};
 use super::faults::{FaultAction, Faults, MessageKind};
+use super::removals::{REMOVED_HEADER, Removals};
 use crate::pki::CertIdentity;
 use crate::types::MembershipRecord;
 
@@ -34,6 +35,7 @@ const LATE_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct Dialer {
     connections: Arc<Connections>,
     faults: Option<Arc<dyn Faults>>,
+    pub(super) removals: Removals,
 }
 
 /// Why a call returned no response.
@@ -59,6 +61,7 @@ impl Dialer {
         Self {
             connections: Arc::new(Connections::new(me, tls, overrides)),
             faults,
+            removals: Removals::default(),
         }
     }
 
@@ -128,6 +131,8 @@ impl Dialer {
             };
             self.inject_fault(to, me, MessageKind::Response, &sent, None)
                 .await?;
+            let says_removed = response.headers().contains_key(REMOVED_HEADER);
+            self.removals.record_response(to, says_removed);
             Ok(response)
         };
         let timed_out = || {

@@ -25,6 +25,7 @@ mod peer;
 mod piggyback;
 mod quiet;
 mod reachability;
+mod removals;
 mod routes;
 mod server;
 mod tls;
@@ -197,6 +198,10 @@ impl Network {
     /// Returns the latest error for the peer that has been unreachable the longest.
     pub(crate) fn unreachable_reason(&self) -> Option<String> {
         self.reachability.reason()
+    }
+
+    pub(crate) fn removals(&self) -> &removals::Removals {
+        &self.dialer.removals
     }
 
     /// Returns whether the host of member `to` refuses connections, which indicates that its

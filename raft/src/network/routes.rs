@@ -41,7 +41,7 @@ const BODY_MAX: usize = 32 << 20;
 
 pub(crate) struct Routes {
     raft: Raft,
-    network: Network,
+    pub(super) network: Network,
     /// Records each message from the leader, for the election timer.
     leader_contact: LeaderContact,
     snapshot_receiver: SnapshotReceiver,

@@ -2,6 +2,7 @@
 //! each request by the sender's identity, and dispatches it to the Raft handlers in `routes` or to
 //! the application's handler.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::channel::Acceptor;
+use super::removals::REMOVED_HEADER;
 use super::routes::{PeerStatus, Routes, error_response};
 use super::wire::{JOIN, PREFIX};
 use super::{Body, Handler, JoinFilter, PeerIdentity};
@@ -59,12 +61,13 @@ pub(crate) async fn serve(
             Some(_) = connections.join_next() => continue,
         };
         match accepted {
-            Ok((stream, _)) => {
+            Ok((stream, remote)) => {
                 // At the limit, close the new connection without reading from it.
                 if let Ok(permit) = permits.clone().try_acquire_owned() {
                     connections.spawn(serve_connection(
                         acceptor.clone(),
                         stream,
+                        remote.ip(),
                         router.clone(),
                         permit,
                     ));
@@ -82,6 +85,7 @@ pub(crate) async fn serve(
 async fn serve_connection(
     acceptor: Acceptor,
     stream: TcpStream,
+    remote: IpAddr,
     router: Arc<Router>,
     permit: OwnedSemaphorePermit,
 ) {
@@ -93,12 +97,17 @@ async fn serve_connection(
     };
     let (permit, idle_timeout) = match identity {
         PeerIdentity::Anonymous => (Some(permit), HEADER_TIMEOUT),
-        PeerIdentity::Member(_) => (None, MEMBER_IDLE_TIMEOUT),
+        PeerIdentity::Member(_) => {
+            drop(permit);
+            (None, MEMBER_IDLE_TIMEOUT)
+        }
     };
     let service_router = router.clone();
     let service = service_fn(move |request| {
         let router = service_router.clone();
-        async move { Ok::<_, std::convert::Infallible>(router.dispatch(identity, key, request).await) }
+        async move {
+            Ok::<_, std::convert::Infallible>(router.dispatch(identity, key, remote, request).await)
+        }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -126,6 +135,7 @@ impl Router {
         &self,
         identity: PeerIdentity,
         key: Option<[u8; 32]>,
+        remote: IpAddr,
         request: Request<Incoming>,
     ) -> Response<Body> {
         let path = request.uri().path();
@@ -142,7 +152,8 @@ impl Router {
             PeerIdentity::Member(member) => member,
         };
         let is_raft_path = path.starts_with(PREFIX);
-        let admitted = match self.routes.peer_status(member, key) {
+        let status = self.routes.peer_status(member, key);
+        let admitted = match status {
             PeerStatus::Current => true,
             PeerStatus::Impostor => {
                 tracing::error!(
@@ -161,10 +172,15 @@ impl Router {
         };
         if !admitted {
             tracing::warn!(member, path, "rejected a peer that is not a member");
-            return error_response(
+            let mut response = error_response(
                 StatusCode::FORBIDDEN,
                 "not a member of this cluster; if this host was removed, run `aegis-updates node leave` on it and join again",
             );
+            if status == PeerStatus::Removed {
+                self.routes.network.removals().record_caller(member, remote);
+                response.headers_mut().insert(REMOVED_HEADER, member.into());
+            }
+            return response;
         }
         if is_raft_path {
             self.routes.handle(member, request).await
