@@ -18,13 +18,14 @@ use aegis_updates_core::base::limits::{
     METADATA_SIZE_MAX, PENDING_PLANS_MAX, REASON_LENGTH_MAX, REQUEST_KEYS_MAX,
     REQUEST_KEYS_PER_PRINCIPAL_MAX, TOKENS_MAX,
 };
+use aegis_updates_core::base::version::{Cluster, Supported};
 use aegis_updates_core::fleet::observation::{Database, Notice, Report};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::plans::strategy::{OnQuorumLoss, Strategy};
 use aegis_updates_core::releases::quarantine::Revocation;
 use aegis_updates_core::state_machine::commands::{
     Change, ChangeSettings, ClearDrift, Command, CreateToken, JoinCluster, OpenMembership,
-    QuarantineRelease, RecordQuorumLoss, TrustRepository,
+    QuarantineRelease, RaiseVersion, RecordQuorumLoss, TrustRepository,
 };
 use aegis_updates_testbed::in_process::fixtures::{
     PLAN, healthy_database, join_token, joiner, keyed_submission, node_name, repository, secret_of,
@@ -381,6 +382,19 @@ pub async fn host_heard() -> Case {
     let rig = Rig::granted().await;
     rig.send_health_samples();
     (rig, release_slot())
+}
+
+pub async fn host_up() -> Case {
+    let rig = Rig::with_nodes(3).await;
+    let supported = (1..=3).map(|member| (node_name(member), Supported::THIS_BUILD));
+    let raise = RaiseVersion {
+        to: Some(Cluster::SECOND),
+        supported: supported.collect(),
+    };
+    rig.must_apply(ME, raise.into()).await;
+    rig.send_health_samples();
+    let request = ApiRequest::post("/nodes/node-2/mark-down", json!({}));
+    (rig, request.header("x-reason", "its host is gone"))
 }
 
 /// Triggers `PermitOpen`: the host holds a permit (a lease to drain or restart its database) and

@@ -120,6 +120,7 @@ refusals! {
         EpochFenced 409 epoch_fenced,
         PreviewOutdated 412 preview_outdated,
         HostHeard 422 host_heard,
+        HostUp 409 host_up,
         PermitOpen 422 begin_open,
         NoSlot 422 no_slot,
         NotDrained 409 not_drained,

@@ -21,11 +21,11 @@ use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
     AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
     ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
-    InvalidateCache, LabelNode, LiftQuarantine, OpenMembership, OverrideGate, PausePlan,
-    ProposeSnapshot, PruneJournal, PutScope, QuarantineRelease, RaiseVersion, RecordUpload,
-    ReleaseHold, ReleaseSlot, ReplaceAdmin, RestoreBackups, RestoreState, ResumePlan, RetryNode,
-    RevokeToken, RollBackPlan, RotateToken, ScheduleRolls, Settings, SkipNode, StartCaRotation,
-    TrustRepository, UndrainNode, UpdateMetadata,
+    InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp, OpenMembership,
+    OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PutScope, QuarantineRelease,
+    RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot, ReplaceAdmin, RestoreBackups,
+    RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken, ScheduleRolls,
+    Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode, UpdateMetadata,
 };
 use aegis_updates_testbed::in_process::fixtures::{
     join_token, joiner, node_name, repository, spec, token,
@@ -100,6 +100,11 @@ pub fn operator_commands() -> Vec<Command> {
     // Every node command. `ReleaseSlot` stops counting a node as being updated.
     for node in nodes() {
         commands.push(Command::ClearDrift(ClearDrift { node: node.clone() }));
+        commands.push(MarkNodeUp { node: node.clone() }.into());
+        for is_reachable in [false, true] {
+            let node = node.clone();
+            commands.push(MarkNodeDown { node, is_reachable }.into());
+        }
         for (host_is_off, reachable) in [(false, false), (false, true), (true, false), (true, true)]
         {
             let node = node.clone();

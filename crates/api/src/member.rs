@@ -154,6 +154,10 @@ pub struct RaftStatus {
     pub lost: Option<String>,
     /// Whether this member's store was restored from an older copy, which excludes it from Raft.
     pub outdated: bool,
+    /// Whether the cluster has removed this member.
+    pub removed: bool,
+    /// The addresses of removed members that are still running.
+    pub removed_hosts: Vec<String>,
 }
 
 /// Identifies this member and its cluster.

@@ -77,6 +77,9 @@ pub struct Node {
     pub drifted: Option<String>,
     /// Whether the node is observe-only. Plans cannot act on an adopted node until it is armed.
     pub watched: bool,
+    /// The reason that an operator gave for marking the host down. Null if it is not marked.
+    #[serde(default)]
+    pub marked_down: Option<String>,
     /// Human-readable details reported by the host.
     pub remarks: Remarks,
 }
@@ -169,6 +172,7 @@ impl Node {
             doing: intent.map(|intent| intent.goal.name().to_owned()),
             drifted: node.drift.clone(),
             watched: node.observe_only,
+            marked_down: node.marked_down.as_ref().map(|mark| mark.reason.clone()),
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),

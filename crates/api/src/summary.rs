@@ -87,6 +87,9 @@ pub struct NodeState {
     pub doing: String,
     /// Whether the node is in rotation, as last reported. Null if its daemon is unreachable.
     pub in_balancer: Option<bool>,
+    /// Whether an operator has marked the node's host down.
+    #[serde(default)]
+    pub marked_down: bool,
     pub for_ms: Option<u64>,
     /// Time until the activity ends, in milliseconds. Null if it has no fixed duration.
     pub left_ms: Option<u64>,
@@ -409,6 +412,7 @@ impl NodeState {
             version: version.or_else(installed_version),
             doing,
             in_balancer: node.ready.map(|ready| ready && node.drained != Some(true)),
+            marked_down: node.marked_down.is_some(),
             for_ms,
             left_ms,
         }
@@ -488,6 +492,7 @@ fn health_activity(node: &Node, hosts: &Hosts, state: &State) -> (&'static str, 
     // `healthy` is `None` without a recent report from the daemon. `probed` is then the result of
     // the leader's own probe of the database.
     match node.healthy {
+        None if node.marked_down.is_some() => ("marked down", unreachable_for),
         None if host.and_then(|host| host.age_ms).is_none() && unreachable_for.is_some() => {
             ("no report yet", None)
         }

@@ -35,6 +35,8 @@ pub struct Readiness {
 #[derive(Debug, Clone)]
 pub struct ReadinessSwitch {
     current: Arc<watch::Sender<Readiness>>,
+    /// If set, the reason that the node is out of rotation whatever `current` is.
+    withheld: Arc<watch::Sender<Option<&'static str>>>,
     /// The time of the last agent check on the boot-time clock, or 0 if there has been none.
     last_poll_ms: Arc<AtomicU64>,
 }
@@ -49,6 +51,7 @@ impl ReadinessSwitch {
         });
         Self {
             current: Arc::new(sender),
+            withheld: Arc::default(),
             last_poll_ms: Arc::default(),
         }
     }
@@ -74,8 +77,20 @@ impl ReadinessSwitch {
         });
     }
 
+    /// Keeps the node out of rotation for `reason`, until this is called with `None`. Returns
+    /// whether that is a change.
+    pub fn withhold(&self, reason: Option<&'static str>) -> bool {
+        self.withheld.send_replace(reason) != reason
+    }
+
     pub fn current(&self) -> Readiness {
-        self.current.borrow().clone()
+        match *self.withheld.borrow() {
+            Some(reason) => Readiness {
+                state: State::Drained,
+                reason: reason.to_owned(),
+            },
+            None => self.current.borrow().clone(),
+        }
     }
 
     /// Returns the one-line response of HAProxy's agent-check protocol.
@@ -83,7 +98,7 @@ impl ReadinessSwitch {
     /// It sets the server's weight, because `ready` and `drain` would override a state that an
     /// operator set manually in HAProxy.
     pub fn agent_check_response(&self) -> &'static str {
-        match self.current.borrow().state {
+        match self.current().state {
             State::Ready => "up 100%\n",
             State::Drained => "up 0%\n",
         }

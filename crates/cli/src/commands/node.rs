@@ -111,6 +111,22 @@ pub enum NodeVerb {
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
     },
+    /// Mark an unreachable host as down until further notice (requires --reason)
+    ///
+    /// The node no longer counts as being updated, and rollbacks continue without it. All safety
+    /// checks still apply. When the host returns, the node stays out of rotation until it runs a
+    /// release that the rest of the cluster runs.
+    MarkDown {
+        /// Node whose host is down
+        node: String,
+    },
+    /// Let a node that was marked down serve, whichever release it runs
+    ///
+    /// This happens automatically once the node runs the cluster's release.
+    MarkUp {
+        /// Node to return to rotation
+        node: String,
+    },
     /// Release the slot held by an unreachable node (requires --reason)
     ///
     /// Stops counting the node as being updated, without waiting for its host to confirm. Another
@@ -133,7 +149,7 @@ const NODE: &[Column<Node>] = columns![Node:
     "leader" leads, "voter" voter, "reachable" reachable, "last seen (ms ago)" age_ms,
     "in progress" in_hand, "plan" in_hand_of, "activity" doing, "step" step,
     "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.daemon_version, "drifted" drifted,
-    "observe-only" watched,
+    "observe-only" watched, "marked down" marked_down,
     "health error" remarks.unhealthy_reason, "pending changes" remarks.pending_changes, "attention" remarks.problem,
 ];
 const NODES: &[Column<Node>] = columns![Node:
@@ -192,6 +208,20 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             let message = "`aegis-updates node leave` must be run on the host itself";
             return Err(Failure::usage(message));
         }
+        NodeVerb::MarkDown { node } => mark_down(session, &node).await?,
+        NodeVerb::MarkUp { node } => {
+            let question = format!(
+                "Let {node} serve clients, even on a release that the other nodes do not run?"
+            );
+            confirm::yes_no(session, &question)?;
+            let path = format!("/nodes/{node}/mark-up");
+            let api::WriteOutcome { changed } = client.post(&path, &EmptyBody {}).await?;
+            if changed {
+                note!("{node} is no longer marked down");
+            } else {
+                note!("no change: {node} is not marked down");
+            }
+        }
         NodeVerb::ReleaseSlot { node, host_is_off } => {
             if session.globals.reason.is_none() {
                 return Err(Failure::usage("releasing a slot requires `--reason TEXT`"));
@@ -208,6 +238,25 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn mark_down(session: &Session, node: &str) -> Result<(), Failure> {
+    if session.globals.reason.is_none() {
+        return Err(Failure::usage(
+            "marking a host down requires `--reason TEXT`",
+        ));
+    }
+    let question = format!(
+        "Verify first that {node} is off: a host that is only cut off from the others may still serve clients and \
+         restart its database. Mark it down?"
+    );
+    confirm::yes_no(session, &question)?;
+    let path = format!("/nodes/{node}/mark-down");
+    let _: api::WriteOutcome = session.client.post(&path, &EmptyBody {}).await?;
+    note!(
+        "{node} is marked down. When it returns, it stays out of rotation until it runs the cluster's release"
+    );
+    Ok(())
 }
 
 /// Applies `KEY=VALUE` and `KEY-` arguments to a node, then prints its labels. Without a node,

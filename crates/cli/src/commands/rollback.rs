@@ -11,7 +11,7 @@ use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
 use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack};
-use aegis_updates_api::summary::{NewestUpdate, Summary, Verdict};
+use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::base::quorum_math::majority;
@@ -175,14 +175,19 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
         let outcome = watch::post_and_watch(session, &path, body, expected_status).await;
         // The rollback of an active plan omits nodes that were skipped. A second request, after the
         // plan has ended, includes them.
-        if matches!(outcome, Ok(Exit::PlanFailed))
-            && was_active
-            && !retried
-            && has_remaining_nodes(session, id).await
-        {
-            note!("some nodes still run the new release; rolling them back now");
-            retried = true;
-            continue;
+        if matches!(outcome, Ok(Exit::PlanFailed)) {
+            let (marked_down, others) = remaining_nodes(session, id).await;
+            if was_active && !retried && !others.is_empty() {
+                note!("some nodes still run the new release; rolling them back now");
+                retried = true;
+                continue;
+            }
+            if others.is_empty() && !marked_down.is_empty() {
+                note!(
+                    "Every node is rolled back except those marked down: {}. When one returns, `aegis-updates status` shows how to finish.",
+                    format_names(&marked_down)
+                );
+            }
         }
         let why = match &outcome {
             Err(Failure::Client(Error::Refused(refused))) if refused.is_not_ready() => {
@@ -227,11 +232,25 @@ async fn is_active(session: &Session, id: &str) -> bool {
     !response.is_ok_and(|response| response.plan.ended_at.is_some())
 }
 
-/// Returns whether `id` is the newest update and a node still runs its release.
-async fn has_remaining_nodes(session: &Session, id: &str) -> bool {
-    let summary: Result<Summary, _> = session.client.get("/summary").await;
-    let update = summary.ok().and_then(|summary| summary.newest_update);
-    update.is_some_and(|update| update.plan.to_string() == id && !update.back.is_empty())
+/// If `id` is the newest update, returns the nodes that may still run its release: those that are
+/// marked down, and the others.
+async fn remaining_nodes(session: &Session, id: &str) -> (Vec<String>, Vec<String>) {
+    let Ok(summary) = session.client.get::<Summary>("/summary").await else {
+        return Default::default();
+    };
+    let update = summary.newest_update.as_ref();
+    let Some(update) = update.filter(|update| update.plan.to_string() == id) else {
+        return Default::default();
+    };
+    let (mut marked_down, mut others) = (Vec::new(), Vec::new());
+    for node in &summary.nodes {
+        if node.marked_down {
+            marked_down.push(node.node.to_string());
+        } else if update.back.contains(&node.node) {
+            others.push(node.node.to_string());
+        }
+    }
+    (marked_down, others)
 }
 
 /// Returns the confirmation prompt for rolling back `update`, with warnings. If a rollback is
@@ -324,9 +343,12 @@ fn unreachable_host_warning(summary: &Summary, update: &NewestUpdate) -> Option<
              rollback waits. Start that host, or have an administrator run `aegis-updates cluster remove {first}`"
         ));
     }
-    let awaited = unreachable.iter().find(|name| update.back.contains(name))?;
+    let is_awaited = |node: &&NodeState| {
+        unreachable.contains(&&node.node) && !node.marked_down && update.back.contains(&node.node)
+    };
+    let awaited = &summary.nodes.iter().find(is_awaited)?.node;
     Some(format!(
-        "the rollback waits for {awaited}, which is unreachable. To finish without it, run `aegis-updates node skip {awaited}` \
-         after the rollback has started"
+        "the rollback waits for {awaited}, which is unreachable. To finish without it, run \
+         `aegis-updates node mark-down {awaited} --reason TEXT`"
     ))
 }

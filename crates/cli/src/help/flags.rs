@@ -76,6 +76,8 @@ const CONFIRMING: &[&str] = &[
     "cluster restore",
     "node drain",
     "node leave",
+    "node mark-down",
+    "node mark-up",
     "node release-slot",
     "node skip",
     "plan approve",

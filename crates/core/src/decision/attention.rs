@@ -16,7 +16,7 @@ use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
 use super::wait::ROLL_FORWARD_COMMAND;
 use super::wait_reasons::{Help, Wait, WaitKind};
-use super::{automatic, ca_rotation, mixed_versions, outage, wait_reasons};
+use super::{automatic, ca_rotation, down_hosts, mixed_versions, outage, wait_reasons};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -89,8 +89,30 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     add_degraded_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));
+    down_hosts::suggest_mark_down(state, view, &mut waits);
+    name_unit_instances(state, &mut waits);
     waits.sort_by_key(|wait| wait.kind);
     waits
+}
+
+/// Names the instance in each suggestion to start a daemon that shares its host with others.
+/// `adopt` runs those from a template unit.
+fn name_unit_instances(state: &State, waits: &mut [Wait]) {
+    fn host_of(node: &Node) -> Option<&str> {
+        node.peer.rsplit_once(':').map(|(host, _)| host)
+    }
+    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
+    for help in helps.filter(|help| help.command == "systemctl start aegis-updates") {
+        // The condition starts with `on NODE,`.
+        let name = help.when.split([' ', ',']).nth(1);
+        let Some(node) = name.and_then(|name| state.nodes.get(&name.parse().ok()?)) else {
+            continue;
+        };
+        let mut others = state.nodes.values().filter(|it| it.name != node.name);
+        if others.any(|other| host_of(other) == host_of(node)) {
+            help.command += &format!("@{}", node.name);
+        }
+    }
 }
 
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
@@ -273,8 +295,10 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     let Some(sample) = host.fresh_sample() else {
         // A newly elected leader has no samples yet, so allow time for them to arrive.
         let is_unreachable = host.unreachable_for > HEALTH_AGE_MAX;
-        return is_unreachable.then(|| {
-            wait_reasons::daemon_unreachable(name, host.probe_result).since(host.unreachable_for.0)
+        return is_unreachable.then(|| match &node.marked_down {
+            Some(mark) => down_hosts::absent_wait(name, mark),
+            None => wait_reasons::daemon_unreachable(name, host.probe_result)
+                .since(host.unreachable_for.0),
         });
     };
     if !sample.healthy {
@@ -285,6 +309,10 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     }
     if let Some(detail) = &sample.remarks.problem {
         return Some(wait_reasons::host_trouble(name, detail));
+    }
+    if node.marked_down.is_some() {
+        let remedies = mixed_versions::suggest(state, &running_digests(state, view), Some(name));
+        return Some(down_hosts::returned_wait(state, node, sample, remedies));
     }
     let is_out_of_rotation = sample.drained || !sample.ready;
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
@@ -366,7 +394,9 @@ fn changed_settings<'a>(
 
 /// Reports nodes that run different binaries, unless an active plan is changing them.
 fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
-    let running_digests = running_digests(state, view);
+    let mut running_digests = running_digests(state, view);
+    // A node that is marked down serves no clients, and has a wait of its own.
+    running_digests.retain(|name, _| state.node(name).is_ok_and(|it| it.marked_down.is_none()));
     let mut versions: BTreeMap<Digest, Vec<&str>> = BTreeMap::new();
     for (name, digest) in &running_digests {
         versions.entry(*digest).or_default().push(name.as_str());
@@ -385,6 +415,9 @@ fn mixed_versions_wait(state: &State, view: &ClusterView) -> Option<Wait> {
         wait = wait.then("no roll or rollback can start until the drain ends");
     } else if wait.kind != WaitKind::Offer {
         wait.help = mixed_versions::suggest(state, &running_digests, None);
+        if wait.help.is_empty() && no_return::passed(state).next().is_some() {
+            wait = wait.help_roll_forward();
+        }
     }
     Some(wait)
 }

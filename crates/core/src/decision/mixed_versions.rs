@@ -13,7 +13,7 @@ use crate::fleet::node::Node;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::{Binary, Release};
-use crate::plans::version::is_older;
+use crate::plans::version::{is_older, is_same};
 use crate::releases::quarantine::Quarantine;
 use crate::state_machine::commands::plan::roll_back_plan::targets;
 use crate::state_machine::no_return;
@@ -76,7 +76,14 @@ pub fn suggest(
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
         let changes_affected_node =
             affected.is_none_or(|node| node_binaries.get(node) != Some(&release.sha256));
+        // A roll fails at once on a node that runs this binary but reports another version.
+        let is_misreported = state.nodes.values().any(|node| {
+            let reported = node.database.version.as_deref();
+            node.database.digest == Some(release.sha256)
+                && reported.is_some_and(|reported| !is_same(reported, &release.version.to_string()))
+        });
         if changes_affected_node
+            && !is_misreported
             && !is_revoked
             && no_return::newer_irreversible_release(state, release).is_none()
         {

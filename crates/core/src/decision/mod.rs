@@ -15,6 +15,7 @@ pub mod attention;
 pub mod automatic;
 pub mod ca_rotation;
 pub mod decide;
+pub mod down_hosts;
 pub mod gates;
 pub mod handoff;
 pub mod housekeeping;

@@ -49,7 +49,10 @@ fn rank<'a>(
     let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
     // The leader's node is last only within its zone, because the next zone cannot start until this
     // zone is finished.
-    (!is_unhealthy, zone, is_leader_node(view, node), &node.name)
+    let is_leader = is_leader_node(view, node);
+    // A node that is marked down is already out of rotation, so updating it costs no capacity.
+    let is_in_service = node.marked_down.is_none();
+    (!is_unhealthy, zone, is_in_service, is_leader, &node.name)
 }
 
 /// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and

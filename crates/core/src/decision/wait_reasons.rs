@@ -141,6 +141,40 @@ pub fn outdated(node: &NodeName) -> Wait {
     )
 }
 
+/// The queried member was removed from the cluster.
+pub fn removed(node: &NodeName, is_serving: bool) -> Wait {
+    let rotation = if is_serving {
+        "Its database is still in rotation"
+    } else {
+        "Its database is out of rotation, because it may run a withdrawn release"
+    };
+    let detail = format!(
+        "{node} was removed from the cluster, and the state shown here is stale. {rotation}"
+    );
+    Wait::needs_operator("removed_member", node, detail)
+        .help(
+            "to rejoin, on another host",
+            "aegis-updates cluster join-token > FILE",
+        )
+        .help(
+            "then, on this host, with its daemon stopped",
+            "aegis-updates cluster join --join-token-file FILE",
+        )
+        .help(
+            "to retire it, with its daemon stopped",
+            "aegis-updates node leave",
+        )
+}
+
+/// The daemon of a removed member still tries to reach the cluster from `address`.
+pub fn removed_host_running(address: &str) -> Wait {
+    let detail = format!(
+        "the host at {address} was removed from the cluster, but its daemon is running. If it was unreachable at the time, it keeps its database out of rotation"
+    );
+    Wait::new(WaitKind::Offer, "removed_host_running", None, detail)
+        .help("on that host, for the next steps", "aegis-updates status")
+}
+
 /// `left_ms` is the time until the drain ends.
 pub fn drained(node: &NodeName, left_ms: u64) -> Wait {
     let detail = format!("{node} is drained, and its host is ready for maintenance");

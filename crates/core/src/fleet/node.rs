@@ -64,6 +64,17 @@ pub struct Node {
     /// The node's position in a hard fork whose result the host has not reported yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cutover: Option<Cutover>,
+    /// Set from `node mark-down` until the node is back on a release that the cluster runs. Its
+    /// host keeps it out of rotation meanwhile.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub marked_down: Option<MarkedDown>,
+}
+
+/// An operator's statement that a host is down until further notice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MarkedDown {
+    pub by: String,
+    pub reason: String,
 }
 
 /// The state of a database between its stop and its start in a hard fork.

@@ -117,6 +117,10 @@ facts! {
     /// The node is no longer observe-only.
     NodeArmed { node: NodeName }
         about node => say!("{node} was armed: plans can now update it");
+    NodeMarkedDown { node: NodeName, reason: String }
+        about node => say!("{node} was marked down: {reason}");
+    NodeMarkedUp { node: NodeName }
+        about node => say!("{node} is no longer marked down");
     /// `labels` is the node's complete new set.
     NodeLabelled { node: NodeName, labels: Vec<String> }
         about node => if labels.is_empty() {

@@ -162,6 +162,7 @@ pub const EDGES: &[(&str, &str, &str)] = &[
     ("Failed", "skip", "Skipped"),
     ("RollingBack", "skip", "Skipped"),
     ("NeedsOperator", "skip", "Skipped"),
+    ("Updated", "skip_rollback", "Skipped"),
 ];
 
 /// A plan's record of one of its nodes.
@@ -401,6 +402,14 @@ impl Status {
         }
     }
 
+    /// A rollback continues without the node, because its host is marked down.
+    pub fn skip_rollback(&self, reason: String) -> Result<Self, InvalidNodeTransition> {
+        match self {
+            Self::Updated => Ok(Self::Skipped { reason }),
+            _ => Err(self.invalid_transition("skip_rollback")),
+        }
+    }
+
     /// An operator requested another attempt.
     pub fn retry(&self) -> Result<Self, InvalidNodeTransition> {
         match self {
@@ -508,6 +517,7 @@ mod tests {
                 ("grant_rollback", from.grant_rollback()),
                 ("rolled_back", from.rolled_back()),
                 ("skip", from.skip(detail())),
+                ("skip_rollback", from.skip_rollback(detail())),
                 ("retry", from.retry()),
             ];
             for (event, to) in events {

@@ -226,7 +226,9 @@ pub fn check_min_available(
 ) -> Result<(), BlockedGate> {
     let others = state.other_nodes_without_slot(&candidate.name);
     let mut health_of = observed_health.sequential_lookup();
-    let healthy = others.filter(|node| health_of(&node.name) == Some(true));
+    // A node that is marked down stays out of rotation even after its host returns.
+    let healthy =
+        others.filter(|node| health_of(&node.name) == Some(true) && node.marked_down.is_none());
     let (healthy_count, needed) = (healthy.count(), databases_needed(state, plan));
     if healthy_count >= needed {
         return Ok(());

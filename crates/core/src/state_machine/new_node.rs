@@ -58,6 +58,7 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         drift: None,
         accepted_digest: None,
         cutover: None,
+        marked_down: None,
     };
     state.nodes.insert(node);
 }

@@ -14,11 +14,11 @@ use std::time::Duration;
 use aegis_updates_api::member::Order;
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::ids::MemberId;
-use aegis_updates_core::base::limits::{CLOCK_SKEW_MAX, RECONNECT_GRACE};
+use aegis_updates_core::base::limits::{CLOCK_SKEW_MAX, HEALTH_AGE_MAX, RECONNECT_GRACE};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::state_machine::commands::{
-    Apply, Change, Command, OpenMembership, RaiseVersion, ReleaseSlot,
+    Apply, Change, Command, MarkNodeDown, OpenMembership, RaiseVersion, ReleaseSlot,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::State;
@@ -224,6 +224,14 @@ impl Replica {
         *self.member().participation().borrow() == Participation::Outdated
     }
 
+    /// Whether the cluster has removed this member: a peer says so, and the leader does not respond.
+    pub fn is_removed(&self) -> bool {
+        // A member that is still joining can be rejected in the same way, but has no state yet.
+        self.member().is_rejected_as_removed()
+            && self.state().head.cluster.is_some()
+            && self.commit_age() > HEALTH_AGE_MAX.as_duration()
+    }
+
     /// Rejects a command that needs a later cluster version. In the log, it would stop the members
     /// that cannot decode it.
     fn check_cluster_version(&self, command: &Command) -> Result<(), WriteError> {
@@ -247,6 +255,7 @@ impl Replica {
                 is_reachable: reachable_field,
                 ..
             }) => (node, reachable_field),
+            Command::MarkNodeDown(MarkNodeDown { node, is_reachable }) => (node, is_reachable),
             Command::OpenMembership(OpenMembership {
                 change: Change::Remove { node, reachable },
             }) => (node, reachable),

@@ -26,6 +26,7 @@ mod random;
 pub mod recover;
 mod rejoin;
 mod reload;
+mod rotation_guard;
 mod sd_notify;
 pub mod serve;
 mod stored_format;

@@ -41,8 +41,8 @@ use super::identity::Identity;
 use super::listeners::Listeners;
 use super::raft_runtime::RaftRuntime;
 use super::{
-    bootstrap, clone_check, host, listeners, local_host, memory, ownership, rejoin, sd_notify,
-    stored_format, worker,
+    bootstrap, clone_check, host, listeners, local_host, memory, ownership, rejoin, rotation_guard,
+    sd_notify, stored_format, worker,
 };
 use crate::config::Config;
 use crate::control::agent_link::AgentLink;
@@ -99,6 +99,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         )
     };
 
+    let has_rebooted = rotation_guard::hold_after_boot(&readiness_switch, &dirs.data_dir);
+
     // Start Raft, the background tasks and the listeners.
     let (fatal, mut fatal_errors) = fatal();
     let path = &options.config_path;
@@ -114,6 +116,12 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         adapter.clone(),
         &stop_receiver,
     );
+    background_tasks.spawn(rotation_guard::run(
+        control.replica.clone(),
+        config.node.name.clone(),
+        readiness_switch.clone(),
+        has_rebooted,
+    ));
     clone_check::record_address(&config);
     background_tasks.spawn(super::reload::warn_of_unapplied_keys(path.clone()));
     background_tasks.spawn({

@@ -255,6 +255,8 @@ impl StatusService for InMemoryService {
             applied: self.locked().state.head.applied,
             changing: false,
             outdated: false,
+            removed: false,
+            removed_hosts: Vec::new(),
             lost: None,
         }
     }

@@ -236,8 +236,13 @@ impl Coverage {
 
 /// Edges that random seeds do not reach. The first needs more pending reports than a host retains,
 /// and has its own scenario. The second needs an update that starts without an operator's command,
-/// which the state machine's unit tests cover.
-const EXEMPT_EDGES: [(&str, &str); 2] = [("Pending", "Updated"), ("Idle", "CuttingOver")];
+/// which the state machine's unit tests cover. The third needs a host that is marked down after
+/// its update, and has its own scenario.
+const EXEMPT_EDGES: [(&str, &str); 3] = [
+    ("Pending", "Updated"),
+    ("Idle", "CuttingOver"),
+    ("Updated", "Skipped"),
+];
 
 /// Lists the edges of a transition table that no seed covered. Different events between the same
 /// two statuses count as one, because a journal fact records only the statuses.

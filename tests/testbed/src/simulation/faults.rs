@@ -293,6 +293,12 @@ impl World {
         }
     }
 
+    /// Powers on a host that was off permanently.
+    pub fn repair_host(&mut self, id: MemberId) {
+        self.member_mut(id).off_until_ms = Some(self.now);
+        self.schedule(self.now, Event::PowerOn(id));
+    }
+
     /// Powers a host off for a long time or permanently. To preserve a quorum, at most one host is
     /// lost permanently, and only with three or more voters.
     fn lose_host(&mut self, victim: MemberId) {

@@ -84,6 +84,7 @@ fn large_cluster_lists_exceptions_first() {
         }
         .to_owned(),
         in_balancer: None,
+        marked_down: false,
         for_ms: None,
         left_ms: None,
     };

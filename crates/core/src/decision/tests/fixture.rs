@@ -242,6 +242,7 @@ fn node(number: u64) -> Node {
         drift: None,
         accepted_digest: None,
         cutover: None,
+        marked_down: None,
     }
 }
 

@@ -27,7 +27,8 @@ use self::cluster::{
 pub use self::node::grant::Purpose;
 use self::node::{
     accept_permit, arm_node, clear_drift, fail_node, grant, handle_unreachable, label_node,
-    observe, record_unreachable, release_slot, retry_node, revert_node, skip_node, undrain_node,
+    mark_down, observe, record_unreachable, release_slot, retry_node, revert_node, skip_node,
+    undrain_node,
 };
 use self::plan::{
     approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
@@ -150,6 +151,8 @@ commands! {
     retry_node::RetryNode,
     skip_node::SkipNode,
     release_slot::ReleaseSlot,
+    mark_down::MarkNodeDown,
+    mark_down::MarkNodeUp,
     clear_drift::ClearDrift,
     arm_node::ArmNode,
     label_node::LabelNode,

@@ -64,11 +64,16 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
     let quorum_ack_age = consensus.quorum_ack_age_ms;
     let has_quorum = quorum_ack_age.is_none_or(|age_ms| age_ms <= HEALTH_AGE_MAX.0);
     let identity = core.identity();
-    // A member with an outdated store takes no part in Raft, so it cannot tell that there is no
-    // leader.
-    let has_leader = consensus.outdated || consensus.leader.is_some() && has_quorum;
+    // A removed member, or one with an outdated store, takes no part in Raft, so it cannot tell
+    // that there is no leader.
+    let has_leader =
+        consensus.outdated || consensus.removed || consensus.leader.is_some() && has_quorum;
     // A wait is something that the cluster is waiting for, such as an unreachable host.
     let waits = match has_leader {
+        true if consensus.removed => {
+            let is_serving = core.readiness().database_ready;
+            Some(vec![wait_reasons::removed(&identity.node, is_serving)])
+        }
         // This member's store was replaced by an older copy. The leader would only report it as
         // unreachable.
         true if consensus.outdated => Some(vec![wait_reasons::outdated(&identity.node)]),
@@ -78,11 +83,14 @@ async fn summary(call: Call) -> Result<Summary, Problem> {
             .and_then(Result::ok),
         false => None,
     };
+    let mut waits = waits.unwrap_or_default();
+    let removed_hosts = consensus.removed_hosts.iter();
+    waits.extend(removed_hosts.map(|address| wait_reasons::removed_host_running(address)));
     let inputs = SummaryInputs {
         cluster: identity.cluster,
         // Without a leader, this queries each host directly, for at most a second.
         hosts: core.hosts().await,
-        waits: waits.unwrap_or_default(),
+        waits,
         has_leader,
         peer_error: consensus.lost,
         wall_ms: core.wall_ms(),

@@ -10,7 +10,9 @@ use aegis_updates_api::nodes::{
 };
 use aegis_updates_api::plans::PlanWriteResponse;
 use aegis_updates_core::state_machine::commands;
-use aegis_updates_core::state_machine::commands::{ArmNode, ClearDrift, UndrainNode};
+use aegis_updates_core::state_machine::commands::{
+    ArmNode, ClearDrift, MarkNodeDown, MarkNodeUp, UndrainNode,
+};
 use aegis_updates_core::state_machine::state::Reply;
 
 use super::compat::read_back_plan;
@@ -31,6 +33,8 @@ routes! {
     POST "/nodes/{node}/clear" Operator "Accept changes made to a node outside aegis-updates (drift)" clear;
     POST "/nodes/{node}/undrain" Operator "Return a drained node to rotation, now or after a delay" undrain;
     POST "/nodes/{node}/release-slot" Operator "Release the slot held by an unreachable host" release_slot;
+    POST "/nodes/{node}/mark-down" Operator "Mark an unreachable host as down until further notice" mark_down;
+    POST "/nodes/{node}/mark-up" Operator "Let a node that was marked down serve, whichever release it runs" mark_up;
 }
 
 async fn list(call: Call) -> Result<Nodes, Problem> {
@@ -109,11 +113,7 @@ async fn clear(call: Call) -> Result<WriteOutcome, Problem> {
 /// host's confirmation.
 async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Problem> {
     let node = call.node()?;
-    let reason = call.reason.as_deref().unwrap_or_default();
-    if reason.trim().is_empty() {
-        let message = "a reason is required to release a slot without the host's confirmation";
-        return Err(Kind::ReasonRequired.problem(message));
-    }
+    require_reason(&call, "release a slot without the host's confirmation")?;
     let command = commands::ReleaseSlot {
         node,
         host_is_off: body.host_is_off,
@@ -121,4 +121,27 @@ async fn release_slot(call: Call, body: ReleaseSlot) -> Result<WriteOutcome, Pro
         is_reachable: true,
     };
     Ok(call.submit(command).await?.into())
+}
+
+async fn mark_down(call: Call) -> Result<WriteOutcome, Problem> {
+    let node = call.node()?;
+    require_reason(&call, "mark a host down")?;
+    // The leader overwrites this, because only it knows whether the host is reachable.
+    let is_reachable = true;
+    Ok(call
+        .submit(MarkNodeDown { node, is_reachable })
+        .await?
+        .into())
+}
+
+async fn mark_up(call: Call) -> Result<WriteOutcome, Problem> {
+    let node = call.node()?;
+    Ok(call.submit(MarkNodeUp { node }).await?.into())
+}
+
+fn require_reason(call: &Call, action: &str) -> Result<(), Problem> {
+    if call.reason.as_deref().unwrap_or_default().trim().is_empty() {
+        return Err(Kind::ReasonRequired.problem(format!("a reason is required to {action}")));
+    }
+    Ok(())
 }

@@ -16,9 +16,9 @@ use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::plan::roll_back_plan::newest_update;
 use aegis_updates_core::state_machine::commands::{
-    CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, OpenMembership, PausePlan,
-    QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
-    UndrainNode,
+    CancelPlan, Change, Command, EditPlan, ExecutePlan, LiftQuarantine, MarkNodeDown,
+    OpenMembership, PausePlan, QuarantineRelease, ReleaseSlot, RestoreBackups, ResumePlan,
+    RetryNode, RollBackPlan, SkipNode, UndrainNode,
 };
 
 use super::{Event, World};
@@ -363,6 +363,10 @@ impl World {
         if let Some((node, member)) = self.random.pick(&slot_holders).cloned() {
             let host_is_off = self.member(member).off_until_ms == Some(u64::MAX);
             let is_host_reachable = self.is_reachable_from_leader(&node);
+            if host_is_off && self.config.checks_data && self.now.is_multiple_of(2) {
+                let is_reachable = is_host_reachable;
+                return self.submit("mark-down", MarkNodeDown { node, is_reachable }.into());
+            }
             self.submit(
                 "release-slot",
                 Command::ReleaseSlot(ReleaseSlot {

@@ -8,6 +8,7 @@ pub mod fail_node;
 pub mod grant;
 pub mod handle_unreachable;
 pub mod label_node;
+pub mod mark_down;
 pub mod observe;
 pub mod record_unreachable;
 pub mod release_slot;

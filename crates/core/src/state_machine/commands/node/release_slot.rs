@@ -44,24 +44,35 @@ impl Apply for ReleaseSlot {
         if !node.open_permits.is_empty() && !host_is_off {
             return Err(Refusal::PermitOpen { node: name.clone() });
         }
-        let plan = node.slot.as_ref().map(|slot| slot.plan);
-        // The commit point is the restart permit. Before it, the binary is unchanged.
-        let is_untouched = !node.is_past_commit_point();
-        let node = state.node_mut(name)?;
-        node.generation = node.generation.next();
-        node.intent = None;
-        node.result = None;
-        node.open_permits.clear();
-        node.slot = None;
-        context.facts.push(Fact::SlotFreed {
-            node: name.clone(),
-            how: RELEASED.to_owned(),
-        });
-        if let Some(plan) = plan.filter(|_| is_untouched) {
-            reset_untouched_node(state, context, plan, name)?;
-        }
+        release(state, context, name)?;
         Ok(Reply::Done)
     }
+}
+
+/// Frees the node's slot, and withdraws its intent and permits.
+pub(super) fn release(
+    state: &mut State,
+    context: &mut Context<'_>,
+    name: &NodeName,
+) -> Result<(), Refusal> {
+    let node = state.node_mut(name)?;
+    let Some(slot) = node.slot.take() else {
+        return Ok(());
+    };
+    // The commit point is the restart permit. Before it, the binary is unchanged.
+    let is_untouched = !node.is_past_commit_point();
+    node.generation = node.generation.next();
+    node.intent = None;
+    node.result = None;
+    node.open_permits.clear();
+    context.facts.push(Fact::SlotFreed {
+        node: name.clone(),
+        how: RELEASED.to_owned(),
+    });
+    if is_untouched {
+        reset_untouched_node(state, context, slot.plan, name)?;
+    }
+    Ok(())
 }
 
 /// Returns a node that never got a restart permit to the status that it had before it got the slot.

@@ -7,6 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{NodeName, PlanId};
+use crate::plans::plan::Status;
 use crate::plans::progress;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
@@ -15,6 +16,9 @@ use crate::state_machine::state::{Reply, State};
 use crate::state_machine::transitions::{
     bump_revision, progress, transition_node, wrong_node_status, wrong_status,
 };
+
+/// The reason that is recorded if the leader skips a node that is marked down.
+pub const MARKED_DOWN: &str = "its host is marked down";
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SkipNode {
@@ -44,14 +48,20 @@ impl Apply for SkipNode {
                 "be skipped in a hard fork",
             ));
         }
-        let reason = context
-            .reason
-            .unwrap_or("skipped by an operator")
-            .to_owned();
-        if status.skip(reason.clone()).is_err() {
-            return Err(wrong_node_status(name, &status, "be skipped"));
-        }
-        transition_node(state, context, id, name, |status| status.skip(reason))?;
+        let is_marked_down = state.node(name)?.marked_down.is_some();
+        let default_reason = if is_marked_down {
+            MARKED_DOWN
+        } else {
+            "skipped by an operator"
+        };
+        let reason = context.reason.unwrap_or(default_reason).to_owned();
+        let is_abandoned = is_marked_down && plan.status == Status::RollingBack;
+        let skipped = match status {
+            progress::Status::Updated if is_abandoned => status.skip_rollback(reason),
+            _ => status.skip(reason),
+        };
+        let skipped = skipped.map_err(|_| wrong_node_status(name, &status, "be skipped"))?;
+        transition_node(state, context, id, name, |_| Ok(skipped))?;
         bump_revision(state, id)
     }
 }

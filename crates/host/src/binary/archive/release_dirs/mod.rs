@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
@@ -237,6 +237,9 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
         };
     }
     if metadata.is_dir() {
+        // The database's user need not be the owner, and must be able to reach every file.
+        let mode = fs::Permissions::from_mode(metadata.mode() | 0o555);
+        fs::set_permissions(path, mode).map_err(staging_error("set the mode of", path))?;
         for entry in files::entries(path).map_err(Error::Staging)? {
             finalize_tree(&entry, root, owner)?;
         }

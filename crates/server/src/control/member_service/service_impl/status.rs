@@ -18,6 +18,12 @@ impl StatusService for MemberService {
         // is isolated.
         let has_contact = self.replica.commit_age() < ISOLATED_AFTER.as_duration();
         let ids = |ids: std::collections::BTreeSet<u64>| ids.into_iter().map(MemberId).collect();
+        let state = self.replica.state();
+        let callers = self.replica.member().removed_callers().into_iter();
+        let removed_hosts = callers
+            .filter(|(member, _)| state.node_of_member(MemberId(*member)).is_none())
+            .map(|(_, address)| address.to_string())
+            .collect();
         RaftStatus {
             leader: view.leader.filter(|_| has_contact).map(MemberId),
             term: view.term,
@@ -29,6 +35,8 @@ impl StatusService for MemberService {
             changing: view.membership_changing,
             lost: self.replica.member().unreachable_reason(),
             outdated: self.replica.is_outdated(),
+            removed: self.replica.is_removed(),
+            removed_hosts,
         }
     }
 
