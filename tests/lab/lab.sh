@@ -5,10 +5,16 @@
 LAB=${LAB:-/tmp/aegis-lab}
 HOSTS=${HOSTS:-1 2 3}
 
+group_of() { echo "$(findmnt -n -t cgroup2 -o TARGET | head -n 1)/lab$(echo "$LAB" | cksum | cut -d' ' -f1)-$1"; }
+
 lab_boot() { # HOST
     local i=$1 at="$LAB/$1"
     mkdir -p "$at/upper" "$at/work" "$at/root"
-    ip netns exec "lab$i" unshare --mount --pid --fork --uts --ipc --cgroup --kill-child bash -c '
+    # Without a control group of its own, the hosts would share one per unit name.
+    local group
+    group=$(group_of "$i")
+    mkdir -p "$group"
+    (echo $BASHPID > "$group/cgroup.procs"; exec ip netns exec "lab$i" unshare --mount --pid --fork --uts --ipc --cgroup --kill-child bash -c '
         at=$0 name=$1
         mount --make-rprivate /
         mount -t overlay overlay -o "lowerdir=/,upperdir=$at/upper,workdir=$at/work" "$at/root"
@@ -23,7 +29,7 @@ lab_boot() { # HOST
         pivot_root . mnt
         umount --lazy mnt
         exec env -i container=other PATH="$PATH" chroot . /lib/systemd/systemd --system --unit=multi-user.target
-    ' "$at" "db$i" > "$at/console" 2>&1 &
+    ' "$at" "db$i") > "$at/console" 2>&1 &
     echo $! > "$at/outer"
 }
 
@@ -76,5 +82,6 @@ lab_down() {
     done
     ip link delete lab0
     sleep 0.5
+    for i in $HOSTS; do find "$(group_of "$i")" -depth -type d -delete 2> /dev/null; done
     rm -rf "$LAB"
 }

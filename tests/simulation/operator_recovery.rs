@@ -3,20 +3,25 @@
 //! Each seed runs a simulated cluster (`World`) through random faults. From its final state, a
 //! model operator runs the commands that `explain` prints until every node is healthy and runs the
 //! same version. The operator has no other guidance, and never powers on a permanently lost host.
+//!
+//! Each suggestion for the final state is tried as the first command, and each must lead there.
 
 use aegis_updates_cli::Cli;
 use aegis_updates_core::decision::attention::explain;
 use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::plan::{Direction, Status};
-use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
-    Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, OpenMembership, RestoreBackups,
-    ResumePlan, RollBackPlan, SkipNode,
+    CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, MarkNodeDown,
+    OpenMembership, OverrideGate, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
 };
+use aegis_updates_testbed::simulation::config::add_release;
 use aegis_updates_testbed::simulation::env_number;
 use aegis_updates_testbed::simulation::invariants::convergence;
 use aegis_updates_testbed::simulation::world::World;
+use aegis_updates_testbed::simulation::world::host::Behaviour;
 use clap::Parser as _;
 
 use crate::simulate;
@@ -30,14 +35,15 @@ const COMMANDS_MAX: usize = 8;
 /// - A release that failed on a node must not be suggested again after an operator requested the
 ///   rollback.
 /// - Undoing a rollback must not reinstall a release without a copy of the data that it changes.
-const REGRESSION_SEEDS: [u64; 5] = [30_816, 40_097, 40_171, 6_000_065, 7_200_058];
+/// - A release that reports the wrong version on a node must not be suggested.
+const REGRESSION_SEEDS: [u64; 6] = [60, 30_816, 40_097, 40_171, 6_000_065, 7_200_058];
 /// How long to wait for a known problem to be reported or to clear. A database that crashed twice
 /// counts as healthy again after a minute.
 const REPORT_TIMEOUT_MS: u64 = 70_000;
 
 /// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
-/// recovery failed.
-fn follow_suggestions(world: &mut World) -> Result<usize, String> {
+/// recovery failed. `first` is the command to start with.
+fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Result<usize, String> {
     // The operator works alone, so plans must not need approvals.
     world.set_required_approvals(0);
     // Holds two items per command: the command, and what the leader was waiting for afterwards.
@@ -64,14 +70,14 @@ fn follow_suggestions(world: &mut World) -> Result<usize, String> {
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
         let commands = needs_operator.iter().filter_map(|wait| {
-            let command = choose_command(world, wait)?;
+            let command = applicable_commands(world, wait).into_iter().next()?;
             Some(format!("{command} [{}]", wait.detail))
         });
         let commands: Vec<String> = commands.collect();
         let untried = commands
             .iter()
             .find(|command| !transcript.contains(*command));
-        let Some(suggestion) = untried.or(commands.first()).cloned() else {
+        let Some(suggestion) = first.take().or(untried.or(commands.first()).cloned()) else {
             return Err(format!(
                 "no suggestion applies: {needs_operator:?}; commands so far: {transcript:?}"
             ));
@@ -109,29 +115,22 @@ fn explain_on_leader(world: &mut World) -> Result<Vec<Wait>, String> {
     Ok(explain(&world.member(leader).state, &world.view(leader)))
 }
 
-/// Returns the first suggested command that applies and need not run on a particular host. The
-/// operator knows which hosts are permanently lost.
-fn choose_command(world: &World, wait: &Wait) -> Option<String> {
+/// Returns the suggested commands that apply and need not run on a particular host. The operator
+/// knows which hosts are permanently lost.
+fn applicable_commands(world: &World, wait: &Wait) -> Vec<String> {
     let is_lost = |node: &str| {
         let mut members = world.members.iter();
         let member = members.find(|member| member.name.as_str() == node);
         // A host that is off until `u64::MAX` never returns.
         member.is_some_and(|member| member.off_until_ms == Some(u64::MAX))
     };
-    let lost_host_suffixes = ["is permanently lost"];
     // `help.when` is the condition under which a suggestion applies, such as "on HOST".
-    let applies = |help: &&Help| {
-        if lost_host_suffixes
-            .iter()
-            .any(|text| help.when.ends_with(text))
-        {
-            help.command.split(' ').next_back().is_some_and(is_lost)
-        } else {
-            !help.when.starts_with("on ")
-        }
+    let applies = |help: &&Help| match help.when.strip_prefix("if the host of ") {
+        Some(condition) => condition.split(' ').next().is_some_and(is_lost),
+        None => !help.when.starts_with("on "),
     };
-    let mut help = wait.help.iter();
-    help.find(applies).map(|help| help.command.clone())
+    let help = wait.help.iter().filter(applies);
+    help.map(|help| help.command.clone()).collect()
 }
 
 /// Describes the first remaining problem: a node that does not serve, a node that holds a slot (a
@@ -178,6 +177,21 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
             plan: active_plan.ok_or("no plan is active")?,
             node: node(name)?,
         }),
+        ["node", "retry", name] => Command::RetryNode(RetryNode {
+            plan: active_plan.ok_or("no plan is active")?,
+            node: node(name)?,
+        }),
+        ["node", "mark-down", name, "--reason", _] => Command::MarkNodeDown(MarkNodeDown {
+            node: node(name)?,
+            is_reachable: false,
+        }),
+        ["plan", "override", id, "snapshot", "--reason", _] => {
+            Command::OverrideGate(OverrideGate {
+                plan: plan(id)?,
+                gate: Gate::Snapshot,
+                withdrawn: false,
+            })
+        }
         ["node", "accept", name] => Command::ClearDrift(ClearDrift { node: node(name)? }),
         ["cluster", "remove", name] => Command::OpenMembership(OpenMembership {
             change: Change::Remove {
@@ -201,16 +215,48 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Creates and executes a plan for `version`, with the release details of an earlier plan.
+/// Publishes a good release that can read the data of all earlier ones.
+fn publish_fixed_release(world: &mut World) -> Option<Release> {
+    let catalog = &mut world.config.catalog;
+    let data_format = catalog.values().map(|release| release.data_format).max()?;
+    let sha256 = add_release(catalog, "9.0.0", Behaviour::Good, Default::default());
+    catalog.get_mut(&sha256)?.data_format = data_format;
+    Some(Release {
+        version: "9.0.0".parse().ok()?,
+        sha256,
+        irreversible: true,
+        back_up_data: false,
+        ..world.config.releases.first()?.clone()
+    })
+}
+
+/// Creates and executes a plan for `version`, with the release details of an earlier plan. The
+/// placeholder `VERSION` stands for a fixed release.
 fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> {
+    let active_plan = world.oracle.state.active_plan().map(|plan| plan.id);
+    if let Some(plan) = active_plan.filter(|_| flags.contains(&"--instead")) {
+        world.submit("operator recovery", CancelPlan { plan }.into());
+        world.run_until(120_000, |world| world.oracle.state.active_plan().is_none());
+    }
+    let number = |flag: &str| {
+        let value = flags.iter().skip_while(|word| **word != flag).nth(1);
+        value.and_then(|value| value.parse().ok())
+    };
     let mut plan_count = world.oracle.state.plans.values().rev();
     let known_release = plan_count.find_map(|plan| {
         let release = plan.release.as_ref()?;
         (release.version.to_string() == version).then(|| release.clone())
     });
+    let known_release = match version {
+        "VERSION" => publish_fixed_release(world),
+        _ => known_release,
+    };
     let release = known_release.ok_or_else(|| format!("{version} is not known"))?;
     let strategy = Strategy {
-        max_unavailable: 1,
+        max_unavailable: number("--max-unavailable").unwrap_or(1),
+        min_available: number("--min-available").or(world.config.strategy.min_available),
+        allow_downtime: flags.contains(&"--allow-downtime") || world.config.strategy.allow_downtime,
+        snapshot: false,
         allow_downgrade: flags.contains(&"--allow-downgrade"),
         allow_drift: flags.contains(&"--allow-drift"),
         ..world.config.strategy.clone()
@@ -248,29 +294,44 @@ fn suggested_commands_recover_from_every_final_state() {
     let (from, count) = (env_number("FROM", 1), env_number("SEEDS", 60));
     let mut failed = Vec::new();
     let mut seeds_by_command_count = std::collections::BTreeMap::<usize, u64>::new();
+    let mut situations = std::collections::BTreeMap::<&str, u64>::new();
     for seed in (from..from + count).chain(REGRESSION_SEEDS) {
         let mut world = simulate(seed, false);
-        // Past an irreversible plan's point of no return, no rollback is possible. Recovery then
-        // needs a fixed release, which this test lacks.
-        let is_past_no_return = |world: &World| {
-            world
-                .oracle
-                .state
-                .plans
-                .values()
-                .any(|plan| plan.past_point_of_no_return)
-        };
-        if world.oracle.has_violation() || is_past_no_return(&world) {
+        if world.oracle.has_violation() {
             continue;
         }
-        match follow_suggestions(&mut world) {
-            Ok(command_count) => *seeds_by_command_count.entry(command_count).or_default() += 1,
-            // Resuming an irreversible plan can cross that point too. The suggestion then has the
-            // placeholder `VERSION` for the fixed release.
-            Err(why) if why == "VERSION is not known" && is_past_no_return(&world) => {}
-            Err(why) => failed.push((seed, why)),
+        let waits = explain_on_leader(&mut world).unwrap_or_default();
+        let urgent = waits.iter().filter(|it| it.kind == WaitKind::NeedsPerson);
+        let suggestions = urgent.flat_map(|wait| applicable_commands(&world, wait));
+        let suggestions: Vec<String> = suggestions.collect();
+        let plans = || world.oracle.state.plans.values();
+        for (situation, applies) in [
+            ("hard fork", world.config.strategy.hard_fork),
+            ("irreversible", plans().any(|it| it.past_point_of_no_return)),
+            (
+                "dead host",
+                suggestions.iter().any(|it| it.contains("remove")),
+            ),
+        ] {
+            if applies {
+                *situations.entry(situation).or_default() += suggestions.len() as u64;
+            }
+        }
+        // The default choice is the first suggestion.
+        for first in [None]
+            .into_iter()
+            .chain(suggestions.into_iter().skip(1).map(Some))
+        {
+            if first.is_some() {
+                world = simulate(seed, false);
+            }
+            match follow_suggestions(&mut world, first.clone()) {
+                Ok(commands) => *seeds_by_command_count.entry(commands).or_default() += 1,
+                Err(why) => failed.push((seed, first, why)),
+            }
         }
     }
+    println!("suggestions tried: {situations:?}");
     println!(
         "operator recovery: seeds by number of commands {seeds_by_command_count:?}, failed {}",
         failed.len()
@@ -278,14 +339,14 @@ fn suggested_commands_recover_from_every_final_state() {
     let reports: Vec<String> = failed
         .iter()
         .take(env_number("FAILURES", 3) as usize)
-        .map(|(seed, why)| {
+        .map(|(seed, first, why)| {
             let mut world = simulate(*seed, true);
             // Repeat the recovery with tracing on, for the failure report.
-            let _ = follow_suggestions(&mut world);
+            let _ = follow_suggestions(&mut world, first.clone());
             format!("{}\nseed {seed}: {why}", world.trace.tail().join("\n"))
         })
         .collect();
-    let seeds: Vec<u64> = failed.iter().map(|(seed, _)| *seed).collect();
+    let seeds: Vec<u64> = failed.iter().map(|(seed, ..)| *seed).collect();
     assert!(
         failed.is_empty(),
         "{}\nfailed: {seeds:?}",

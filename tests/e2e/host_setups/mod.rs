@@ -5,7 +5,9 @@
 //! In the scripts, `form` adopts the database and creates a one-node cluster, `unit` writes and
 //! starts a service, and `within N` repeats a command for up to N seconds. `host.rs` defines them.
 
+mod dead_host;
 pub mod host;
+mod mishaps;
 
 use self::host::Host;
 

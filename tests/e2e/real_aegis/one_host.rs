@@ -1,5 +1,5 @@
 //! Tests the deployment that Aegis documents: three nodes on one host, from one binary, without
-//! `--node-id`. It goes from `adopt` to a finished roll by running the printed commands.
+//! `--node-id`, and the first without `--data-dir`. It goes from `adopt` to a finished roll by running the printed commands.
 
 use std::process::Stdio;
 
@@ -19,6 +19,10 @@ for port in 7001 9090 9091; do
     unit aegis-$port User=aegis Restart=always RestartSec=5 "ExecStart=/opt/aegis/aegis-server $(arguments $port)"
 done
 follow_advice() { sed -n '/^# The database/,$p' refusal > steps; . ./steps; }
+add_data_dir() {
+    sed -i 's|--port 7001|& --data-dir /var/lib/aegis/7001|' /etc/systemd/system/aegis-7001.service.d/*
+    systemctl daemon-reload; systemctl restart aegis-7001
+}
 "#;
 /// The same under PM2. Its advice includes an edit of the ecosystem file, which `ecosystem` makes.
 const PM2: &str = r#"
@@ -34,6 +38,10 @@ follow_advice() {
     eval "$(grep ^install refusal)"
     as_aegis "$(grep ^pm2 refusal | sed s/ECOSYSTEM_FILE/ecosystem.json/)" > /dev/null
 }
+add_data_dir() {
+    ecosystem /opt/aegis/node-%s/aegis-server ',"kill_timeout":300000'
+    as_aegis 'pm2 delete aegis-7001 && pm2 start ecosystem.json --only aegis-7001' > /dev/null
+}
 "#;
 
 async fn adopt_and_roll(start_nodes: &str) {
@@ -46,8 +54,9 @@ async fn adopt_and_roll(start_nodes: &str) {
     run(&format!(
         r#"arguments() {{
             peers=$(printf '10.91.0.1:%s\n' 7001 9090 9091 | grep -v $1 | paste -sd,)
-            echo --host 10.91.0.1 --port $1 --data-dir /var/lib/aegis/$1 --peers $peers
+            echo --host 10.91.0.1 --port $1 --peers $peers $([ $1 = $in_memory ] || echo --data-dir /var/lib/aegis/$1)
         }}
+        in_memory=7001
         all_serve() {{ for port in 7001 9090 9091; do within 30 curl -fs 10.91.0.1:$port/health; done; }}
         {start_nodes}
         all_serve
@@ -57,7 +66,12 @@ async fn adopt_and_roll(start_nodes: &str) {
         # The clock check of `doctor` fails on a test host, which has no time server.
         sed -n '/^aegis-updates doctor/,$p' adopted | sed '/doctor/s/$/ | grep -v ^ok/' > steps; . ./steps
         within 20 aegis-updates node arm db1-7001 db1-9090 db1-9091
-        within 30 status_has ^OK"#
+        within 30 status_has ^OK
+        export AEGIS_UPDATES_CONTROL_SOCKET=/run/aegis-updates-db1-7001/control.sock
+        curl -fs 10.91.0.1:7001/api/v1/kv/keys -H content-type:application/json -d '{{"key":"a","value":1}}'
+        if aegis-updates --yes roll {NEW} --file /releases/{NEW} > refusal 2>&1; then exit 1; fi
+        cat refusal; grep -q -e --data-dir refusal
+        in_memory=none; add_data_dir; all_serve; sleep 5; within 30 status_has ^OK"#
     ));
 
     // Put the shipped HAProxy configuration in front. Each daemon has its own agent-check port.
