@@ -3,6 +3,7 @@
 # next to this file, and create or join the cluster:
 #   docker compose run --rm updates cluster init          (or: cluster join --join-token-file FILE)
 # In config.toml, set install_path = "/opt/aegis/aegis-server", data_dir = "/var/lib/aegis-updates" and manager = "own".
+# Also set database.user, or the database runs as root and can open the control socket.
 services:
   database:
     build: { context: ., dockerfile: Containerfile }

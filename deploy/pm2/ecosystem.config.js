@@ -1,5 +1,5 @@
-// The daemon under PM2, for hosts where PM2 keeps the database too: `pm2 start ecosystem.config.js && pm2 save`, as the
-// same user.
+// The daemon under PM2, for hosts where PM2 keeps the database too: `pm2 start ecosystem.config.js && pm2 save`, as
+// root. Keep the database in the PM2 of its own user, so that it cannot open the control socket.
 module.exports = {
   apps: [
     {

@@ -56,3 +56,9 @@ groups:
         annotations:
           summary: An API token expires within 7 days
           description: "Run `aegis-updates token list` to find the token and `aegis-updates token rotate ID` to renew it."
+      - alert: AegisUpdatesRepositoryEnds
+        expr: min by (role) (aegis_updates_repository_expiry_seconds) < 30 * 86400
+        labels: { severity: ticket }
+        annotations:
+          summary: "The {{ $labels.role }} metadata of the release repository expires within 30 days"
+          description: Run `aegis-updates status` for the command that the publisher must run.

@@ -20,7 +20,7 @@ use aegis_updates_server::config::load::load;
 pub fn run(subcommand: &ConfigVerb, check_host: fn(&Config) -> Vec<String>) -> Exit {
     match subcommand {
         ConfigVerb::Example => {
-            term::data(EXAMPLE.trim_end());
+            term::verbatim(EXAMPLE.trim_end());
             Exit::Reached
         }
         ConfigVerb::Check { config } => check_file(config, false, check_host),

@@ -169,7 +169,10 @@ fn leader_commands(state: &State) -> Vec<Command> {
     commands.extend(PLANS.map(|plan| Command::RollBackRevoked(RollBackRevoked { plan })));
     // An arbitrary position in the audit log.
     let position = (1, 0);
-    commands.push(Command::RecordNotified(RecordNotified { position }));
+    commands.push(Command::RecordNotified(RecordNotified {
+        position,
+        receiver: None,
+    }));
     let (ca_digest, phase) = (sha256, Phase::Trust);
     commands.push(Command::AdvanceCaRotation(AdvanceCaRotation {
         step: ca_rotation::Step { ca_digest, phase },

@@ -290,10 +290,14 @@ async fn exceed_rate_limit(rig: &Rig) -> HttpResponse {
 
 async fn exceed_watcher_limit(rig: &Rig) -> HttpResponse {
     let mut open_streams = Vec::new();
-    for _ in 0..aegis_updates_server::http::state::WATCHERS_MAX {
+    for _ in 0..aegis_updates_server::http::state::WATCHERS_PER_PRINCIPAL_MAX {
         open_streams.push(watch(&rig.api).await);
     }
-    ApiRequest::get("/plans/p-1/events").send(&rig.api).await
+    let request = ApiRequest {
+        role: Some(Role::Viewer),
+        ..ApiRequest::get("/plans/p-1/events")
+    };
+    request.send(&rig.api).await
 }
 
 /// Opens the plan's event stream. The server counts the watcher once it has sent the status line.

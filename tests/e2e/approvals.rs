@@ -282,6 +282,11 @@ async fn plan_waits_for_last_approver() {
 
     let started_at = Instant::now();
     assert_missing_approvals(&cluster, &["ben"]).await;
+    let upgrade_status = run_cli(&cluster, "n1", &["upgrade", "status"]).await;
+    assert!(
+        String::from_utf8_lossy(&upgrade_status.stdout).contains("Threshold: 2"),
+        "{upgrade_status:?}"
+    );
     restart_leader(&mut cluster).await;
     while started_at.elapsed() < APPROVAL_DELAY {
         sleep(RETRY_INTERVAL).await;

@@ -9,6 +9,7 @@ use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::http::request_with_headers;
 use aegis_updates_testbed::support::wait::wait_until;
 use serde_json::{Value, json};
 
@@ -85,6 +86,14 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
         async || log_contains(host, "aegis-updates cluster join --join-token-file"),
     )
     .await;
+    // The backup may predate a revocation, so the member accepts no token.
+    let bearer = format!("Bearer {}", cluster.api.token);
+    let (address, headers) = (
+        host.ports.api.address().to_string(),
+        [("authorization", bearer.as_str())],
+    );
+    let whoami = request_with_headers("GET", &address, "/api/v1/updates/whoami", None, &headers);
+    assert_eq!(whoami.await.unwrap().status, 401);
     cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(

@@ -78,8 +78,6 @@ async fn release_needs_required_number_of_builders() {
     assert!(rejection.starts_with("builders_missing: "), "{rejection}");
     let ci = certificate(&fixture, "ci", "https://ci.example", "1.1.0").await;
     let lab = certificate(&fixture, "lab", "https://lab.example", "1.1.0").await;
-    let both = vec![ci.clone(), lab];
-    assert_eq!(publish_and_verify(&fixture, "1.1.0", both).await, Ok(()));
     let rejection = publish_and_verify(&fixture, "1.1.0", vec![ci])
         .await
         .unwrap_err();
@@ -87,22 +85,34 @@ async fn release_needs_required_number_of_builders() {
         rejection.ends_with("valid certificates only from https://ci.example"),
         "{rejection}"
     );
+    // The second builder's certificate adds to the first.
+    assert_eq!(
+        publish_and_verify(&fixture, "1.1.0", vec![lab]).await,
+        Ok(())
+    );
 }
 
 #[tokio::test]
 async fn duplicate_builder_counts_once() {
-    let fixture = fixture().await;
-    let content = "1.1.0";
-    let ci = certificate(&fixture, "ci", "https://ci.example", content).await;
     // None of these counts as a second builder: the same certificate, key or builder name, or an
     // untrusted key.
-    let other_name = certificate(&fixture, "ci", "https://lab.example", content).await;
-    let other_key = certificate(&fixture, "lab", "https://ci.example", content).await;
-    keygen(&fixture.path("stranger")).unwrap();
-    let stranger = certificate(&fixture, "stranger", "https://stranger.example", content).await;
-    for second in [ci.clone(), other_name, other_key, stranger] {
-        let rejection =
-            publish_and_verify(&fixture, content, vec![ci.clone(), second.clone()]).await;
+    for (signer, name) in [
+        ("ci", "ci"),
+        ("ci", "lab"),
+        ("lab", "ci"),
+        ("stranger", "stranger"),
+    ] {
+        let (fixture, content) = (fixture().await, "1.1.0");
+        keygen(&fixture.path("stranger")).unwrap();
+        let ci = certificate(&fixture, "ci", "https://ci.example", content).await;
+        let second = certificate(
+            &fixture,
+            signer,
+            &format!("https://{name}.example"),
+            content,
+        )
+        .await;
+        let rejection = publish_and_verify(&fixture, content, vec![ci, second.clone()]).await;
         assert!(rejection.is_err(), "{second:?}");
     }
 }

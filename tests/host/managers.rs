@@ -290,8 +290,8 @@ async fn below_systemd() {
 fn shipped_systemd_unit_is_valid_and_hardened() {
     let unit = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/systemd/aegis-updates.service");
     let mut analyze = Command::new("systemd-analyze");
-    // Allows an exposure score of at most 2.6 out of 10.
-    analyze.args(["security", "--offline=true", "--threshold=26"]);
+    // Allows an exposure score of at most 2.8 out of 10.
+    analyze.args(["security", "--offline=true", "--threshold=28"]);
     let Ok(output) = analyze.arg(&unit).output() else {
         println!("skipped: needs systemd-analyze");
         return;

@@ -24,9 +24,14 @@ const TEST_TOOLS: [(&str, &str); 5] = [
     ("perl", "perl"),
 ];
 
-/// Tools that only `cargo xtask test` installs, because the browser is large.
-pub const FULL_SUITE_TOOLS: [(&str, &str); 2] =
-    [("age", "age"), ("chromedriver", "chromium-driver")];
+/// Tools that only `cargo xtask test` installs: the browser is large, and only tests compress.
+pub const FULL_SUITE_TOOLS: [(&str, &str); 5] = [
+    ("age", "age"),
+    ("chromedriver", "chromium-driver"),
+    ("bzip2", "bzip2"),
+    ("xz", "xz-utils"),
+    ("pzstd", "zstd"),
+];
 
 fn is_installed(program: &str) -> bool {
     let directories = [

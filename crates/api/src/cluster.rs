@@ -11,6 +11,7 @@
 //! - `run_ms` is the replicated clock that advances only while the cluster has a quorum.
 //! - `stale_ms` is the possible age of a local read, and null after a linearizable read.
 
+use aegis_updates_core::base::address::redact_urls;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::base::version;
@@ -190,7 +191,10 @@ impl Cluster {
             cluster: identity.cluster,
             version: state.head.version,
             incarnation: cluster_info.map(|cluster| cluster.incarnation),
-            settings: cluster_info.map(|cluster| cluster.settings.clone()),
+            settings: cluster_info.map(|cluster| Settings {
+                release_source: cluster.settings.release_source.as_deref().map(redact_urls),
+                ..cluster.settings.clone()
+            }),
             leader: leader.map(|node| node.name.clone()),
             leader_member: raft_status.leader,
             term: raft_status.term,

@@ -62,6 +62,9 @@ pub struct Preview {
     pub takes_ms: u64,
     /// Warnings for the operator to read before starting the plan.
     pub cautions: Vec<String>,
+    /// The path of the binary inside the release's archive.
+    #[serde(default)]
+    pub binary_path: Option<String>,
     /// The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
     /// The rejection that creating or executing the plan would return now.

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::ops::Deref;
 
+use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
@@ -44,7 +45,7 @@ pub struct CreatePlan {
     /// cluster's `release_source`.
     #[schema(value_type = Option<Url>)]
     pub binary_url: Option<String>,
-    /// The release's SHA-256 digest. Defaults to its entry in the `SHA256SUMS` file next to it.
+    /// The release's SHA-256 digest. Defaults to its entry in the checksum file next to it.
     #[schema(value_type = Option<Digest>)]
     pub sha256: Option<String>,
     /// The digest of the archive that contains the binary, if `sha256` is the digest of the binary
@@ -269,6 +270,18 @@ pub struct Preview {
     /// The release's digest. To create exactly the previewed plan, send it with `archive_sha256`.
     pub sha256: Option<Digest>,
     pub archive_sha256: Option<Digest>,
+    /// The release's full version, including build metadata.
+    #[serde(default)]
+    pub version: Option<String>,
+    /// The release's URL, without its query string.
+    #[serde(default)]
+    pub binary_url: Option<String>,
+    /// The path of the binary inside the archive, if it is known.
+    #[serde(default)]
+    pub binary_path: Option<String>,
+    /// Where the URL and digest came from, such as `an earlier upload`.
+    #[serde(default)]
+    pub selected_by: Option<String>,
     // The safety checks that would block the first node.
     pub blocked: Vec<BlockedGate>,
     /// The same list as `blocked`.
@@ -330,6 +343,10 @@ impl Preview {
             min_available: preview.min_available,
             takes_ms: preview.takes_ms,
             cautions: preview.cautions,
+            version: release.map(|release| release.version.to_string()),
+            binary_url: release.map(|release| redact_url(&release.url)),
+            binary_path: preview.binary_path,
+            selected_by: None,
             sha256: release.map(|release| release.sha256),
             archive_sha256: release.and_then(|release| archive_digest(&release.url)),
             ready: preview.blocked.is_empty() && refused.is_none() && is_fetchable,

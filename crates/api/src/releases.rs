@@ -46,6 +46,9 @@ pub struct Releases {
     pub expires_at: Option<String>,
     /// Why the repository was unreachable. Null if this response reflects its current contents.
     pub unreachable: Option<String>,
+    /// Why entries of the repository do not count as releases.
+    #[serde(default)]
+    pub ignored: Vec<String>,
     /// The releases uploaded to a member for a later roll, newest first.
     #[serde(default)]
     pub uploads: Vec<Upload>,
@@ -56,7 +59,11 @@ impl Releases {
     /// prefers the one for this machine.
     pub fn find(self, requested: &str) -> Option<Release> {
         let has_version = |release: &Release| version::is_same(&release.version, requested);
-        let builds = self.releases.into_iter().filter(has_version);
+        let mut builds: Vec<Release> = self.releases.into_iter().filter(has_version).collect();
+        if requested.contains('+') {
+            builds.retain(|release| requested.ends_with(&release.version));
+        }
+        let builds = builds.into_iter();
         // `true` sorts after `false`, so the build for this platform wins.
         builds.max_by_key(|release| release.platform == platform())
     }

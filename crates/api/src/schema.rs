@@ -19,19 +19,19 @@ pub struct Holder;
 // The arguments are the type, a regular expression, an example and a description.
 described_as_text!(
     Lifetime,
-    "^([1-9]|[1-9][0-9]|[12][0-9][0-9]|3[0-5][0-9])(s|m|min|h|d)$",
+    "^ *[+0-9Pp][0-9A-Za-z.,: ]+$",
     "90d",
     "The lifetime of a token (up to 366 days), a hold (up to 30 days) or a drain (up to 7 days)."
 );
 described_as_text!(
     Version,
-    "^[0-9]{1,5}\\.[0-9]{1,5}\\.[0-9]{1,5}$",
+    "^\\s*[vV]?[0-9]+\\.[0-9]+\\.[0-9]+(-[0-9A-Za-z.-]+)?(\\+[0-9A-Za-z.-]+)?\\s*$",
     "1.2.3",
     "A semantic version. Pre-release and build suffixes are also accepted."
 );
 described_as_text!(
     Url,
-    "^(https?|file)://[a-z0-9.-]{1,60}(/[a-zA-Z0-9._-]{1,60}){1,8}$",
+    "^[^:]+:.+$",
     "https://releases.example.com/aegis-1.2.3",
     "An http, https or file URL without a username or password."
 );

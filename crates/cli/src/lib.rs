@@ -56,7 +56,7 @@ pub async fn run(globals: Globals, verb: Verb) -> Exit {
         Verb::Completions { shell } => {
             let mut script = Vec::new();
             clap_complete::generate(shell, &mut Cli::command(), "aegis-updates", &mut script);
-            term::data(String::from_utf8_lossy(&script).trim_end());
+            term::verbatim(String::from_utf8_lossy(&script).trim_end());
             return Exit::Reached;
         }
         verb => match endpoint::build_session(globals) {

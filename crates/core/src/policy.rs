@@ -61,7 +61,7 @@ pub enum Reason {
     NotScheduled,
     #[error("the release is limited to clusters in cohort {0}")]
     OtherCohort(String),
-    #[error("the update window {0} (UTC) is closed or has too little time left")]
+    #[error("the update window {} is closed or has too little time left", .0.describe())]
     Outside(Window),
     #[error("the signer advises waiting another {}", format_duration(*left_ms))]
     TooEarly { left_ms: u64 },

@@ -4,10 +4,13 @@
 //! They are defined only in the host's configuration file, never in a plan.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_core::base::address::redact_url;
-use aegis_updates_http_client::{TlsTrust, builder, root_cause};
+use aegis_updates_http_client::{TlsTrust, TrustedCertificates, builder, root_cause};
+use reqwest::header::{HeaderMap, HeaderName};
+use reqwest::redirect::Policy;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use url::Url;
@@ -25,6 +28,11 @@ pub struct Check {
     pub prometheus: Option<String>,
     /// A PromQL query. Every value in its result must be within the bounds.
     pub query: Option<String>,
+    /// A file of `Name: value` lines, such as `Authorization` or a tenant header, to send with the
+    /// query.
+    pub headers_file: Option<PathBuf>,
+    /// Certificates to trust in addition to the system's CAs.
+    pub ca_file: Option<PathBuf>,
     /// The maximum allowed value.
     pub most: Option<f64>,
     /// The minimum allowed value.
@@ -59,6 +67,70 @@ impl Check {
         }
     }
 
+    /// Returns why a well-formed check can never pass on this host, if that is so. Blocking.
+    pub fn host_error(&self) -> Option<String> {
+        let Some(server) = &self.prometheus else {
+            return subprocess::program_error(&self.command).map(|why| format!("command: {why}"));
+        };
+        if !Url::parse(server).is_ok_and(|url| matches!(url.scheme(), "http" | "https")) {
+            return Some("prometheus: must have the form http://host:port".to_owned());
+        }
+        if self
+            .least
+            .zip(self.most)
+            .is_some_and(|(least, most)| least > most)
+        {
+            return Some("least: is above `most`, so no value can pass".to_owned());
+        }
+        self.client(Duration::MAX).err()
+    }
+
+    fn client(&self, time_limit: Duration) -> Result<reqwest::Client, String> {
+        let read = |key: &str, path: &PathBuf| {
+            std::fs::read_to_string(path)
+                .map_err(|error| format!("{key}: {}: {error}", path.display()))
+        };
+        let trust = match &self.ca_file {
+            None => TlsTrust::System,
+            Some(path) => {
+                let trusted =
+                    TrustedCertificates::with_system_roots(read("ca_file", path)?.as_bytes());
+                TlsTrust::Custom(trusted.map_err(|error| format!("ca_file: {error}"))?)
+            }
+        };
+        let text = self
+            .headers_file
+            .as_ref()
+            .map(|path| read("headers_file", path));
+        let mut headers = HeaderMap::new();
+        for (index, line) in text.transpose()?.unwrap_or_default().lines().enumerate() {
+            if line.trim().is_empty() || line.starts_with('#') {
+                continue;
+            }
+            let header = line.split_once(':').and_then(|(name, value)| {
+                name.trim()
+                    .parse::<HeaderName>()
+                    .ok()
+                    .zip(value.trim().parse().ok())
+            });
+            let (name, value) = header.ok_or_else(|| {
+                format!("headers_file: line {}: expected `Name: value`", index + 1)
+            })?;
+            headers.append(name, value);
+        }
+        // A redirect could take the headers to another host.
+        let redirects = if headers.is_empty() {
+            Policy::default()
+        } else {
+            Policy::none()
+        };
+        let client = builder(trust)
+            .default_headers(headers)
+            .redirect(redirects)
+            .timeout(time_limit);
+        client.build().map_err(|error| root_cause(&error))
+    }
+
     /// Runs the check once. `node` is this node's name, which is passed to a command.
     pub async fn run(&self, node: &str, time_limit: Duration) -> Result<(), CheckFailure> {
         let Some(server) = &self.prometheus else {
@@ -69,7 +141,8 @@ impl Check {
             });
         };
         let query = self.query.as_deref().unwrap_or_default();
-        let response = query_prometheus(server, query, time_limit).await;
+        let response =
+            async { query_prometheus(&self.client(time_limit)?, server, query).await }.await;
         let values = response.and_then(|response| values(&response));
         let values = values.map_err(|why| {
             let server = redact_url(server);
@@ -99,12 +172,10 @@ impl Check {
 }
 
 async fn query_prometheus(
+    client: &reqwest::Client,
     server: &str,
     query: &str,
-    time_limit: Duration,
 ) -> Result<Value, String> {
-    let client = builder(TlsTrust::System).timeout(time_limit).build();
-    let client = client.map_err(|error| root_cause(&error))?;
     let url = format!("{}/api/v1/query", server.trim_end_matches('/'));
     let url =
         Url::parse_with_params(&url, [("query", query)]).map_err(|error| error.to_string())?;

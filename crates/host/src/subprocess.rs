@@ -44,6 +44,26 @@ pub async fn run(
     run_with(argv, &[("NODE", node)], input, None, time_limit).await
 }
 
+/// Returns why the program of `argv` cannot be started, if it has one. Blocking.
+pub fn program_error(argv: &[String]) -> Option<String> {
+    let program = argv.first()?;
+    let is_executable = |path: &std::path::Path| {
+        path.is_file() && rustix::fs::access(path, rustix::fs::Access::EXEC_OK).is_ok()
+    };
+    let search_path = std::env::var_os("PATH").unwrap_or_default();
+    let is_found = if program.contains('/') {
+        is_executable(program.as_ref())
+    } else {
+        std::env::split_paths(&search_path).any(|directory| is_executable(&directory.join(program)))
+    };
+    let hint = if program.contains(' ') {
+        "; give each argument as a separate string"
+    } else {
+        ""
+    };
+    (!is_found).then(|| format!("`{program}` is not an executable file{hint}"))
+}
+
 /// Runs a command that shares the executor lock, the file lock held by whatever is acting on the
 /// database, so that two instances never overlap. The command's PID is recorded with the lock. If
 /// this daemon dies, the next one kills the command before it acts.

@@ -12,6 +12,9 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 
+/// Some servers, such as the GitHub API, reject a request without this header.
+const USER_AGENT: &str = concat!("aegis-updates/", env!("CARGO_PKG_VERSION"));
+
 /// Which server certificates a client trusts.
 #[derive(Debug, Clone)]
 pub enum TlsTrust {
@@ -156,7 +159,7 @@ impl ServerCertVerifier for PinnedVerifier {
 pub fn builder(trust: TlsTrust) -> reqwest::ClientBuilder {
     // This fails only if a provider is already installed, which is fine.
     let _ = aws_lc_rs::default_provider().install_default();
-    let builder = reqwest::Client::builder().no_proxy();
+    let builder = reqwest::Client::builder().no_proxy().user_agent(USER_AGENT);
     match trust {
         TlsTrust::System => builder,
         TlsTrust::NoCertificates => builder.tls_certs_only([]),

@@ -22,7 +22,7 @@ pub fn adopt(options: &AdoptOptions) -> Exit {
     let summaries = configs.iter().flat_map(|config| &config.summary);
     summaries.for_each(|line| note!("{line}"));
     if let Some(existing) = configs.iter().find(|config| config.path.exists()) {
-        term::data(existing.config.trim_end());
+        term::verbatim(existing.config.trim_end());
         let message = format!(
             "{} already exists and was not overwritten; the generated configuration is printed above",
             existing.path.display()
@@ -149,6 +149,9 @@ pub async fn doctor(path: &Path) -> Exit {
                 term::data(&format!("FAIL {}: {problem}", finding.name));
             }
         }
+    }
+    for (name, warning) in doctor::warnings(&config).await {
+        term::data(&format!("warn {name}: {warning}"));
     }
     exit
 }

@@ -23,6 +23,7 @@ use aegis_updates_cli::{
     Cli, ClusterVerb, ClusterVerbs, Exit, Format, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
 };
 use aegis_updates_core::access::secret::JoinTicket;
+use aegis_updates_core::plans::origins::unrestricted_warning;
 use aegis_updates_host::supervisor;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::config::check::check;
@@ -41,6 +42,10 @@ use crate::config::command::note_loopback;
 
 /// Runs the parsed command line and returns its exit status.
 pub async fn run(cli: Cli) -> Exit {
+    term::finish(dispatch(cli).await)
+}
+
+async fn dispatch(cli: Cli) -> Exit {
     let Cli { globals, verb, .. } = cli;
     match verb {
         Verb::Config(verb) => crate::config::command::run(&verb, host::problems),
@@ -170,7 +175,7 @@ fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
         Ok(new_cluster) => {
             let cluster = &new_cluster.identity.cluster;
             note!("Created single-host cluster {cluster}. Admin token (shown only once):");
-            term::data(new_cluster.token.reveal());
+            term::secret(new_cluster.token.reveal());
             Ok(())
         }
         Err(bootstrap::Error::Member { cluster, .. }) => {
@@ -304,6 +309,9 @@ fn init_with_ca(path: &Path, authority: Option<Authority>, globals: &Globals) ->
                 })),
                 Format::Table | Format::Name => {
                     note_loopback(&config);
+                    if let Some(warning) = unrestricted_warning(&config.cluster.url_allow) {
+                        note!("warning: {warning}");
+                    }
                     note!(
                         "Created cluster {cluster}. Start the daemon on this host: `{}`",
                         start_command(path, "enable --now")
@@ -311,7 +319,7 @@ fn init_with_ca(path: &Path, authority: Option<Authority>, globals: &Globals) ->
                     note!(
                         "The admin token is written to standard output. It cannot be shown again."
                     );
-                    term::data(new_cluster.token.reveal());
+                    term::secret(new_cluster.token.reveal());
                 }
             }
             Exit::Reached
@@ -440,7 +448,7 @@ fn init_logging(config: &Config) -> Result<(), String> {
 }
 
 fn print_json(value: &serde_json::Value) {
-    term::data(&value.to_string());
+    term::verbatim(&value.to_string());
 }
 
 /// Prints the error and returns `exit`.

@@ -154,6 +154,9 @@ async fn every_route_enforces_its_role() {
             );
             match role {
                 None => assert_eq!(response.status, StatusCode::UNAUTHORIZED, "{context}"),
+                Some(Role::Cache) if path.contains("/cache/") || path.ends_with("/whoami") => {
+                    continue;
+                }
                 Some(role) if !role.includes(route.role) => {
                     assert_eq!(response.status, StatusCode::FORBIDDEN, "{context}");
                 }

@@ -127,6 +127,6 @@ fn no_route_bypasses_the_route_table() {
     }
     registrations.sort();
     // The number of registration calls in each file.
-    let expected = [("probes.rs".to_owned(), 4), ("router.rs".to_owned(), 3)];
+    let expected = [("probes.rs".to_owned(), 5), ("router.rs".to_owned(), 3)];
     assert_eq!(registrations, expected);
 }

@@ -12,8 +12,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 
-/// Responses in tests are small, so a larger one is treated as an error.
-const RESPONSE_LEN_MAX: usize = 4 * 1024 * 1024;
+/// A larger response is treated as an error.
+const RESPONSE_LEN_MAX: usize = aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
 
 /// The reason that a request failed.
 #[derive(Debug, Clone, PartialEq, Eq)]

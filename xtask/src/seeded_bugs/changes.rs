@@ -97,8 +97,8 @@ const PATCHES: &[Patch] = &[
     patch(
         "leader-first",
         "crates/core/src/decision/order.rs",
-        "(!is_unhealthy, zone, is_leader_node(view, node), &node.name)",
-        "(!is_unhealthy, zone, is_leader_node(view, node) != PLANTED, &node.name)",
+        "is_in_service, is_leader, &node.name)",
+        "is_in_service, is_leader != PLANTED, &node.name)",
     ),
     // A health check passes regardless of the version that the database reports.
     patch(

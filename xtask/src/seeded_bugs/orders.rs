@@ -27,8 +27,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "window-ignored",
         "crates/core/src/state_machine/hold_gates.rs",
-        "        None => format!(\"the update window",
-        "        None if PLANTED => return Ok(()),\n        None => format!(\"the update window",
+        "        None => format!(",
+        "        None if PLANTED => return Ok(()),\n        None => format!(",
     ),
     // A node's update starts too late to finish inside the window.
     patch(
@@ -112,8 +112,8 @@ pub const OPERATOR_PATCHES: &[Patch] = &[
     patch(
         "participant-not-awaited",
         "crates/core/src/state_machine/approvals.rs",
-        "    if !plan.is_update() {\n        return Vec::new();",
-        "    if !plan.is_update() || PLANTED {\n        return Vec::new();",
+        "    if !needs_approval(state, plan) {\n        return Vec::new();",
+        "    if !needs_approval(state, plan) || PLANTED {\n        return Vec::new();",
     ),
     // An approval still counts after the approver's token has become invalid.
     patch(

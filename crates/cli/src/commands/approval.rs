@@ -10,7 +10,7 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{Approve, PlanRef, PlanResponse, PlanWriteResponse};
 use aegis_updates_api::summary::Summary;
-use aegis_updates_core::plans::approval::statement;
+use aegis_updates_core::plans::approval::{maintenance_statement, statement};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_host::trust::keys;
 use tokio::time::sleep;
@@ -28,11 +28,10 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
     let path = format!("/plans/{id}");
     let PlanResponse { plan, .. } = session.client.get(&path).await?;
     let Cluster { cluster, .. } = session.client.get("/cluster").await?;
-    let release = release(&plan).ok_or_else(|| {
-        Failure::usage(format!(
-            "plan {id} does not need approval: only updates can be approved"
-        ))
-    })?;
+    let release = release(&plan);
+    if release.is_none() && plan.approvals_needed == 0 {
+        return Err(Failure::usage(format!("plan {id} does not need approval")));
+    }
     // Show what the approver is about to sign.
     let nodes = match &plan.asked_nodes {
         Some(names) => names
@@ -42,38 +41,53 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
             .join(", "),
         None => "all nodes".to_owned(),
     };
-    let Release {
-        version,
-        url,
-        sha256,
-        ..
-    } = &release;
-    let summary: Summary = session.client.get("/summary").await?;
-    let running_versions = summary
-        .nodes
-        .iter()
-        .filter_map(|node| node.version.as_deref());
-    let running_versions: BTreeSet<&str> = running_versions.collect();
-    let running_versions = running_versions
-        .into_iter()
-        .collect::<Vec<_>>()
-        .join(" and ");
-    note!(
-        "{}, created by {}: {running_versions} → {version} on {nodes}",
-        plan.id,
-        plan.creator
-    );
-    note!("  from {url}\n  sha256 {sha256}");
+    let heading = format!("{}, created by {}", plan.id, plan.creator);
+    match (&release, plan.takes_back) {
+        (
+            Some(Release {
+                version,
+                url,
+                sha256,
+                ..
+            }),
+            _,
+        ) => {
+            let summary: Summary = session.client.get("/summary").await?;
+            let running = summary
+                .nodes
+                .iter()
+                .filter_map(|node| node.version.as_deref());
+            let running: Vec<&str> = running.collect::<BTreeSet<_>>().into_iter().collect();
+            note!(
+                "{heading}: {} → {version} on {nodes}",
+                running.join(" and ")
+            );
+            note!("  from {url}\n  sha256 {sha256}");
+        }
+        (None, Some(update)) => note!(
+            "{heading}: restore the database backups of {update} on {nodes}, losing all later writes"
+        ),
+        (None, None) => note!("{heading}: {} {nodes}", crate::output::cell(&plan.kind)),
+    }
     print_risks(&plan);
     confirm::yes_no(session, "Approve this plan?")?;
     // The signature covers the revision, so an edit of the plan invalidates it.
-    let message = statement(
-        &cluster,
-        plan.id,
-        plan.revision,
-        &release,
-        plan.data_policy.as_ref(),
-    );
+    let message = match &release {
+        Some(release) => statement(
+            &cluster,
+            plan.id,
+            plan.revision,
+            release,
+            plan.data_policy.as_ref(),
+        ),
+        None => maintenance_statement(
+            &cluster,
+            plan.id,
+            plan.revision,
+            plan.kind,
+            &plan.strategy.hooks,
+        ),
+    };
     let signature = keys::signature(key, message.as_bytes());
     let body = Approve {
         revision: plan.revision,
@@ -95,6 +109,9 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
 
 /// Prints what an approver should know besides the release.
 fn print_risks(plan: &Plan) {
+    if !plan.strategy.hooks.is_empty() {
+        note!("  hooks: {}", crate::output::cell(&plan.strategy.hooks));
+    }
     if plan.strategy.hard_fork {
         note!("  hard fork: all nodes stop at once, which causes downtime");
     }

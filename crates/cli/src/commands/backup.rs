@@ -120,7 +120,9 @@ async fn restore(session: &Session, file: &Path) -> Result<(), Failure> {
     );
     confirm::yes_no(session, &question)?;
     let api::WriteOutcome { .. } = session.client.post("/records", &body).await?;
-    note!("restored the tokens, scopes, settings and trusted release repository");
+    note!(
+        "restored the tokens, scopes, settings, holds, labels, cache epochs and trusted release repository"
+    );
     note!("to join the other hosts, create a token for each: `aegis-updates cluster join-token`");
     Ok(())
 }

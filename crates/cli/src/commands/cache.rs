@@ -4,6 +4,8 @@
 //! Each value has a cache epoch, a version number that the caller chooses. An invalidation raises a
 //! key's `floor`, which is the oldest epoch that is still valid.
 
+use std::io::IsTerminal as _;
+
 use aegis_updates_api as api;
 use aegis_updates_api::cache::{CachedValue, Invalidate, PutCacheValue, path};
 use aegis_updates_core::base::base64::Base64;
@@ -11,9 +13,9 @@ use aegis_updates_core::journal::family::Family;
 use clap::Subcommand;
 
 use super::journal::follow_family;
-use crate::exit::Exit;
+use crate::exit::{Exit, Failure};
 use crate::output::term::note;
-use crate::output::{Column, columns};
+use crate::output::{Column, columns, confirm};
 use crate::{CommandResult, Session, output};
 
 #[derive(Debug, Subcommand)]
@@ -111,6 +113,7 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
         CacheVerb::Follow => return follow_family(session, Family::CacheInvalidated).await,
         // With `--all`, `keys` is empty, which the API treats as every key.
         CacheVerb::Invalidate { keys, epoch, .. } => {
+            confirm_large_jump(session, &keys, epoch).await?;
             let body = Invalidate { keys, epoch };
             let api::WriteOutcome { changed } = client.post("/cache/invalidations", &body).await?;
             if changed {
@@ -121,6 +124,24 @@ pub async fn run(session: &Session, Verbs::Cache(verb): Verbs) -> CommandResult 
         }
     }
     Ok(Exit::Reached)
+}
+
+/// On a terminal, asks before an epoch that looks like a typing mistake. No value could be cached
+/// again until the application reaches it.
+async fn confirm_large_jump(session: &Session, keys: &[String], epoch: u64) -> Result<(), Failure> {
+    if !std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    // A key that was never invalidated has the floor of the whole cache.
+    let key = keys.first().map_or("aegis-updates floor", String::as_str);
+    let CachedValue { floor, .. } = session.client.get_linearizable(&path(key)).await?;
+    if epoch <= floor.saturating_mul(2).saturating_add(1_000_000) {
+        return Ok(());
+    }
+    let question = format!(
+        "Jump from cache epoch {floor} to {epoch}? This cannot be undone, and no value with a lower epoch can be stored afterwards."
+    );
+    confirm::yes_no(session, &question)
 }
 
 fn text(value: &Option<Base64>) -> String {

@@ -257,7 +257,7 @@ async fn follow(session: &Session, filter: &Filter) -> CommandResult {
 
 fn format_record(format: Format, record: &Record) -> String {
     match format {
-        Format::Table => records::line(record),
+        Format::Table => term::sanitize(&records::line(record)),
         Format::Name => record.cursor().to_string(),
         Format::Json | Format::Yaml => to_json_line(record),
     }

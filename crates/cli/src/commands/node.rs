@@ -115,7 +115,8 @@ pub enum NodeVerb {
     ///
     /// The node no longer counts as being updated, and rollbacks continue without it. All safety
     /// checks still apply. When the host returns, the node stays out of rotation until it runs a
-    /// release that the rest of the cluster runs.
+    /// release that the rest of the cluster runs. A host that returns without a connection to the
+    /// cluster cannot learn of the mark, and serves after 10 seconds.
     MarkDown {
         /// Node whose host is down
         node: String,
@@ -311,14 +312,7 @@ async fn logs(session: &Session, node: &str, lines: usize) -> Result<(), Failure
     let path = format!("/nodes/{node}/logs?limit={lines}");
     let log: DatabaseLog = session.client.get_plain(&path).await?;
     match session.globals.output {
-        Format::Table | Format::Name => {
-            // The log can contain text from clients, so replace characters that could control the
-            // terminal.
-            let sanitize = |line: &String| line.replace(|c: char| c.is_control() && c != '\t', " ");
-            log.lines
-                .iter()
-                .for_each(|line| output::line(&sanitize(line)));
-        }
+        Format::Table | Format::Name => log.lines.iter().for_each(|line| output::line(line)),
         format => output::print_document(format, &log),
     }
     Ok(())

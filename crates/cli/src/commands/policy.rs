@@ -39,7 +39,7 @@ pub enum PolicyVerb {
     /// During the window, the cluster rolls the newest signed release and rolls back a revoked one,
     /// provided that every node is healthy.
     Set {
-        /// Update window in UTC, such as 'sat,sun 02:00-04:00', or `never`
+        /// Update window, such as 'mon-fri 02:00-04:00 Europe/Berlin' (default zone: UTC), or `never`
         ///
         /// 'daily 00:00-00:00' is always open. `never` turns automatic rolls off.
         #[arg(long, value_name = "HOURS")]

@@ -7,6 +7,7 @@ use aegis_updates_api::member::PreviewNode;
 use aegis_updates_api::plans::{CreatePlan, DryRunOutcome, DryRunResponse, Preview};
 use aegis_updates_core::base::duration::format_duration;
 
+use super::roll::describe_release;
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
@@ -90,8 +91,11 @@ fn print_preview(session: &Session, response: &Preview) {
     output::print_rows(session.globals.output, response, &rows, PREVIEW_COLUMNS);
     for (_, node) in &rows {
         if let Some(error) = &node.artifact_error {
-            note!("{} cannot fetch the release: {error}", node.node);
+            note!("{} cannot stage the release: {error}", node.node);
         }
+    }
+    if let Some(release) = describe_release(response) {
+        note!("{release}");
     }
     if let Some(new_leader) = &response.handoff_to {
         note!("leadership will be transferred to {new_leader} before the leader's node is updated");

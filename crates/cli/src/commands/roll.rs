@@ -77,7 +77,7 @@ pub struct Release {
     /// Verify the download against this SHA-256 digest
     ///
     /// Takes a digest or a line of sha256sum output. By default, the digest is read from the
-    /// SHA256SUMS file next to the release.
+    /// checksum file, such as SHA256SUMS, next to the release.
     #[arg(long, value_name = "DIGEST")]
     sha256: Option<String>,
     /// Upload a local binary or archive as the release
@@ -290,6 +290,9 @@ pub(crate) async fn run_plan(
     let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     note!("{description}");
     if is_up_to_date(&preview) {
+        if matches!(session.globals.output, Format::Json | Format::Yaml) {
+            output::print_document(session.globals.output, &preview);
+        }
         return Ok(Exit::Reached);
     }
     confirm::yes_no(session, "Continue?")?;
@@ -401,8 +404,36 @@ pub fn previewed(preview: &Preview, to: &str) -> Result<String, String> {
         ));
     }
     let duration = format_duration(preview.takes_ms);
-    let description = format!("Roll {}; takes about {duration}", description(preview, to));
+    let to = preview.version.as_deref().unwrap_or(to);
+    let release = describe_release(preview)
+        .map(|text| text + "\n")
+        .unwrap_or_default();
+    let description = format!(
+        "{release}Roll {}; takes about {duration}",
+        description(preview, to)
+    );
     Ok(with_warnings(description, &preview.cautions))
+}
+
+/// States which file the plan would install, and why that one.
+pub(crate) fn describe_release(preview: &Preview) -> Option<String> {
+    let (url, sha256) = (preview.binary_url.as_deref()?, preview.sha256?);
+    let url = url.split('#').next().unwrap_or(url);
+    let file = match (preview.archive_sha256, &preview.binary_path) {
+        (None, _) => format!("binary {}", sha256.short()),
+        (Some(archive), None) => {
+            format!("binary {} in archive {}", sha256.short(), archive.short())
+        }
+        (Some(archive), Some(path)) => format!(
+            "binary {path} ({}) in archive {}",
+            sha256.short(),
+            archive.short()
+        ),
+    };
+    Some(format!(
+        "Release: {file} from {url}\n  selected by {}",
+        preview.selected_by.as_deref()?
+    ))
 }
 
 /// Formats the old and new versions, the release's size, and the nodes in update order.
@@ -456,13 +487,14 @@ fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<Stri
                 return vec![format!("{refused}\n  help: {}", refused.remedy)];
             }
             Obstacle::Unfetchable { nodes, why } => reasons.push(format!(
-                "{} cannot fetch the release: {why}",
+                "{} cannot stage the release: {why}",
                 format_names(&nodes)
             )),
             Obstacle::Blocked(blocked) => gates = blocked,
         }
     }
-    if !reasons.is_empty() {
+    // Only an error from a download names the URL.
+    if reasons.iter().any(|reason| reason.contains("://")) {
         reasons.push(
             "if the hosts cannot reach the server, upload the release with `aegis-updates roll VERSION --file FILE`, or import \
              signed releases with `aegis-updates release archive import ARCHIVE`"
@@ -482,7 +514,7 @@ fn describe_obstacles(preview: &Preview, superseded: Option<PlanId>) -> Vec<Stri
 
 /// Starts a plan, first waiting for approvals if it needs them. Returns `false` if the command
 /// stopped waiting and the plan is still pending.
-async fn execute_when_approved(
+pub(crate) async fn execute_when_approved(
     session: &Session,
     body: &Execute,
     detach: bool,

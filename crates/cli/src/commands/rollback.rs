@@ -10,7 +10,9 @@ use std::time::Duration;
 use aegis_updates_api::EmptyBody;
 use aegis_updates_api::client::Error;
 use aegis_updates_api::plan::PlanStatus;
-use aegis_updates_api::plans::{PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack};
+use aegis_updates_api::plans::{
+    Execute, PlanRef, PlanResponse, PlanWriteResponse, Restorable, RollBack,
+};
 use aegis_updates_api::summary::{NewestUpdate, NodeState, Summary, Verdict};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::NodeName;
@@ -20,7 +22,7 @@ use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use clap::Args;
 use tokio::time::{Instant, sleep};
 
-use super::roll::with_warnings;
+use super::roll::{execute_when_approved, with_warnings};
 use super::watch;
 use crate::exit::{Exit, Failure};
 use crate::options::data_policy::DataArgs;
@@ -159,7 +161,19 @@ async fn restore(session: &Session, plan_id: Option<String>) -> CommandResult {
             watch::watch(session, &id, PlanStatus::Cancelled).await?;
         }
     }
-    watch::post_and_watch(session, &path, &EmptyBody {}, |_| PlanStatus::RolledBack).await
+    let created: PlanWriteResponse = session.client.post(&path, &EmptyBody {}).await?;
+    let plan_id = created.plan.id().to_string();
+    if matches!(created.plan, PlanRef::Whole(plan) if plan.status == PlanStatus::Pending) {
+        let execute = Execute {
+            plan_id: plan_id.clone(),
+            revision: None,
+            basis: None,
+        };
+        if !execute_when_approved(session, &execute, false).await? {
+            return Ok(Exit::NeedsOperator);
+        }
+    }
+    watch::watch(session, &plan_id, PlanStatus::RolledBack).await
 }
 
 /// Requests the rollback and follows it. Retries for up to `BUSY_TIMEOUT` while the cluster is not

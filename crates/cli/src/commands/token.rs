@@ -29,9 +29,9 @@ pub enum Verbs {
 pub enum TokenVerb {
     /// Create a token and print its secret once
     Create {
-        /// Role of the token: viewer, operator, approver or admin
+        /// Role of the token: cache, viewer, operator, approver or admin
         ///
-        /// A viewer has read-only access. An operator can also roll releases, and therefore run
+        /// The cache role can only use the cache. A viewer has read-only access. An operator can also roll releases, and therefore run
         /// code on the hosts. An approver can read and approve plans. An admin can do all of this,
         /// and manage members, settings and tokens.
         #[arg(long)]
@@ -149,7 +149,7 @@ pub fn print_secret(session: &Session, created: &TokenMade) {
         Some(secret) => {
             let expiry = output::cell(&created.expires_at);
             note!("token {id} expires at {expiry}; its secret is shown only once:");
-            output::line(secret);
+            output::term::secret(secret);
         }
         None => {
             note!(

@@ -206,7 +206,7 @@ impl Screen {
     /// line would take more rows than `clear` erases.
     fn draw(&mut self, lines: &[String]) {
         self.clear();
-        remark(&format!("\x1b[?7l{}\x1b[?7h", lines.join("\n")));
+        crate::output::term::remark_verbatim(&format!("\x1b[?7l{}\x1b[?7h", lines.join("\n")));
         self.0 = lines.len();
     }
 

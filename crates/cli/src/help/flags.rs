@@ -19,9 +19,11 @@ const LOCAL: &[&str] = &[
     "release init",
     "release keygen",
     "release publish",
+    "release remove",
     "release renew",
     "release revoke",
     "release rotate",
+    "release rotate-root",
     "release supersede",
     "serve",
 ];

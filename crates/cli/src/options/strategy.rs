@@ -32,7 +32,7 @@ pub struct StrategyArgs {
     /// Update nodes by name or by zone, with the leader's node last
     #[arg(long, value_enum, hide = true)]
     order: Option<Order>,
-    /// Update nodes only in this UTC window, such as "sat,sun 02:00-04:00"
+    /// Update nodes only in this window, such as "mon-fri 02:00-04:00 Europe/Berlin" (default zone: UTC)
     ///
     /// The release is fetched immediately. A node's update starts only if it can finish inside the
     /// window. Days are `daily` or a list, not a range.

@@ -69,7 +69,7 @@ fn prompt(question: &str) -> Result<String, Failure> {
     // confirm.
     require_terminal().inspect_err(|_| note!("{}", question.trim_end_matches(" [y/N] ")))?;
     // Read the reply even if stderr is closed.
-    let _ = write!(std::io::stderr(), "{question}");
+    let _ = write!(std::io::stderr(), "{}", super::term::sanitize(question));
     let mut line = String::new();
     let read = std::io::stdin().read_line(&mut line);
     read.map_err(|error| {

@@ -121,7 +121,7 @@ pub fn print_document(format: Format, response: &impl Serialize) {
         Format::Yaml => serde_yaml_ng::to_string(&response).unwrap_or_default(),
         _ => serde_json::to_string_pretty(&response).unwrap_or_default(),
     };
-    line(text.trim_end());
+    term::verbatim(text.trim_end());
 }
 
 /// Prints text to stdout without the trailing spaces that tables leave on each line.

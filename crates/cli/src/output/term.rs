@@ -1,24 +1,84 @@
 //! Terminal output: data goes to stdout, and messages for the user go to stderr.
 //!
-//! Unlike `println!`, these functions do not panic on a write error. If a reader such as `head`
-//! closes the pipe, the output is lost but the command still finishes its work.
+//! Text for humans passes through `sanitize`, because much of it comes from checks, archives and
+//! other users.
+//!
+//! Unlike `println!`, these functions do not panic on a write error. The command finishes its work,
+//! and `finish` then reports the error.
 
 use std::io::{self, IsTerminal as _, Write as _};
+use std::sync::OnceLock;
+
+use aegis_updates_core::base::address::redact_urls;
 
 use crate::commands::status::{WIDTH, wrapped};
+use crate::exit::Exit;
 
-/// Prints one or more lines to stdout, ignoring write errors.
-pub fn data(text: &str) {
-    let _ = written(text);
+/// The first error in writing to stdout.
+static WRITE_ERROR: OnceLock<String> = OnceLock::new();
+
+/// Replaces the characters that could control a terminal or reorder its text, and redacts the
+/// credentials in URLs.
+pub fn sanitize(text: &str) -> String {
+    let is_unsafe = |c: char| {
+        let is_bidi_control = matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        (c.is_control() && c != '\n' && c != '\t') || is_bidi_control
+    };
+    redact_urls(text).replace(is_unsafe, " ")
 }
 
-/// Like `data`, but returns the write error so that a streaming command can stop.
+/// Prints one or more lines for humans to stdout.
+pub fn data(text: &str) {
+    verbatim(&sanitize(text));
+}
+
+/// Prints to stdout without `sanitize`: a document for programs, or text that was sanitized before
+/// it was coloured.
+pub fn verbatim(text: &str) {
+    // A reader such as `head` closes the pipe on purpose.
+    if let Err(error) = written(text)
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        WRITE_ERROR.get_or_init(|| error.to_string());
+    }
+}
+
+/// Prints a secret that cannot be shown again, so that a closed pipe is an error too.
+pub fn secret(text: &str) {
+    if let Err(error) = written(text) {
+        WRITE_ERROR.get_or_init(|| {
+            format!("{error}; the secret is lost. On a member's host, create another with `aegis-updates token create --role ROLE`")
+        });
+    }
+}
+
+/// Like `verbatim`, but returns the write error so that a streaming command can stop.
 pub fn written(text: &str) -> io::Result<()> {
     writeln!(io::stdout(), "{text}")
 }
 
+/// Returns the command's exit code, which is not success if any output was lost.
+pub fn finish(exit: Exit) -> Exit {
+    let Some(error) = WRITE_ERROR.get() else {
+        return exit;
+    };
+    tell(&format!(
+        "error: failed to write to standard output: {error}"
+    ));
+    if exit == Exit::Reached {
+        Exit::Internal
+    } else {
+        exit
+    }
+}
+
 /// Prints a message to stderr without wrapping it.
 pub fn remark(text: &str) {
+    remark_verbatim(&sanitize(text));
+}
+
+/// Like `remark`, for text that was sanitized before terminal codes were added.
+pub fn remark_verbatim(text: &str) {
     let _ = writeln!(std::io::stderr(), "{text}");
 }
 

@@ -19,6 +19,8 @@ pub enum Role {
     Admin,
     /// The role of the daemons' own actions. It cannot call any API route.
     Node,
+    /// The role for applications. It can use the cache and nothing else.
+    Cache,
 }
 
 /// The identity to which a log entry is attributed.
@@ -40,12 +42,13 @@ pub enum Principal {
 }
 
 impl Role {
-    pub const ALL: [Self; 5] = [
+    pub const ALL: [Self; 6] = [
         Self::Viewer,
         Self::Operator,
         Self::Approver,
         Self::Admin,
         Self::Node,
+        Self::Cache,
     ];
 
     pub const fn name(self) -> &'static str {
@@ -55,11 +58,12 @@ impl Role {
             Self::Approver => "approver",
             Self::Admin => "admin",
             Self::Node => "node",
+            Self::Cache => "cache",
         }
     }
 
     /// Returns whether this role has the rights of `other`. Admin includes every role except node.
-    /// Operator and approver each include viewer. Node includes only itself.
+    /// Operator and approver each include viewer. Node and cache include only themselves.
     pub const fn includes(self, other: Self) -> bool {
         match self {
             Self::Admin => !matches!(other, Self::Node),
@@ -67,6 +71,7 @@ impl Role {
             Self::Approver => matches!(other, Self::Approver | Self::Viewer),
             Self::Viewer => matches!(other, Self::Viewer),
             Self::Node => matches!(other, Self::Node),
+            Self::Cache => matches!(other, Self::Cache),
         }
     }
 }
@@ -77,7 +82,7 @@ impl FromStr for Role {
     fn from_str(text: &str) -> Result<Self, String> {
         let matching_role = Self::ALL.into_iter().find(|role| role.name() == text);
         matching_role.ok_or_else(|| {
-            format!("invalid role `{text}`: expected viewer, operator, approver or admin")
+            format!("invalid role `{text}`: expected cache, viewer, operator, approver or admin")
         })
     }
 }

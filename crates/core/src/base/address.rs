@@ -33,6 +33,31 @@ pub fn redact_url(url: &str) -> String {
     format!("{redacted}{query}{}", fragment.unwrap_or_default())
 }
 
+/// Redacts the credentials and query of every URL in `text`. The rest of each URL is unchanged, so
+/// that a template such as `https://host/{version}/server` stays readable.
+pub fn redact_urls(text: &str) -> String {
+    let mut parts = text.split("://");
+    let mut redacted = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let end = part.find(|c: char| c.is_whitespace() || "\"`<>".contains(c));
+        let (url, after) = part.split_at(end.unwrap_or(part.len()));
+        let authority = url.split(['/', '?', '#']).next().unwrap_or_default();
+        let url = url
+            .get(authority.rfind('@').map_or(0, |at| at + 1)..)
+            .unwrap_or_default();
+        redacted += "://";
+        match url.split_once('?') {
+            Some((path, query)) if !query.is_empty() && !query.starts_with('…') => {
+                redacted += &format!("{path}?…");
+                redacted.extend(query.find("#sha256=").and_then(|start| query.get(start..)));
+            }
+            _ => redacted += url,
+        }
+        redacted += after;
+    }
+    redacted
+}
+
 /// Extracts `host:port` from a URL such as `http://host:port/`. The scheme and port are optional.
 pub fn host_and_port(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);

@@ -4,6 +4,8 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 use super::text::{described_as_text, serde_as_text};
 
 /// A duration in milliseconds. It is parsed, displayed and serialized with a unit, such as `30s`.
@@ -28,22 +30,35 @@ impl FromStr for Millis {
     type Err = MalformedDuration;
 
     fn from_str(text: &str) -> Result<Self, MalformedDuration> {
-        let malformed = || MalformedDuration(text.chars().take(40).collect());
-        let unit_start = text
-            .find(|c: char| !c.is_ascii_digit())
-            .ok_or_else(malformed)?;
-        let (digits, unit) = text.split_at(unit_start);
-        let number: u64 = digits.parse().map_err(|_| malformed())?;
-        let factor = match unit {
-            "ms" => 1,
-            "s" => 1_000,
-            "m" | "min" => 60_000,
-            "h" => 3_600_000,
-            "d" => 86_400_000,
-            _ => return Err(malformed()),
-        };
-        number.checked_mul(factor).map(Self).ok_or_else(malformed)
+        let parsed = parse_single_unit(text).or_else(|| parse_free_form(text));
+        parsed
+            .map(Self)
+            .ok_or_else(|| MalformedDuration(text.chars().take(40).collect()))
     }
+}
+
+/// Parses the stored form, whose number can exceed the range of a `Span`.
+fn parse_single_unit(text: &str) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit())?);
+    let factor = match unit {
+        "ms" => 1,
+        "s" => 1_000,
+        "m" | "min" => 60_000,
+        "h" => 3_600_000,
+        "d" => 86_400_000,
+        _ => return None,
+    };
+    digits.parse::<u64>().ok()?.checked_mul(factor)
+}
+
+/// Parses forms such as `1h30m`, `90 min` and `1.5h`. Months and years have no fixed length.
+fn parse_free_form(text: &str) -> Option<u64> {
+    let span: Span = text.trim().parse().ok()?;
+    let duration = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
+    let is_whole = duration.subsec_nanos() % 1_000_000 == 0;
+    u64::try_from(duration.as_millis())
+        .ok()
+        .filter(|_| is_whole)
 }
 
 impl fmt::Display for Millis {
@@ -89,7 +104,7 @@ impl fmt::Display for MalformedDuration {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "`{}` is not a duration; use a number and a unit, such as 500ms, 30s, 5m, 2h or 7d",
+            "`{}` is not a duration; use a number and a unit, such as 500ms, 30s, 5m, 1h30m or 7d",
             self.0
         )
     }
@@ -100,9 +115,9 @@ impl std::error::Error for MalformedDuration {}
 serde_as_text!(Millis);
 described_as_text!(
     Millis,
-    "^[0-9]{1,9}(ms|s|m|min|h|d)$",
+    "^ *[+0-9Pp][0-9A-Za-z.,: ]+$",
     "30s",
-    "A duration with its unit."
+    "A duration with its units, such as `30s`, `1h30m` or `90 min`."
 );
 
 #[cfg(test)]
@@ -143,7 +158,16 @@ mod tests {
         for (ms, text) in [(0, "0ms"), (1_500, "1500ms"), (3_600_000, "1h")] {
             assert_eq!(Millis(ms).to_string(), text);
         }
-        for bad in ["", "30", "s", "-1s", "1.5s", "1w", "99999999999999999999d"] {
+        for bad in [
+            "",
+            "30",
+            "s",
+            "-1s",
+            "1ns",
+            "1 month",
+            "1h ago",
+            "99999999999999999999d",
+        ] {
             assert!(bad.parse::<Millis>().is_err(), "{bad}");
         }
     }

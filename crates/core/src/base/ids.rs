@@ -154,7 +154,11 @@ impl fmt::Display for Generation {
 
 impl fmt::Display for MalformedName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "`{}` is not a valid name or ID", self.0)
+        write!(
+            f,
+            "`{}` is not a valid name or ID; a name has only lowercase letters, digits and hyphens, such as `db1`",
+            self.0
+        )
     }
 }
 

@@ -125,3 +125,6 @@ pub const CACHE_BARRIER_MAX: Millis = Millis::seconds(10);
 /// The number of uploaded releases recorded in the cluster state. Hosts keep the files of fewer
 /// uploads than this.
 pub const UPLOADS_MAX: u64 = 16;
+/// The size limit of a request that restores a cluster-state backup. Full token and cache tables
+/// need about half of this, and it stays below the limit of a Raft request.
+pub const BACKUP_SIZE_MAX: usize = 24 << 20;

@@ -140,7 +140,7 @@ pub fn suggest_mark_down(state: &State, view: &ClusterView, waits: &mut [Wait]) 
         return;
     }
     let markable_node = |help: &Help| {
-        let name = help.command.strip_prefix("aegis-updates cluster remove ")?;
+        let (_, name) = help.command.split_once(" cluster remove ")?;
         let node = state.nodes.get(&name.parse().ok()?)?;
         let is_down = !is_reachable(view, &node.name)
             && view.hosts.get(&node.name)?.unreachable_for > RECONNECT_GRACE;

@@ -401,7 +401,10 @@ pub fn release_available(version: &Version, window: Option<&Window>, blockers: &
             "it will not be rolled automatically: {}",
             reasons.join("; ")
         )),
-        Some(window) => wait.then(format!("it will be rolled automatically: {window} (UTC)")),
+        Some(window) => wait.then(format!(
+            "it will be rolled automatically: {}",
+            window.describe()
+        )),
         None => wait,
     };
     wait.help("to roll it", format!("aegis-updates roll {version}"))
@@ -428,7 +431,7 @@ pub fn revoked(
     let same_time: Vec<&str> = same_time.map(|(node, _)| node.as_str()).collect();
     let when = match first_timing {
         RollbackTiming::Immediately => "as soon as every node is healthy".to_owned(),
-        RollbackTiming::Within(window) => format!("{window} (UTC)"),
+        RollbackTiming::Within(window) => window.describe(),
     };
     wait.then(format!(
         "it will be rolled back automatically on {}: {when}",

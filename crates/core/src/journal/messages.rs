@@ -80,7 +80,10 @@ pub fn describe_schedule(window: Option<&Window>, cohorts: &BTreeSet<String>) ->
     } else {
         format!("; including releases for {}", cohorts.join(" and "))
     };
-    format!("new releases are rolled automatically: {window} (UTC){cohorts_suffix}")
+    format!(
+        "new releases are rolled automatically: {}{cohorts_suffix}",
+        window.describe()
+    )
 }
 
 pub fn describe_drain_end(node: &NodeName, after_ms: u64) -> String {

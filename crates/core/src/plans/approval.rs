@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::data_policy::DataPolicy;
 use super::origins::archive_digest;
-use super::spec::Release;
+use super::spec::{Kind, Release};
 use crate::base::base64::Base64;
-use crate::base::ids::PlanId;
+use crate::base::ids::{NodeName, PlanId};
 
 /// One operator's approval, as stored in the plan.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,5 +44,29 @@ pub fn statement(
         "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\nversion {version}\n\
          sha256 {sha256}\n{}{data}",
         archive.unwrap_or_default()
+    )
+}
+
+/// Like `statement`, for a plan without a release: a restart or drain that runs `hooks`, or a
+/// rollback that restores database backups.
+pub fn maintenance_statement(
+    cluster: &str,
+    plan: PlanId,
+    revision: u64,
+    kind: Kind,
+    hooks: &[NodeName],
+) -> String {
+    let action = match kind {
+        Kind::Update => "update",
+        Kind::Restart => "restart",
+        Kind::Drain => "drain",
+        Kind::Rollback => "restore",
+    };
+    let hooks: String = hooks
+        .iter()
+        .flat_map(|hook| ["hook ", hook.as_str(), "\n"])
+        .collect();
+    format!(
+        "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\naction {action}\n{hooks}"
     )
 }

@@ -230,6 +230,17 @@ impl fmt::Display for NotAllowed {
 
 impl std::error::Error for NotAllowed {}
 
+/// Returns a warning if the allowlist admits every HTTPS server, as the default does.
+pub fn unrestricted_warning(url_allow: &[String]) -> Option<&'static str> {
+    url_allow
+        .iter()
+        .any(|origin| origin == "https://")
+        .then_some(
+            "an operator can roll an unsigned binary from any https:// URL. To restrict that, run \
+         `aegis-updates cluster set --url-allow https://HOST/PATH/`",
+        )
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -1,5 +1,5 @@
-//! Parsing and comparison of release versions. Every comparison goes through this module, so that
-//! `1.2.0`, `v1.2.0` and `1.2.0+build5` always count as the same version.
+//! Parsing and comparison of release versions. `1.2.0`, `v1.2.0` and `1.2.0+build5` count as the
+//! same version, but build metadata selects among the releases of one version.
 
 use std::cmp::Ordering;
 
@@ -29,6 +29,51 @@ pub fn is_newer(release: &Version, running: &str) -> bool {
 pub fn is_older(release: &Version, running: &str) -> bool {
     parse_reported(running)
         .is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
+}
+
+/// Selects the releases that a request for `requested` can mean, in their original order.
+///
+/// A request with build metadata means only that build. One without means the release that has
+/// none or, failing that, every build of the version.
+pub fn select<T>(
+    requested: &Version,
+    releases: impl IntoIterator<Item = T>,
+    version_of: impl Fn(&T) -> &Version,
+) -> Vec<T> {
+    let releases = releases.into_iter();
+    let releases = releases.filter(|it| version_of(it).cmp_precedence(requested).is_eq());
+    let (exact, other_builds): (Vec<T>, _) = releases.partition(|it| version_of(it) == requested);
+    if exact.is_empty() && requested.build.is_empty() {
+        other_builds
+    } else {
+        exact
+    }
+}
+
+/// Finds the version in what a database reports, such as `1.7.0 (abc123)` or `release-1.7.0`.
+/// Returns the whole text if it contains none.
+///
+/// Hosts call this before they report a version. The comparisons above must not, because members
+/// of different releases apply the same log and have to agree.
+pub fn find_in(text: &str) -> &str {
+    if parse_reported(text).is_some() {
+        return text;
+    }
+    let is_separator = |c: char| !(c.is_ascii_alphanumeric() || ".-+".contains(c));
+    let candidates = text.split(is_separator).filter_map(|word| {
+        let starts = word.match_indices('-').map(|(index, _)| index + 1);
+        let mut suffixes = [0]
+            .into_iter()
+            .chain(starts)
+            .filter_map(|start| word.get(start..));
+        suffixes.find_map(|suffix| {
+            let suffix = strip_v_prefix(suffix).trim_end_matches('.');
+            parse_reported(suffix).map(|_| suffix)
+        })
+    });
+    // Prefer `1.7.0` to a shorter number before it, such as a protocol version.
+    let best = candidates.min_by_key(|found| found.matches('.').count() < 2);
+    best.unwrap_or(text)
 }
 
 fn strip_v_prefix(text: &str) -> &str {

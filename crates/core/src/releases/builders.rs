@@ -34,7 +34,7 @@ impl Provenance {
 }
 
 impl Predicate for Provenance {
-    const TYPE: &'static str = "https://slsa.dev/provenance/v1";
+    const TYPE: &'static str = super::certificate::BUILD_PREDICATE;
 }
 
 #[derive(Serialize, Deserialize)]

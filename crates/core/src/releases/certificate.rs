@@ -21,6 +21,8 @@ use crate::base::digest::Digest;
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
+pub(super) const BUILD_PREDICATE: &str = "https://slsa.dev/provenance/v1";
+pub(super) const TEE_PREDICATE: &str = "https://in-toto.io/attestation/scai/v0.3";
 
 /// A DSSE envelope. The signature covers the payload's exact bytes, and is verified before the
 /// payload is trusted.
@@ -105,6 +107,31 @@ impl Certificate {
         let payload = decode_base64(&self.payload).unwrap_or_default();
         let parsed = serde_json::from_slice(&payload);
         parsed.is_ok_and(|Subjects { subject }| contains_digest(&subject, file))
+    }
+
+    /// Returns why no host would count this certificate, whichever keys it trusts.
+    pub fn unsupported_reason(&self) -> Option<String> {
+        let payload = decode_base64(&self.payload).unwrap_or_default();
+        let statement: serde_json::Value = serde_json::from_slice(&payload).unwrap_or_default();
+        let field = |name: &str| {
+            statement
+                .get(name)
+                .and_then(|it| it.as_str())
+                .unwrap_or("none")
+        };
+        let (kind, predicate) = (field("_type"), field("predicateType"));
+        if kind != STATEMENT_TYPE {
+            return Some(format!(
+                "its statement type is {kind}, and only {STATEMENT_TYPE} counts"
+            ));
+        }
+        let is_known = [BUILD_PREDICATE, TEE_PREDICATE].contains(&predicate);
+        (!is_known).then(|| {
+            format!(
+                "its predicate type is {predicate}, and only {} count",
+                [BUILD_PREDICATE, TEE_PREDICATE].join(" and ")
+            )
+        })
     }
 
     /// Returns the signing key and the statement, if one of `keys` signed it.

@@ -32,7 +32,7 @@ struct Attribute {
 }
 
 impl Predicate for Report {
-    const TYPE: &'static str = "https://in-toto.io/attestation/scai/v0.3";
+    const TYPE: &'static str = super::certificate::TEE_PREDICATE;
 }
 
 /// A verifier's claim that it checked the TEE evidence for the build of `file`.

@@ -93,11 +93,10 @@ impl Manifest {
         critical.extend(inherited.cloned());
         critical.sort();
         critical.dedup();
-        let certificates = if self.certificates.is_empty() {
-            previous.certificates.clone()
-        } else {
-            self.certificates
-        };
+        // Builders finish at different times, so their certificates arrive one by one.
+        let mut certificates = previous.certificates.clone();
+        certificates.retain(|certificate| !self.certificates.contains(certificate));
+        certificates.extend(self.certificates);
         Self {
             provenance: self.provenance.or_else(|| previous.provenance.clone()),
             notes: self.notes.or_else(|| previous.notes.clone()),

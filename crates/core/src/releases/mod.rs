@@ -11,6 +11,7 @@ pub mod attestation_policy;
 pub mod builders;
 pub mod certificate;
 pub mod enclave;
+pub mod expiry;
 pub mod manifest;
 pub mod provenance;
 pub mod quarantine;

@@ -117,7 +117,7 @@ pub fn apply(state: &mut State, position: Position, submission: &Submission) -> 
     };
     // Run the shared checks, then the command.
     let result = gap_check
-        .and_then(|()| check_token(state, actor))
+        .and_then(|()| check_token(state, actor, command))
         .and_then(|()| check_admission(state, reason.as_deref(), command))
         .and_then(|()| command.apply(state, &mut context));
     let host = match command.proposer() {
@@ -194,7 +194,13 @@ fn enter_term(state: &mut State, position: Position) {
 ///
 /// The member that accepted the request may not have applied the revocation yet. Without this
 /// check, an administrator who has just been replaced could use that delay to create a new token.
-fn check_token(state: &State, actor: &Principal) -> Result<(), Refusal> {
+fn check_token(state: &State, actor: &Principal, command: &Command) -> Result<(), Refusal> {
+    // The approvers' signatures authorize a replacement, even after their tokens were revoked.
+    if matches!(command, Command::ReplaceAdmin(_))
+        && state.head.version >= crate::base::version::Cluster::SECOND
+    {
+        return Ok(());
+    }
     match actor {
         Principal::Token { id, .. } if state.tokens.get(id).is_some_and(|token| token.revoked) => {
             Err(Refusal::TokenRevoked { id: id.clone() })

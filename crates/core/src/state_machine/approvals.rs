@@ -1,8 +1,9 @@
 //! Counts a plan's approvals and checks that it has enough to start.
 //!
 //! The cluster settings require a number of approvals. A scope (a named group of nodes) can also
-//! require specific approvers. Only updates need approval, so a rollback never waits for an
-//! approver. See invariant I16 in `docs/internals/invariants.md`.
+//! require specific approvers. Updates, named hooks and restores of database backups need approval.
+//! An ordinary rollback never waits for an approver. See invariant I16 in
+//! `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 
@@ -10,8 +11,11 @@ use super::refusal::Refusal;
 use super::state::State;
 use crate::access::principal::Principal;
 use crate::base::limits::APPROVAL_TTL;
+use crate::base::version::Cluster;
 use crate::plans::approval::Approval;
 use crate::plans::plan::Plan;
+use crate::plans::spec::Kind;
+use crate::plans::strategy::Strategy;
 use crate::scopes::Scope;
 
 /// Returns the number of approvals that the cluster settings require, not counting the plan's
@@ -19,6 +23,25 @@ use crate::scopes::Scope;
 pub fn required_count(state: &State) -> usize {
     let cluster = state.head.cluster.as_ref();
     cluster.map_or(0, |cluster| cluster.settings.approvals)
+}
+
+/// Returns whether a new plan of this kind and strategy needs approval, where that is required.
+pub fn applies_to(state: &State, kind: Kind, strategy: &Strategy) -> bool {
+    match kind {
+        Kind::Update => true,
+        Kind::Restart | Kind::Drain => {
+            state.head.version >= Cluster::SECOND && !strategy.hooks.is_empty()
+        }
+        // Its hooks were approved with the update.
+        Kind::Rollback => false,
+    }
+}
+
+fn needs_approval(state: &State, plan: &Plan) -> bool {
+    let restores_backups =
+        || plan.is_rollback_plan() && plan.nodes.values().any(|node| node.backup.is_some());
+    applies_to(state, plan.kind, &plan.strategy)
+        || (state.head.version >= Cluster::SECOND && restores_backups())
 }
 
 /// Returns whether the cluster settings or any scope require approvals.
@@ -43,7 +66,7 @@ pub fn scope_approvers(state: &State, plan: &Plan) -> BTreeSet<String> {
 /// Returns the scope approvers who have not approved the plan. Its creator is not required to
 /// approve it.
 pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
-    if !plan.is_update() {
+    if !needs_approval(state, plan) {
         return Vec::new();
     }
     let approved_by: BTreeSet<&String> = valid_approvals(state, plan)
@@ -55,10 +78,9 @@ pub fn missing_approvers(state: &State, plan: &Plan) -> Vec<String> {
     missing
 }
 
-/// Returns the total number of approvals that the plan needs. A plan that is not an update needs
-/// none.
+/// Returns the total number of approvals that the plan needs.
 pub fn required_for(state: &State, plan: &Plan) -> usize {
-    if !plan.is_update() {
+    if !needs_approval(state, plan) {
         return 0;
     }
     let valid_count = valid_approvals(state, plan).count();

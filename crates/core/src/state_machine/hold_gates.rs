@@ -50,10 +50,14 @@ fn window(state: &State, plan: &Plan) -> Result<(), BlockedGate> {
     let detail = match window.left_ms(now) {
         Some(remaining) if remaining >= needed => return Ok(()),
         Some(remaining) => format!(
-            "the update window {window} (UTC) closes in {}, which is too soon; it reopens in {begins_in}",
+            "the update window {} closes in {}, which is too soon; it reopens in {begins_in}",
+            window.describe(),
             format_duration(remaining)
         ),
-        None => format!("the update window {window} (UTC) opens in {begins_in}"),
+        None => format!(
+            "the update window {} opens in {begins_in}",
+            window.describe()
+        ),
     };
     Err(BlockedGate::new(Gate::Window, detail))
 }

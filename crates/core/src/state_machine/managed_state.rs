@@ -1,8 +1,10 @@
 //! The operator-managed part of the cluster state: settings, plans, tokens, the trusted repository,
-//! quarantines, scopes and minimum cache epochs (floors).
+//! quarantines, scopes, holds, labels and minimum cache epochs (floors).
 //!
 //! A state snapshot is a digest of these rows that a majority signs. A cluster-state backup
 //! contains the rows, and a new cluster can import them. Host reports and clocks are not included.
+
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +13,9 @@ use super::state::{Cluster, State};
 use super::table::{Row, RowError, Stored, Table, decode, encode};
 use crate::access::token::{Permission, Token};
 use crate::base::digest::Digest;
+use crate::base::ids::NodeName;
 use crate::base::version;
+use crate::plans::hold::Hold;
 
 /// The row kinds (key prefixes) of the operator-managed tables.
 const MANAGED_KINDS: [&str; 6] = [
@@ -32,16 +36,32 @@ struct Settings {
     version: version::Cluster,
     next_plan: u64,
     cache_floor: u64,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    holds: BTreeMap<String, Hold>,
+    /// The labels of each node that has any.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
 }
 
 /// Returns the operator-managed state as encoded key-value rows.
 pub fn rows(state: &State) -> Result<Vec<Stored>, RowError> {
-    let settings = Settings {
+    let mut settings = Settings {
+        holds: BTreeMap::new(),
+        labels: BTreeMap::new(),
         cluster: state.head.cluster.clone(),
         version: state.head.version,
         next_plan: state.head.plans_created,
         cache_floor: state.head.cache_floor,
     };
+    // Members at cluster version 1 leave these out of the digest.
+    if state.head.version >= version::Cluster::SECOND {
+        settings.holds.clone_from(&state.head.holds);
+        settings.labels.clone_from(&state.head.restored_labels);
+        let labelled = state.nodes.values().filter(|node| !node.labels.is_empty());
+        settings
+            .labels
+            .extend(labelled.map(|node| (node.name.clone(), node.labels.clone())));
+    }
     let mut rows = vec![(SETTINGS_KEY.as_bytes().to_vec(), encode(&settings)?)];
     let tables = state.tables().into_iter();
     for table in tables.filter(|table| MANAGED_KINDS.contains(&table.kind())) {
@@ -80,6 +100,13 @@ pub fn import(state: &mut State, rows: &[Stored]) -> Result<(), RowError> {
     }
     state.head.plans_created = state.head.plans_created.max(settings.next_plan);
     state.head.cache_floor = state.head.cache_floor.max(settings.cache_floor);
+    state.head.holds.extend(settings.holds);
+    for (name, labels) in settings.labels {
+        match state.node_mut(&name) {
+            Ok(node) => node.labels.extend(labels),
+            Err(_) => drop(state.head.restored_labels.insert(name, labels)),
+        }
+    }
     // A join token was issued for a host of the old cluster.
     let is_access_token = |token: &&Token| token.permission != Permission::Join;
     insert_missing(

@@ -1,7 +1,5 @@
 //! Creates the state row of a new node, for `FormCluster` and `JoinCluster`.
 
-use std::collections::BTreeMap;
-
 use super::state::State;
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName};
@@ -42,7 +40,7 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         api: new_node.api.to_owned(),
         peer: new_node.peer.to_owned(),
         zone: new_node.zone.clone(),
-        labels: BTreeMap::new(),
+        labels: state.head.restored_labels.remove(name).unwrap_or_default(),
         key: new_node.key,
         observe_only: new_node.observe_only,
         generation: Generation {

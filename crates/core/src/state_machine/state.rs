@@ -134,6 +134,12 @@ pub struct ClusterMeta {
     /// The journal position (log index, ordinal) up to which notifications have been sent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub notified: Option<(u64, u32)>,
+    /// Like `notified`, for each receiver. From cluster version 2.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub notified_by_receiver: BTreeMap<String, (u64, u32)>,
+    /// The labels from a restored backup, by node, until that node joins.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub restored_labels: BTreeMap<NodeName, BTreeMap<NodeName, NodeName>>,
     /// The applied index at which this member migrated from stored format 1. It differs between
     /// members, and the leader's checkpoint clears it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

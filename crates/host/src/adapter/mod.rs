@@ -16,6 +16,7 @@ mod json_summary;
 mod request;
 
 pub use aegis::Aegis;
+use aegis_updates_core::plans::version;
 pub use data::REPLICATED_MODEL;
 pub use error::Error;
 pub use http::Http;
@@ -94,10 +95,14 @@ pub enum Adapter {
 impl Adapter {
     /// Checks the database's health. A failed request or an invalid response counts as unhealthy.
     pub async fn health(&self) -> HealthSample {
-        match self {
+        let mut sample = match self {
             Self::Aegis(aegis) => aegis.health().await,
             Self::Http(http) => http.health().await,
-        }
+        };
+        sample.version = sample
+            .version
+            .map(|text| version::find_in(&text).to_owned());
+        sample
     }
 
     /// Checks the health of another node's database. Returns `None` if this adapter cannot do so

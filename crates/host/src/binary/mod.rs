@@ -21,6 +21,7 @@ pub mod disk_space;
 pub mod elf;
 mod error;
 pub mod fetch;
+pub mod inspect;
 pub mod install;
 mod plain_file;
 pub mod probe;

@@ -4,6 +4,7 @@
 
 use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
@@ -14,7 +15,7 @@ use tokio::process::Command;
 use super::Error;
 use crate::files::io_context;
 use crate::lock::ExecutorLock;
-use crate::session::ResourceLimits;
+use crate::session::{Owner, ResourceLimits};
 use crate::{files, session};
 
 /// How many bytes from the end of the output to include in an error.
@@ -27,6 +28,8 @@ pub struct Probe {
     pub arguments: Vec<String>,
     pub timeout: Duration,
     pub limits: ResourceLimits,
+    /// The user to run as. `None` means the daemon's.
+    pub owner: Option<Owner>,
 }
 
 impl Probe {
@@ -34,6 +37,7 @@ impl Probe {
     pub fn new(arguments: Vec<String>) -> Self {
         Self {
             arguments,
+            owner: None,
             timeout: Duration::from_secs(10),
             limits: ResourceLimits {
                 cpu_s: Some(10),
@@ -63,9 +67,16 @@ impl Probe {
             |operation| move |error| Error::Staging(io_context(operation, binary)(error));
         let output = files::run_blocking(tempfile::tempfile).await;
         let output = output.map_err(staging_error("create an output file for"))?;
+        // Another user cannot enter the daemon's directories, but can run an open file.
+        let opened = File::open(binary).map_err(staging_error("open"))?;
+        let program = match self.owner {
+            Some(_) => format!("/proc/self/fd/{}", opened.as_raw_fd()).into(),
+            None => binary.to_owned(),
+        };
         let mut command = self
-            .command(binary, &output, lock)
+            .command(&program, &output, lock)
             .map_err(staging_error("prepare"))?;
+        command.arg0(binary);
         let mut child = match session::spawn(&mut command).await {
             Ok(child) => child,
             Err(error) => return Err(probe_error(format!("failed to start: {error}"), &output)),
@@ -112,7 +123,7 @@ impl Probe {
             .stdout(output.try_clone()?)
             .stderr(output.try_clone()?)
             .kill_on_drop(true);
-        session::set_new_session(&mut command, self.limits, None);
+        session::set_new_session(&mut command, self.limits, self.owner.as_ref());
         Ok(command)
     }
 }

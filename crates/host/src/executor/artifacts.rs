@@ -29,7 +29,8 @@ use crate::binary::{
     verify_sha256,
 };
 use crate::files;
-use crate::process::ProcessManager;
+use crate::process::{ProcessManager, proc};
+use crate::session::Owner;
 
 /// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;
@@ -76,7 +77,10 @@ impl Executor {
         let staged = stage_binary(&binary_path, &target.digest)
             .await
             .map_err(binary_failure)?;
-        let probe = Probe::new(self.adapter.probe_arguments().to_vec());
+        let probe = Probe {
+            owner: self.other_database_user().await,
+            ..Probe::new(self.adapter.probe_arguments().to_vec())
+        };
         probe
             .run(&staged.path, Some(&self.lock))
             .await
@@ -97,6 +101,25 @@ impl Executor {
         // Write the copy now, so that it does not add to the time that the node is out of rotation.
         self.prepare(&target.digest, BinarySource::Staged, timeout)
             .await
+    }
+
+    /// Returns the database's user if the daemon is root and the database is not. A release must not
+    /// run with more rights than it would have once it is installed.
+    async fn other_database_user(&self) -> Option<Owner> {
+        /// The overflow user and group, `nobody`.
+        const UNPRIVILEGED: u32 = 65_534;
+        if !rustix::process::geteuid().is_root() {
+            return None;
+        }
+        let running = self.process.find_process().await.ok().flatten();
+        let running = running.and_then(|identity| proc::owner_and_file_limit(identity.pid));
+        // A database that is down has no known user.
+        let unprivileged = || Owner {
+            user: UNPRIVILEGED,
+            group: UNPRIVILEGED,
+            groups: Vec::new(),
+        };
+        Some(running.map_or_else(unprivileged, |(owner, _)| owner)).filter(|owner| owner.user != 0)
     }
 
     /// Stores the release repository's root metadata as this host's trust anchor, as soon as the

@@ -94,9 +94,11 @@ impl Protector {
         };
         // The new binary starts with the configured launch settings, if there are any.
         let read_launch = self.configured_launch.clone();
-        let launch = run_blocking(move || read_launch())
+        let mut launch = run_blocking(move || read_launch())
             .await
             .unwrap_or_else(|| live.launch.clone());
+        // Settings that name no user must not make the rehearsal run as the daemon's.
+        launch.owner = launch.owner.or_else(|| live.launch.owner.clone());
         if self
             .data_dir_of(&launch)
             .is_some_and(|configured_dir| configured_dir != data_dir)

@@ -42,11 +42,37 @@ pub type CommandResult<T> = Result<T, String>;
 /// stays valid.
 pub struct LocalRepository {
     directory: PathBuf,
+    /// The time from which expiries count. `None` means the system clock.
+    now: Option<Timestamp>,
 }
 
 impl LocalRepository {
     pub const fn new(directory: PathBuf) -> Self {
-        Self { directory }
+        Self {
+            directory,
+            now: None,
+        }
+    }
+
+    /// Returns an editor that acts as if it were `now`.
+    #[cfg(feature = "testing")]
+    #[must_use]
+    pub fn at(self, now: Timestamp) -> Self {
+        Self {
+            now: Some(now),
+            ..self
+        }
+    }
+
+    fn now(&self) -> Timestamp {
+        self.now.unwrap_or_else(Timestamp::now)
+    }
+
+    /// Returns how long the newest root remains valid.
+    pub async fn root_validity(&self) -> CommandResult<Duration> {
+        let (repository, _) = self.load().await?;
+        let left = repository.root().signed.expires.duration_since(self.now());
+        Ok(left.try_into().unwrap_or_default())
     }
 
     fn metadata_dir(&self) -> PathBuf {
@@ -108,7 +134,7 @@ impl LocalRepository {
             spec_version: TUF_SPEC_VERSION.to_owned(),
             consistent_snapshot: true,
             version: NonZeroU64::MIN,
-            expires: expiry_after(validity)?,
+            expires: expiry_after(self.now(), validity)?,
             keys: HashMap::new(),
             roles: HashMap::new(),
             _extra: HashMap::new(),
@@ -123,7 +149,8 @@ impl LocalRepository {
         for (role, files, threshold) in role_keys {
             assign_keys(&mut root, role, files, threshold).await?;
         }
-        self.write_root(root, root_keys).await?;
+        let signed = sign_root(root.clone(), &root, root_keys).await?;
+        self.write_root(signed).await?;
         let root = self.root_path()?;
         let editor = RepositoryEditor::new(&root)
             .await
@@ -132,38 +159,29 @@ impl LocalRepository {
         Ok(root)
     }
 
-    /// Signs `root` and writes it. Fails unless `root_keys` meet its threshold.
-    async fn write_root(&self, root: Root, root_keys: &[PathBuf]) -> CommandResult<()> {
-        let mut authorized_key_ids = BTreeSet::new();
-        for file in root_keys {
-            let id = load_key_id(file).await?.0;
-            let role = root.roles.get(&RoleType::Root);
-            if role.is_some_and(|role| role.keyids.contains(&id)) {
-                authorized_key_ids.insert(id.to_vec());
-            }
-        }
-        let role = root.roles.get(&RoleType::Root);
-        let needed = role.map_or(1, |role| role.threshold.get());
-        if (authorized_key_ids.len() as u64) < needed {
-            return Err(format!(
-                "not enough root keys: {needed} required, {} given; pass the repository's root keys with `--root-key`",
-                authorized_key_ids.len()
-            ));
-        }
-        let (holder, signers) = (KeyHolder::Root(root.clone()), key_sources(root_keys));
-        let random = SystemRandom::new();
-        let signed = SignedRole::new(root, &holder, &signers, &random);
-        let signed = signed.await.map_err(|error| format_chain(&error))?;
+    async fn write_root(&self, root: SignedRole<Root>) -> CommandResult<()> {
         // `true` selects consistent snapshots, so the file is named `N.root.json`.
-        let written = signed.write(self.metadata_dir(), true).await;
+        let written = root.write(self.metadata_dir(), true).await;
         written.map_err(|error| format_chain(&error))
     }
 
-    /// Replaces the release signing keys with `keys`. Clients learn of them by following the new
-    /// root.
+    /// Renews the root, and replaces the release signing keys with `keys`. Clients learn of them by
+    /// following the new root.
     pub async fn rotate(
         &self,
         root_keys: &[PathBuf],
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        self.rotate_root(root_keys, &[], keys, validity).await
+    }
+
+    /// Like `rotate`, but also replaces the root keys with `new_root_keys`, if there are any. The
+    /// threshold stays the same.
+    pub async fn rotate_root(
+        &self,
+        root_keys: &[PathBuf],
+        new_root_keys: &[PathBuf],
         keys: &[PathBuf],
         validity: Duration,
     ) -> CommandResult<()> {
@@ -171,9 +189,13 @@ impl LocalRepository {
         let version = next_version(&repository);
         let mut root = repository.root().signed.clone();
         root.version = root.version.saturating_add(1);
-        root.expires = expiry_after(validity)?;
+        root.expires = expiry_after(self.now(), validity)?;
         for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
             assign_keys(&mut root, role, keys, NonZeroU64::MIN).await?;
+        }
+        if !new_root_keys.is_empty() {
+            let threshold = root_threshold(&root);
+            assign_keys(&mut root, RoleType::Root, new_root_keys, threshold).await?;
         }
         // Drop the keys that no role uses any more.
         let used: Vec<_> = root
@@ -182,7 +204,16 @@ impl LocalRepository {
             .flat_map(|role| role.keyids.clone())
             .collect();
         root.keys.retain(|id, _| used.contains(id));
-        self.write_root(root, root_keys).await?;
+        // A client accepts a root that both the previous root's keys and its own have signed.
+        let mut signed = sign_root(root.clone(), &repository.root().signed, root_keys).await?;
+        if !new_root_keys.is_empty() {
+            let by_new_keys = sign_root(root.clone(), &root, new_root_keys).await;
+            let by_new_keys =
+                by_new_keys.map_err(|why| why.replace("--root-key", "--new-root-key"))?;
+            let by_both = by_new_keys.add_old_signatures(signed.signed().signatures.clone());
+            signed = by_both.map_err(|error| format_chain(&error))?;
+        }
+        self.write_root(signed).await?;
         let editor = RepositoryEditor::from_repo(self.root_path()?, repository).await;
         let editor = editor.map_err(|error| format_chain(&error))?;
         self.sign(editor, version, keys, validity).await
@@ -276,6 +307,43 @@ impl LocalRepository {
             .await
     }
 
+    /// Removes a version and deletes its files.
+    pub async fn remove(
+        &self,
+        version: &Version,
+        keys: &[PathBuf],
+        validity: Duration,
+    ) -> CommandResult<()> {
+        let (repository, _) = self.load().await?;
+        let targets = self.targets_of(&repository, version)?;
+        let existing = ExistingRelease::all(&repository);
+        let mut manifests = existing.iter().map(|release| &release.manifest);
+        // Clusters learn of both only from the release's own entry.
+        if manifests.any(|it| it.version == *version && (it.irreversible || it.revoked.is_some())) {
+            return Err(format!(
+                "{version} is irreversible or revoked, and must stay listed so that older clusters learn of that"
+            ));
+        }
+        self.edit(keys, validity, |editor| {
+            targets.iter().try_for_each(|(name, _)| {
+                editor
+                    .remove_target(name)
+                    .map(drop)
+                    .map_err(|error| format_chain(&error))
+            })
+        })
+        .await?;
+        for (name, target) in targets {
+            let digest = hex::encode(&target.hashes.sha256);
+            let path = self
+                .directory
+                .join(format!("targets/{digest}.{}", name.resolved()));
+            crate::files::remove_durably(&path)
+                .map_err(|error| format!("{error}: {}", error.source))?;
+        }
+        Ok(())
+    }
+
     /// Marks `version` as superseded, so that clusters install `by` instead.
     pub async fn supersede(
         &self,
@@ -358,6 +426,14 @@ impl LocalRepository {
         change: impl FnOnce(&mut RepositoryEditor) -> CommandResult<()>,
     ) -> CommandResult<()> {
         let (repository, root) = self.load().await?;
+        let expires = repository.root().signed.expires;
+        if expires <= self.now() {
+            return Err(format!(
+                "the repository's root expired at {expires}, so no cluster would accept this. Renew it with \
+                 `aegis-updates release rotate {} --root-key FILE --key FILE`",
+                self.directory.display()
+            ));
+        }
         let version = next_version(&repository);
         let editor = RepositoryEditor::from_repo(root, repository).await;
         let mut editor = editor.map_err(|error| format_chain(&error))?;
@@ -397,7 +473,7 @@ impl LocalRepository {
         keys: &[PathBuf],
         validity: Duration,
     ) -> CommandResult<()> {
-        let expires = expiry_after(validity)?;
+        let expires = expiry_after(self.now(), validity)?;
         editor
             .snapshot_version(version)
             .snapshot_expires(expires)
@@ -421,6 +497,37 @@ impl LocalRepository {
             .await
             .map_err(|error| format_chain(&error))
     }
+}
+
+fn root_threshold(root: &Root) -> NonZeroU64 {
+    root.roles
+        .get(&RoleType::Root)
+        .map_or(NonZeroU64::MIN, |role| role.threshold)
+}
+
+/// Signs `root`. Fails unless `keys` meet the threshold of the root role in `authority`.
+async fn sign_root(
+    root: Root,
+    authority: &Root,
+    keys: &[PathBuf],
+) -> CommandResult<SignedRole<Root>> {
+    let mut authorized_key_ids = BTreeSet::new();
+    for file in keys {
+        let id = load_key_id(file).await?.0;
+        let role = authority.roles.get(&RoleType::Root);
+        if role.is_some_and(|role| role.keyids.contains(&id)) {
+            authorized_key_ids.insert(id.to_vec());
+        }
+    }
+    let (needed, given) = (root_threshold(authority).get(), authorized_key_ids.len());
+    if (given as u64) < needed {
+        return Err(format!(
+            "not enough root keys: {needed} required, {given} given; pass the repository's root keys with `--root-key`"
+        ));
+    }
+    let (holder, signers) = (KeyHolder::Root(authority.clone()), key_sources(keys));
+    let signed = SignedRole::new(root, &holder, &signers, &SystemRandom::new()).await;
+    signed.map_err(|error| format_chain(&error))
 }
 
 /// Selects the newest file of each role, and every root. A client that trusts an old root needs the
@@ -528,10 +635,8 @@ fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
 }
 
 /// Returns the expiry time for this validity period, in whole seconds as TUF requires.
-fn expiry_after(validity: Duration) -> CommandResult<Timestamp> {
-    let expiry = Timestamp::now()
-        .as_second()
-        .checked_add_unsigned(validity.as_secs());
+fn expiry_after(now: Timestamp, validity: Duration) -> CommandResult<Timestamp> {
+    let expiry = now.as_second().checked_add_unsigned(validity.as_secs());
     let expiry = expiry.and_then(|expiry| Timestamp::from_second(expiry).ok());
     expiry.ok_or_else(|| "the expiry time is too far in the future".to_owned())
 }

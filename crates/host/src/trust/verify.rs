@@ -44,6 +44,8 @@ pub struct VerifiedRepository {
     /// The releases of this cluster's product, newest first.
     pub releases: Vec<SignedRelease>,
     pub metadata: Metadata,
+    /// Why entries of the repository do not count as releases.
+    pub ignored: Vec<String>,
     /// The earliest expiry time of any of the metadata.
     pub expires_wall_ms: u64,
     /// The text of the newest root, if it is newer than the one that verification started from.
@@ -143,6 +145,7 @@ pub async fn read(
             advice: releases.iter().filter_map(SignedRelease::advice).collect(),
         },
         releases,
+        ignored: ignored(&loaded),
         expires_wall_ms: earliest_expiry_ms,
         newer_root,
         allows_unsigned: false,
@@ -180,6 +183,37 @@ fn releases(
         }
     }
     releases
+}
+
+/// Explains the entries that `releases` leaves out, or whose certificates no host would count.
+fn ignored(loaded: &tough::Repository) -> Vec<String> {
+    let targets = &loaded.targets().signed;
+    let mut reasons = Vec::new();
+    for (name, target) in &targets.targets {
+        let name = name.resolved();
+        match Manifest::read(serde_json::to_value(&target.custom).unwrap_or_default()) {
+            Err(_) if target.custom.is_empty() => reasons.push(format!(
+                "target {name} is ignored because it has no release manifest, which tuftool does not write. Sign it with `aegis-updates release add DIRECTORY FILE --version VERSION --key FILE`"
+            )),
+            Err(why) => reasons.push(format!("target {name} is ignored: {why}")),
+            Ok(manifest) => {
+                let unsupported = manifest.certificates.iter().filter_map(|it| it.unsupported_reason());
+                reasons.extend(unsupported.map(|why| format!("a certificate of {name} is ignored: {why}")));
+            }
+        }
+    }
+    for role in targets
+        .delegations
+        .iter()
+        .flat_map(|delegations| &delegations.roles)
+    {
+        reasons.push(format!(
+            "the targets delegated to role {} are ignored, because a delegation cannot be limited to a product. Sign releases with a top-level targets key",
+            role.name
+        ));
+    }
+    reasons.sort();
+    reasons
 }
 
 /// Returns the error code for a failed verification, which names the possible attack. Searches the
@@ -347,10 +381,10 @@ impl VerifiedRepository {
 
     /// Returns the release with this version for this host's platform, if it is unambiguous.
     pub fn find(&self, version: &Version) -> Option<&SignedRelease> {
-        let mut matching = self.releases.iter().filter(|release| {
-            let manifest = &release.manifest;
-            manifest.version.cmp_precedence(version).is_eq() && manifest.platform == platform()
-        });
+        let releases = self.releases.iter();
+        let releases = releases.filter(|release| release.manifest.platform == platform());
+        let mut matching =
+            version::select(version, releases, |it| &it.manifest.version).into_iter();
         let first_match = matching.next()?;
         // Do not guess between two different binaries with the same version.
         matching

@@ -27,7 +27,7 @@ enum State {
     /// After a backslash inside double quotes.
     DoubleEscaped,
     Comment,
-    /// After a backslash in a comment, which continues the comment on the next line.
+    /// After a backslash in a comment.
     CommentEscaped,
 }
 
@@ -126,6 +126,11 @@ impl Parser {
             }
             State::Comment if char == '\\' => State::CommentEscaped,
             State::Comment if is_line_end => State::LineStart,
+            State::CommentEscaped if is_line_end => {
+                return Err(self.error(
+                    "the comment ends in a backslash, so systemd before version 254 would ignore the next line; remove the backslash",
+                ));
+            }
             State::Comment | State::CommentEscaped => State::Comment,
         })
     }

@@ -97,7 +97,7 @@ pub struct Cluster {
     /// scheme such as `https://`.
     pub url_allow: Vec<String>,
     /// The URL from which `roll VERSION` downloads a release, with a `{version}` placeholder. A
-    /// `SHA256SUMS` file must be in the same directory.
+    /// checksum file must be in the same directory.
     pub release_source: Option<String>,
     pub max_voters: usize,
 }

@@ -25,6 +25,7 @@ use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::RequestKey;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::member;
@@ -108,6 +109,11 @@ pub trait StatusService {
     /// Returns the inputs to the liveness and readiness probes.
     fn readiness(&self) -> Readiness;
 
+    /// Returns the notification receivers to which this member's deliveries are failing.
+    fn failed_receivers(&self) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Returns this host's wall clock in Unix milliseconds.
     fn wall_ms(&self) -> u64;
 }
@@ -175,15 +181,14 @@ pub trait HostService {
 
 /// Resolves the digests of release files, and stores and serves those files on the local host.
 pub trait ArtifactService {
-    /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
+    /// Looks up the digest of the file at `url` in the checksum file beside it.
     fn published_digest(&self, url: String) -> BoxFuture<'_, Result<Digest, String>>;
 
     /// Downloads an archive and returns the digest of the database binary in it. Returns `None` if
     /// the download is still running, in which case the caller should retry.
     fn binary_digest_in_archive(
         &self,
-        url: String,
-        archive: Digest,
+        request: InspectRequest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>>;
 
     /// Stores an uploaded release on this host, where other members can fetch it. Returns the

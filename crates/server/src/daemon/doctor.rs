@@ -7,22 +7,27 @@ use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
+use aegis_updates_api::releases::Releases;
 use aegis_updates_api::summary::Summary;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
+use aegis_updates_core::plans::origins::unrestricted_warning;
 use aegis_updates_host::binary::archive::release_dirs;
 use aegis_updates_host::binary::{free_space, require_writable};
+use aegis_updates_host::checks::CheckFailure;
 use aegis_updates_host::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::unit_of;
 use aegis_updates_host::{files, marker};
+use futures_util::future::{BoxFuture, join_all};
 use rustix::fs::StatVfsMountFlags;
 
 use super::data_directory::DataDirectory;
@@ -31,11 +36,13 @@ use super::systemd_unit::DaemonUnit;
 use super::{clone_check, host};
 use crate::config::check::{check, host_is_local};
 use crate::config::database::Manager;
+use crate::config::load::load;
 use crate::config::{Config, DEFAULT_PATH};
 
 /// The minimum free space for the Raft log, releases and backups.
 const FREE_BYTES_MIN: u64 = 1 << 30;
 
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The result of one check. `problem` describes the failure and its fix, and is `None` if the check
@@ -137,6 +144,63 @@ pub fn preview_checks(config: Config, path: PathBuf) -> impl Fn() -> Vec<String>
         });
         problems
     }
+}
+
+/// Returns a function that runs the configured `[checks]` once and lists those that do not pass.
+/// It lists nothing while an earlier call is running.
+pub fn configured_checks(path: PathBuf) -> impl Fn() -> BoxFuture<'static, Vec<String>> {
+    let lock = Arc::new(tokio::sync::Mutex::new(()));
+    move || {
+        let (path, guard) = (path.clone(), lock.clone().try_lock_owned());
+        Box::pin(async move {
+            let loaded = files::run_blocking(move || load(&path, std::env::vars())).await;
+            let (Ok(_guard), Ok(config)) = (guard, loaded) else {
+                return Vec::new();
+            };
+            let runs = config.checks.iter().map(async |(name, check)| {
+                let (CheckFailure::Failed(why) | CheckFailure::Unknown(why)) = check
+                    .run(config.node.name.as_str(), CHECK_TIMEOUT)
+                    .await
+                    .err()?;
+                Some(format!(
+                    "check {name} does not pass with the current release: {why}"
+                ))
+            });
+            join_all(runs).await.into_iter().flatten().collect()
+        })
+    }
+}
+
+/// Returns the risks that are not failures, as a name and a description.
+pub async fn warnings(config: &Config) -> Vec<(&'static str, String)> {
+    let pid = proc::find_database(
+        &config.database.install(),
+        host::port(config).unwrap_or_default(),
+    );
+    let owner = pid
+        .and_then(proc::owner_and_file_limit)
+        .map(|(owner, _)| owner.user);
+    let socket_owner = std::fs::metadata(&config.node.control_socket).map(|socket| socket.uid());
+    let daemon_user = socket_owner.unwrap_or_else(|_| rustix::process::geteuid().as_raw());
+    let same_user = owner.filter(|owner| [0, daemon_user].contains(owner)).map(|_| {
+        "the database runs as root or as the daemon's user, so a release can open the control socket and act as an \
+         administrator. Give the database a user of its own"
+    });
+    let unrestricted = async {
+        let client = local_client(config, Some(Consistency::Local))?;
+        let cluster: Cluster = client.get("/cluster").await.ok()?;
+        let warning = unrestricted_warning(&cluster.settings?.url_allow)?;
+        let releases: Releases = client.get("/releases").await.ok()?;
+        releases.url.is_none().then_some(warning)
+    };
+    let warnings = [
+        ("database user", same_user),
+        ("release origins", unrestricted.await),
+    ];
+    warnings
+        .into_iter()
+        .filter_map(|(name, warning)| Some((name, warning?.to_owned())))
+        .collect()
 }
 
 /// Runs the checks for problems that can arise while the daemon is running and that health samples

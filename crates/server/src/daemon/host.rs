@@ -332,6 +332,13 @@ pub fn problems(config: &Config) -> Vec<String> {
         .chain(origins_error.map(|error| error.to_string()))
         .chain(Keyring::config_error(&config.origins))
         .chain(socket_path_problems(config))
+        .chain(
+            config
+                .checks
+                .iter()
+                .filter_map(|(name, check)| Some(format!("checks.{name}.{}", check.host_error()?))),
+        )
+        .chain(config.notify.problems())
         .collect()
 }
 

@@ -145,7 +145,9 @@ pub fn serve(
     tasks.spawn(listen::serve_tcp(
         api,
         acceptor,
-        routes.clone(),
+        routes
+            .clone()
+            .merge(probes::api_metrics_router(api_state.clone(), tls.clone())),
         stop.clone(),
     ));
     tasks.spawn(reload_certificate(tls.clone(), stop.clone()));

@@ -10,17 +10,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
-use aegis_updates_core::plans::origins::Origins;
+use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::adapter::{Adapter, Peer};
+use aegis_updates_host::binary::archive::release_dirs;
 use aegis_updates_host::binary::fetch::peer_fetch::{OFFSET_PAST_END, Piece, serve_piece};
 use aegis_updates_host::binary::fetch::upload::Upload;
-use aegis_updates_host::binary::{
-    Client, Error, Limits, archive, download_binary, free_space, published_digest, require_writable,
-};
+use aegis_updates_host::binary::inspect::{Finding, InspectRequest, Inspector};
+use aegis_updates_host::binary::{Client, Error, free_space, published_digest, require_writable};
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
 use aegis_updates_host::process::ProcessManager;
 use aegis_updates_host::protection::preview::DataPreview;
@@ -31,7 +30,6 @@ use aegis_updates_host::{files, trust};
 use aegis_updates_raft::pki::{self, Authority};
 use futures_util::future::BoxFuture;
 use tokio::net::TcpStream;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::host::{self, database_endpoint};
@@ -43,8 +41,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 /// How long a request waits for an archive. After that the download continues in the background,
 /// and the caller is told to retry.
 const ARCHIVE_WAIT: Duration = Duration::from_secs(5);
-/// Serializes archive downloads, so that a retry or a concurrent request reuses the first download.
-static ARCHIVE_LOCK: Mutex<()> = Mutex::const_new(());
+/// How long an origin may take to respond once it has accepted the connection.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Shorter than the preview's timeout for this host, so that the preview receives the error.
 const SIZE_TIMEOUT: Duration = Duration::from_millis(2_500);
 
@@ -62,6 +60,9 @@ pub struct DaemonHost {
         Arc<dyn Fn() -> Result<Arc<dyn ProcessManager>, host::Error> + Send + Sync>,
     /// Runs the host checks of `doctor` and returns the problems. Blocking.
     pub doctor: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    pub inspector: Arc<Inspector>,
+    /// Runs the host's configured checks once and returns the problems.
+    pub run_checks: Arc<dyn Fn() -> BoxFuture<'static, Vec<String>> + Send + Sync>,
     /// Supplies the data-loss warnings for a plan preview. `None` if the database adapter cannot be
     /// built, in which case the daemon fails to start anyway.
     pub data_preview: Option<DataPreview>,
@@ -77,7 +78,16 @@ impl LocalHost for DaemonHost {
             // Start the `doctor` checks in the background. Their result is collected at the end.
             let doctor = self.doctor.clone();
             let problems = timeout(SIZE_TIMEOUT, tokio::task::spawn_blocking(move || doctor()));
+            let failed_checks = timeout(SIZE_TIMEOUT, tokio::spawn((self.run_checks)()));
             let install = &self.paths.install;
+            let finding = self
+                .inspector
+                .finding(&archive_digest(&request.url).unwrap_or(request.sha256));
+            let (binary_path, unsupported) = match finding {
+                Some(Finding::Binary { path, .. }) => (Some(path.display().to_string()), None),
+                Some(Finding::Unsupported(why)) => (None, Some(why)),
+                None => (None, None),
+            };
             // A host that installs release directories behind a symlink needs an archive, not a
             // single binary.
             let archive = install.archive_to_unpack(&request.url);
@@ -85,12 +95,17 @@ impl LocalHost for DaemonHost {
                 Ok(()) if archive.is_none() && install.has_other_files() => {
                     Some(SINGLE_BINARY_RELEASE.to_owned())
                 }
-                Ok(()) => None,
+                Ok(()) => archive.and_then(|archive| {
+                    let replaceable =
+                        release_dirs::check_replaceable(install, &request.sha256, &archive);
+                    replaceable.err().map(|error| error.to_string())
+                }),
                 Err(error) => Some(match error.source() {
                     Some(source) => format!("{error}: {source}"),
                     None => error.to_string(),
                 }),
             };
+            let unfit_reason = unsupported.or(unfit_reason);
             // A read past the end returns only the size, which shows whether this host has the
             // release.
             let chunk = self
@@ -110,7 +125,13 @@ impl LocalHost for DaemonHost {
                 install_error: unfit_reason,
                 artifact,
                 stored_bytes: stored_size,
-                problems: problems.await.ok().and_then(Result::ok).unwrap_or_default(),
+                binary_path: binary_path.filter(|path| !path.is_empty()),
+                problems: [problems.await, failed_checks.await]
+                    .into_iter()
+                    .flatten()
+                    .flatten()
+                    .flatten()
+                    .collect(),
             }
         })
     }
@@ -138,27 +159,19 @@ impl LocalHost for DaemonHost {
 
     fn binary_digest_in_archive(
         &self,
-        url: String,
-        archive: Digest,
+        request: InspectRequest,
         origins: Vec<String>,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
         Box::pin(async move {
-            let client = self.client(origins)?;
-            let artifacts = self.paths.artifacts.clone();
-            let installed = self.paths.install.program().to_owned();
+            let (client, inspector) = (self.client(origins)?, self.inspector.clone());
             // Spawned so that the download continues after the timeout, and a retry finds it
             // further along.
-            let download_task = tokio::spawn(async move {
-                let _guard = ARCHIVE_LOCK.lock().await;
-                let limits = Limits::default();
-                let downloaded =
-                    download_binary(&client, &url, &artifacts, &archive, &limits).await?;
-                archive::resolve_binary_digest(downloaded.path, archive, installed).await
-            });
+            let download_task =
+                tokio::spawn(async move { inspector.binary_digest(&client, &request).await });
             // The nested results are the timeout, the task and the download. `Ok(None)` tells the
             // caller that the download is still running.
             match timeout(ARCHIVE_WAIT, download_task).await {
-                Ok(Ok(Ok(program))) => Ok(Some(program)),
+                Ok(Ok(Ok(program))) => Ok(program),
                 Ok(Ok(Err(Error::Busy { .. }))) | Err(_) => Ok(None),
                 Ok(Ok(Err(error))) => Err(error.to_string()),
                 Ok(Err(panicked)) => Err(panicked.to_string()),
@@ -181,8 +194,7 @@ impl LocalHost for DaemonHost {
             }
             let stored = upload.store(&self.paths.artifacts, &sha256).await;
             let stored = stored.map_err(|error| error.to_string())?;
-            let installed = self.paths.install.program().to_owned();
-            let program = archive::resolve_binary_digest(stored, sha256, installed).await;
+            let program = self.inspector.resolve_stored(stored, sha256).await;
             program.map_err(|error| error.to_string())
         })
     }
@@ -253,17 +265,16 @@ impl DaemonHost {
     fn client(&self, origins: Vec<String>) -> Result<Client, String> {
         let origins = Origins::parse(origins).map_err(|error| error.to_string())?;
         let client = Client::new(origins, &self.paths.fetch_config, CONNECT_TIMEOUT);
-        client.map_err(|error| error.to_string())
+        let client = client.map_err(|error| error.to_string())?;
+        Ok(client.with_response_timeout(RESPONSE_TIMEOUT))
     }
 
     async fn fetch_size(&self, url: &str, origins: Vec<String>) -> Result<Option<u64>, String> {
         let client = self.client(origins)?;
         match timeout(SIZE_TIMEOUT, client.size(url)).await {
             Ok(size) => size.map_err(|error| error.to_string()),
-            Err(_) => Err(format!(
-                "{} did not respond within {SIZE_TIMEOUT:?}; the download itself has a longer timeout",
-                redact_url(url)
-            )),
+            // The connection succeeded, and the download itself has a longer timeout.
+            Err(_) => Ok(None),
         }
     }
 }
@@ -309,6 +320,8 @@ mod tests {
             };
             let host = DaemonHost {
                 doctor: Arc::new(Vec::new),
+                inspector: Arc::new(Inspector::new(path.clone(), path.clone())),
+                run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
                 readiness: ReadinessSwitch::new(State::Ready, ""),
                 paths: HostPaths {

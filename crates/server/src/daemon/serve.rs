@@ -16,6 +16,7 @@ use aegis_updates_core::state_machine::commands::{
 };
 use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
+use aegis_updates_host::binary::inspect::Inspector;
 use aegis_updates_host::cluster_link::ClusterLink;
 use aegis_updates_host::data::DatabaseDataDir;
 use aegis_updates_host::protection::preview::DataPreview;
@@ -256,6 +257,11 @@ async fn start_control_plane(
         data_preview: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
         }),
+        inspector: Arc::new(Inspector::new(
+            dirs.artifacts.clone(),
+            config.database.install().program().to_owned(),
+        )),
+        run_checks: Arc::new(super::doctor::configured_checks(config_path.to_owned())),
         doctor: Arc::new(super::doctor::preview_checks(
             config.clone(),
             config_path.to_owned(),
@@ -388,6 +394,7 @@ fn spawn_background_tasks(
     background_tasks.spawn(notifier::run(
         control.member_service.clone(),
         config.notify.clone(),
+        config.origins.clone(),
         stop_receiver.clone(),
     ));
     background_tasks.spawn(term::run_ticks(replica.clone(), stop_receiver.clone()));

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_api::member::Consistency;
+use aegis_updates_core::access::principal::Role;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::State;
@@ -15,6 +16,7 @@ use axum::http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use axum::routing::get;
 
 use super::error::Problem;
+use super::error_kind::Kind;
 use super::middleware::auth;
 use super::middleware::auth::ListenerKind;
 use super::state::ApiState;
@@ -50,6 +52,19 @@ pub fn router(
             certificate,
             is_local,
         })
+}
+
+/// Builds the router that serves `/metrics` on the API listener, so that a scraper's token is
+/// protected by TLS if that is configured.
+pub fn api_metrics_router(api: Arc<ApiState>, certificate: Option<Arc<Certificate>>) -> Router {
+    let probes = Probes {
+        api,
+        certificate,
+        is_local: false,
+    };
+    Router::new()
+        .route("/metrics", get(metrics))
+        .with_state(probes)
 }
 
 async fn ready(State(probes): State<Probes>) -> (StatusCode, &'static str) {
@@ -90,7 +105,10 @@ impl Probes {
         let state = core.read(Consistency::Local).await?.state;
         let identity = core.identity();
         if !self.is_local {
-            auth::principal(&self.api, ListenerKind::Network, headers, &state)?;
+            let principal = auth::principal(&self.api, ListenerKind::Network, headers, &state)?;
+            if principal.role() == Role::Cache {
+                return Err(Kind::Forbidden.problem("the cache role cannot read the metrics"));
+            }
         }
         let consensus = core.consensus();
         let is_leader = consensus.leader == Some(identity.member);
@@ -108,6 +126,7 @@ impl Probes {
             wall_ms: core.wall_ms(),
             certificate_expiry_ms: certificate_expiry.and_then(unix_ms),
             cache_hit_ratio: self.api.cache.hit_ratio(),
+            failed_receivers: core.failed_receivers(),
             consensus,
             is_leader,
         };

@@ -7,6 +7,7 @@ use std::future::Future;
 
 use aegis_updates_api::{EmptyBody, Success};
 use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
 use axum::body::{Body, Bytes};
 use axum::http::{HeaderValue, Method, Response, StatusCode, header};
 use futures_util::future::BoxFuture;
@@ -39,6 +40,16 @@ pub struct Route {
     pub body_media_type: &'static str,
     pub response: ResponseSpec,
     pub handle: BoxedHandler,
+}
+
+impl Route {
+    /// Returns whether a caller with `role` may use this route.
+    pub fn allows(&self, role: Role) -> bool {
+        match role {
+            Role::Cache => self.path.starts_with("/cache/") || self.path == "/whoami",
+            _ => role.includes(self.role),
+        }
+    }
 }
 
 /// A type-erased handler that parses the body, runs the typed handler and serializes its result.
@@ -228,7 +239,7 @@ impl<T: DeserializeOwned + ToSchema + Send + 'static> RequestBody for T {
     }
 
     async fn read(call: &mut Call, body: Body) -> Result<Self, Problem> {
-        let bytes = read_body(body).await?;
+        let bytes = read_body(body, body_max(call)).await?;
         call.set_idempotency_key(&bytes)?;
         let bytes: &[u8] = if bytes.is_empty() { b"{}" } else { &bytes };
         serde_json::from_slice(bytes).map_err(|error| malformed_body(&error))
@@ -284,9 +295,18 @@ impl<T: Respond> Respond for WithEtag<T> {
     }
 }
 
+/// Returns the size limit of a JSON body. Only an administrator can restore a backup.
+fn body_max(call: &Call) -> usize {
+    if call.uri.path().strip_prefix(aegis_updates_api::PREFIX) == Some("/records") {
+        BACKUP_SIZE_MAX
+    } else {
+        BODY_MAX
+    }
+}
+
 /// Buffers a request body, enforcing the size limit and the timeout.
-async fn read_body(body: Body) -> Result<Bytes, Problem> {
-    let limited = http_body_util::Limited::new(body, BODY_MAX);
+async fn read_body(body: Body, size_max: usize) -> Result<Bytes, Problem> {
+    let limited = http_body_util::Limited::new(body, size_max);
     let collected = http_body_util::BodyExt::collect(limited);
     let collected = tokio::time::timeout(BODY_TIMEOUT, collected).await;
     let timed_out = |_| Kind::BodyTooSlow.problem("timed out reading the request body");
@@ -294,7 +314,7 @@ async fn read_body(body: Body) -> Result<Bytes, Problem> {
         Ok(collected) => Ok(collected.to_bytes()),
         Err(error) if error.is::<http_body_util::LengthLimitError>() => Err(Kind::BodyTooLarge
             .problem(format!(
-                "the request body exceeds the limit of {BODY_MAX} bytes"
+                "the request body exceeds the limit of {size_max} bytes"
             ))),
         Err(error) => {
             Err(Kind::MalformedBody.problem(format!("failed to read the request body: {error}")))

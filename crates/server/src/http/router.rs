@@ -8,7 +8,7 @@ use std::sync::{Arc, LazyLock};
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::{PREFIX, random};
-use aegis_updates_core::access::principal::{Principal, Role};
+use aegis_updates_core::access::principal::Principal;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{FromRequestParts as _, RawPathParams, Request, State};
@@ -117,11 +117,16 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     }
     let state_read = api.core.read(Consistency::Local).await?;
     let principal = auth::principal(&api, listener_kind, &parts.headers, &state_read.state);
+    let principal = principal.or_else(|problem| {
+        let is_for_replacement = ["/epochs", "/admins/replacements"].contains(&route.path);
+        let approver = auth::recently_revoked_approver(&api, &parts.headers, &state_read.state);
+        approver.filter(|_| is_for_replacement).ok_or(problem)
+    });
     drop(state_read);
     // Apply the rate limit before returning an authentication error, so that failures count too.
     api.check_rate_limit(principal.as_ref().ok())?;
     let principal = principal?;
-    authorize(&principal, route.role)?;
+    authorize(&principal, route)?;
     if route.is_write() && uses_cookie {
         session::check_same_origin(&parts.headers)?;
     }
@@ -152,9 +157,9 @@ async fn dispatch(api: Arc<ApiState>, route: &Route, request: Request) -> Handle
     response_cache::handle(route, call, body).await
 }
 
-fn authorize(principal: &Principal, required_role: Role) -> Result<(), Problem> {
-    let role = principal.role();
-    if role.includes(required_role) {
+fn authorize(principal: &Principal, route: &Route) -> Result<(), Problem> {
+    let (role, required_role) = (principal.role(), route.role);
+    if route.allows(role) {
         return Ok(());
     }
     let message = format!(

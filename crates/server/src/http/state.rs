@@ -1,10 +1,11 @@
 //! The state and limits that all HTTP handlers share.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use aegis_updates_core::access::principal::Principal;
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
 use super::error::Problem;
@@ -24,6 +25,10 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of open event streams. Each holds a connection and reads the audit journal on
 /// every state change.
 pub const WATCHERS_MAX: usize = 256;
+/// The maximum number of open event streams per principal, so that one cannot lock out the others.
+pub const WATCHERS_PER_PRINCIPAL_MAX: usize = WATCHERS_MAX / 2;
+/// A simulation occupies a core for a few seconds.
+const SIMULATIONS_MAX: usize = 2;
 /// The maximum for the `?wait` query parameter, with which a request blocks until its operation
 /// ends. It is this long because one step of a rolling update can take half an hour.
 pub const WAIT_MAX: Duration = Duration::from_secs(6 * 3_600);
@@ -36,6 +41,10 @@ pub struct ApiState {
     pub cache: Cache,
     /// One permit per open event stream.
     pub watchers: Arc<Semaphore>,
+    /// The share of `watchers` that each principal with an open stream has left.
+    watchers_by_principal: Mutex<BTreeMap<Principal, Arc<Semaphore>>>,
+    /// One permit per running simulation.
+    pub simulations: Arc<Semaphore>,
     pub(super) response_cache: ResponseCache,
     pub(super) allowed_hosts: AllowedHosts,
     pub(super) sessions: Sessions,
@@ -62,12 +71,29 @@ impl ApiState {
             core,
             cache: Cache::default(),
             watchers: Arc::new(Semaphore::new(WATCHERS_MAX)),
+            watchers_by_principal: Mutex::default(),
+            simulations: Arc::new(Semaphore::new(SIMULATIONS_MAX)),
             response_cache: ResponseCache::default(),
             allowed_hosts,
             sessions: Sessions::default(),
             limiter: Mutex::new(limiter),
             started: Instant::now(),
         })
+    }
+
+    /// Counts a new event stream against the member's and the principal's limits. Returns `None`
+    /// if either is reached.
+    pub fn acquire_watcher(&self, principal: &Principal) -> Option<[OwnedSemaphorePermit; 2]> {
+        let mut shares = self
+            .watchers_by_principal
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        shares.retain(|_, share| share.available_permits() < WATCHERS_PER_PRINCIPAL_MAX);
+        let share = shares
+            .entry(principal.clone())
+            .or_insert_with(|| Arc::new(Semaphore::new(WATCHERS_PER_PRINCIPAL_MAX)));
+        let acquire = |semaphore: &Arc<Semaphore>| Arc::clone(semaphore).try_acquire_owned().ok();
+        Some([acquire(share)?, acquire(&self.watchers)?])
     }
 
     /// Counts one request against the caller's rate limit. Unauthenticated callers (`None`) share

@@ -37,6 +37,8 @@ catalog! {
         CERTIFICATE_EXPIRY "certificate_expiry_seconds" []
             "Time until the API certificate expires. Absent without TLS";
         TOKEN_EXPIRY "token_expiry_seconds" [] "Time until the next valid token expires, excluding join tokens";
+        REPOSITORY_EXPIRY "repository_expiry_seconds" ["role"]
+            "Time until the release repository's `root`, `targets`, `snapshot` or `timestamp` metadata expires";
         CACHE_HIT_RATIO "cache_hit_ratio" [] "Fraction of this daemon's cache reads that were hits";
         ARTIFACT_BYTES "artifact_bytes_total" ["source"]
             "Bytes of releases and metadata received from an `origin`, a `member` or an `upload`";
@@ -62,6 +64,8 @@ catalog! {
     }
     "Leader only" {
         NEEDS_OPERATOR "needs_person" [] "Number of conditions that need an operator";
+        NOTIFICATION_FAILING "notification_failing" ["receiver"]
+            "1 while deliveries to the `webhook`, `slack`, `alertmanager` or `command` receiver fail";
         PLAN_WAITING "plan_waiting_seconds" ["code", "needs_person"]
             "Duration of each condition that `explain` reports";
         GATE_BLOCKED "gate_blocked_seconds" ["gate"]

@@ -20,6 +20,7 @@ use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::plans::plan::Plan;
 use aegis_updates_core::plans::progress::{Status, Step};
+use aegis_updates_core::releases::expiry;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_host::binary::fetch::source::{FROM_MEMBER, FROM_ORIGIN, FROM_UPLOAD};
 use prometheus_client::encoding::text::encode;
@@ -48,6 +49,7 @@ pub struct ScrapeInput {
     /// When the API certificate expires, in Unix milliseconds.
     pub certificate_expiry_ms: Option<u64>,
     pub cache_hit_ratio: f64,
+    pub failed_receivers: Vec<&'static str>,
 }
 
 /// Collects the metrics of one scrape.
@@ -129,6 +131,11 @@ fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
         .filter(|token| token.permission != Permission::Join && token.is_valid_at(input.wall_ms));
     let next_expiry = tokens.map(|token| token.expires_wall_ms).min();
     scrape.gauge(&catalog::TOKEN_EXPIRY, next_expiry.map(remaining));
+    let expiries = state.repositories.values().flat_map(expiry::expiries);
+    scrape.gauges(
+        &catalog::REPOSITORY_EXPIRY,
+        expiries.map(|(role, at_ms)| ([role.to_owned()], remaining(at_ms))),
+    );
     scrape.gauge(&catalog::CACHE_HIT_RATIO, Some(input.cache_hit_ratio));
     let received = [&FROM_ORIGIN, &FROM_MEMBER, &FROM_UPLOAD]
         .map(|from| ([from.source.to_owned()], from.bytes()));
@@ -197,6 +204,11 @@ fn add_plans(scrape: &mut Scrape, state: &State) {
 }
 
 fn add_waits(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {
+    let failing = input
+        .failed_receivers
+        .iter()
+        .map(|name| ([(*name).to_owned()], 1.0));
+    scrape.gauges(&catalog::NOTIFICATION_FAILING, failing);
     // A code of the form `gate_NAME` means that the safety check NAME blocks the plan.
     let blocked = input.waits.iter().filter_map(|wait| {
         let gate = wait.code.strip_prefix("gate_")?.to_owned();

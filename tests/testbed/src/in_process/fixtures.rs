@@ -143,7 +143,8 @@ impl Rig {
             .submit(replica.member_request(Command::FormCluster(founder)))
             .await;
         formed.unwrap();
-        for role in Role::ALL {
+        // The cache role needs cluster version 2.
+        for role in Role::ALL.into_iter().filter(|role| *role != Role::Cache) {
             rig.must_apply(
                 ME,
                 token(

@@ -19,6 +19,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::Submission;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::application::{Node as RaftNode, Payload};
@@ -298,11 +299,12 @@ impl LocalHost for StubHost {
     /// Always reports that the archive is still being fetched.
     fn binary_digest_in_archive(
         &self,
-        _: String,
-        _: Digest,
+        request: InspectRequest,
         _: Vec<String>,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
-        Box::pin(ready(Ok(None)))
+        // An archive never finishes downloading.
+        let is_binary = !aegis_updates_host::binary::archive::has_archive_extension(&request.url);
+        Box::pin(ready(Ok(is_binary.then_some(request.digest))))
     }
 
     /// Returns an empty repository, or an error if the root is the text `forged`.
@@ -321,6 +323,7 @@ impl LocalHost for StubHost {
                 });
             }
             Ok(VerifiedRepository {
+                ignored: Vec::new(),
                 releases: Vec::new(),
                 metadata: repository.metadata,
                 expires_wall_ms: u64::MAX,

@@ -14,6 +14,7 @@ use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::base::version::Cluster;
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::progress::Status;
@@ -29,6 +30,7 @@ use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{Reply, State};
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
 use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::{SignedRelease, VerifiedRepository};
 use aegis_updates_server::control::service::{
@@ -186,7 +188,7 @@ fn founder() -> FormCluster {
             ..Settings::default()
         },
         token: None,
-        version: None,
+        version: Some(Cluster::SECOND),
     }
 }
 
@@ -327,6 +329,7 @@ impl PlanningService for InMemoryService {
 
     fn preview(&self, _: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>> {
         let preview = Preview {
+            binary_path: None,
             waves: Vec::new(),
             handoff_to: None,
             min_available: 0,
@@ -367,10 +370,9 @@ impl ArtifactService for InMemoryService {
 
     fn binary_digest_in_archive(
         &self,
-        _: String,
-        archive: Digest,
+        request: InspectRequest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
-        ready(Ok(Some(archive))).boxed()
+        ready(Ok(Some(request.digest))).boxed()
     }
 
     /// Verifies the upload against its digest, then discards it.
@@ -421,6 +423,7 @@ impl RepositoryService for InMemoryService {
             builders: Ok(Default::default()),
         };
         let verified = VerifiedRepository {
+            ignored: Vec::new(),
             releases: vec![
                 signed_release("1.3.0", Some("it loses writes")),
                 signed_release("1.2.0", None),

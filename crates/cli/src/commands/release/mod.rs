@@ -216,6 +216,9 @@ async fn list(session: &Session) -> Result<(), Failure> {
              `aegis-updates release trust ROOT --at URL`"
         );
     }
+    for why in &response.ignored {
+        note!("warning: {why}");
+    }
     if let (Some(url), Some(_)) = (&response.url, &response.unreachable) {
         note!("failed to read {url}; showing the last known releases");
     }

@@ -97,7 +97,7 @@ pub struct AddArgs {
     not_before: Option<String>,
     /// Certificate from `release certify` or `release attest`. Repeatable
     ///
-    /// Pass all certificates in one command, because adding a release again replaces them.
+    /// Adding a release again keeps its earlier certificates.
     #[arg(long, value_name = "FILE")]
     certificate: Vec<PathBuf>,
     #[command(flatten)]
@@ -194,7 +194,12 @@ fn certificate(path: &Path) -> Result<Certificate, String> {
         let envelope = document.get("dsseEnvelope").unwrap_or(&document);
         Ok(serde_json::from_value(envelope.clone())?)
     };
-    read().map_err(|why| format!("failed to read certificate {}: {why}", path.display()))
+    let path = path.display();
+    let certificate = read().map_err(|why| format!("failed to read certificate {path}: {why}"))?;
+    if let Some(why) = certificate.unsupported_reason() {
+        crate::note!("warning: hosts will ignore {path}: {why}");
+    }
+    Ok(certificate)
 }
 
 /// Builds the release's provenance (source, commit and build inputs) if `--source` was given.

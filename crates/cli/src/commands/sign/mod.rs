@@ -9,7 +9,7 @@ mod add;
 use std::path::PathBuf;
 
 pub use add::check_binary_or_archive;
-use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::plans::version;
 use aegis_updates_core::releases::certificate::Certificate;
 use aegis_updates_host::trust::editor::LocalRepository;
@@ -88,6 +88,33 @@ pub enum PublisherVerb {
         /// Version of the release that replaces it
         #[arg(long, value_name = "VERSION", value_parser = version::parse_requested)]
         by: Version,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Remove an old release and delete its files
+    ///
+    /// Clusters can no longer roll it. Hosts that keep it as a previous binary can still roll back.
+    Remove {
+        /// Repository directory
+        directory: PathBuf,
+        /// Version of the release to remove
+        #[arg(value_parser = version::parse_requested)]
+        version: Version,
+        #[command(flatten)]
+        signing: Signing,
+    },
+    /// Replace the root keys, and renew the root and all signatures
+    ///
+    /// Clusters follow the change automatically. The number of required signatures stays the same.
+    RotateRoot {
+        /// Repository directory
+        directory: PathBuf,
+        /// Current root key. Repeat to meet the root's threshold
+        #[arg(long, required = true, value_name = "FILE")]
+        root_key: Vec<PathBuf>,
+        /// Root key from now on. Repeat for each key, including those to keep
+        #[arg(long, required = true, value_name = "FILE")]
+        new_root_key: Vec<PathBuf>,
         #[command(flatten)]
         signing: Signing,
     },
@@ -228,14 +255,46 @@ pub async fn run_publisher_command(
             repository.rotate(&root_key, &signing.key, lifetime).await?;
             Ok("renewed the root; only the keys given with --key can now sign releases".to_owned())
         }
-        PublisherVerb::Renew { directory, signing } => {
+        PublisherVerb::RotateRoot {
+            directory,
+            root_key,
+            new_root_key,
+            signing,
+        } => {
             let repository = LocalRepository::new(directory);
+            repository
+                .rotate_root(
+                    &root_key,
+                    &new_root_key,
+                    &signing.key,
+                    signing.lasts.as_duration(),
+                )
+                .await?;
+            Ok("replaced the root keys. Keep every root file published, because clusters follow them in order".to_owned())
+        }
+        PublisherVerb::Remove {
+            directory,
+            version,
+            signing,
+        } => {
+            let repository = LocalRepository::new(directory);
+            repository
+                .remove(&version, &signing.key, signing.lasts.as_duration())
+                .await?;
+            Ok(format!("removed {version}"))
+        }
+        PublisherVerb::Renew { directory, signing } => {
+            let repository = LocalRepository::new(directory.clone());
             repository
                 .renew(&signing.key, signing.lasts.as_duration())
                 .await?;
+            let root_left_ms = repository.root_validity().await?.as_secs() * 1_000;
             Ok(format!(
-                "renewed the release signatures for {}; the root was not renewed",
-                signing.lasts
+                "renewed the release signatures for {}. The root expires in {}; renew it before then with \
+                 `aegis-updates release rotate {} --root-key FILE --key FILE`",
+                signing.lasts,
+                format_duration(root_left_ms),
+                directory.display()
             ))
         }
     }

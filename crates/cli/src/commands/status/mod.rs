@@ -24,6 +24,7 @@ use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
 use super::compat;
 use crate::args::Format;
 use crate::exit::Exit;
+use crate::output::term;
 use crate::{CommandResult, Session, output};
 
 /// The column at which text is wrapped. Most terminals are at least this wide, and longer lines are
@@ -40,7 +41,7 @@ pub(crate) async fn status(session: &Session) -> CommandResult {
         Format::Table => {
             let mut lines = screen(&summary, is_coloured());
             lines.extend(cancel_hints(&summary));
-            print(&lines);
+            term::verbatim(lines.join("\n").trim_end());
         }
         Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
         format => output::print_document(format, &compat::status(session, &summary).await),
@@ -109,7 +110,10 @@ pub fn is_coloured() -> bool {
 
 /// Renders the status screen: the verdict, the nodes, and then the waits with their remedies.
 pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
-    let mut lines = wrapped(&headline(summary), WIDTH, "    ");
+    let mut lines: Vec<String> = plain_screen(summary)
+        .iter()
+        .map(|line| term::sanitize(line))
+        .collect();
     if coloured && let Some(first) = lines.first_mut() {
         let word = word(summary.verdict);
         // ANSI colour codes: 32 is green, 31 is red and 33 is yellow.
@@ -124,6 +128,11 @@ pub fn screen(summary: &Summary, coloured: bool) -> Vec<String> {
         };
         *first = first.replacen(word, &format!("\x1b[1;{colour}m{word}\x1b[0m"), 1);
     }
+    lines
+}
+
+fn plain_screen(summary: &Summary) -> Vec<String> {
+    let mut lines = wrapped(&headline(summary), WIDTH, "    ");
     lines.extend(rollback_reason(summary));
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));

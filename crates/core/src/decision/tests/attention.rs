@@ -264,7 +264,8 @@ fn outage_is_reported_first() {
         (first.code.as_str(), first.kind),
         ("outage", WaitKind::NeedsPerson)
     );
-    assert_eq!(commands(&first)[0], "systemctl start aegis-updates");
+    // The fixture's nodes share a host.
+    assert_eq!(commands(&first)[0], "systemctl start aegis-updates@n2");
 }
 
 #[test]

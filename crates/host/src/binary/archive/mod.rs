@@ -1,4 +1,5 @@
-//! Finds and extracts a single binary from a release archive (tar, tar.gz, tar.zst or zip).
+//! Finds and extracts a single binary from a release archive (tar or zip), or from a
+//! compressed file. Formats are recognized by content.
 //!
 //! The binary is matched by its digest, whatever its name. If the digest is not known,
 //! `select_binary` chooses one by architecture and name. No path from the archive is used to create
@@ -7,32 +8,34 @@
 //! The `extract` module unpacks whole archives. It shares this file's format detection, size limit
 //! and error classification.
 
+mod compression;
 pub mod extract;
 pub mod release_dirs;
+mod sparse;
 #[cfg(test)]
 mod tests;
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, Read, Seek as _, SeekFrom, Write};
+use std::io::{self, BufReader, Read, Seek as _, SeekFrom, Write};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
-use flate2::read::MultiGzDecoder;
-use ruzstd::decoding::StreamingDecoder;
 use sha2::{Digest as _, Sha256};
 use zip::ZipArchive;
 
+pub use self::compression::SIGNATURE_SIZE;
+use self::compression::{Compression, Stream, decompress};
+use self::sparse::PaxSparse;
 use super::fetch::source::RELEASE_MAX;
 use super::install::copy::ThrottledWriter;
 use super::{ArchiveFault, Error, elf};
 use crate::files;
 use crate::files::io_context;
 
-const EXTENSIONS: [&str; 5] = [".tar.gz", ".tgz", ".tar.zst", ".zip", ".tar"];
-/// The magic bytes that identify an uncompressed tar archive.
-const TAR_MAGIC: [u8; 5] = *b"ustar";
-const TAR_MAGIC_OFFSET: u64 = 257;
+const EXTENSIONS: [&str; 8] = [".gz", ".tgz", ".zst", ".xz", ".txz", ".bz2", ".zip", ".tar"];
+/// The most links to follow from a name to a file.
+const LINK_DEPTH_MAX: usize = 8;
 pub(super) const CHUNK_SIZE: usize = 256 << 10;
 
 /// Whether the path of `url` ends in an archive extension.
@@ -42,59 +45,80 @@ pub fn has_archive_extension(url: &str) -> bool {
     EXTENSIONS.iter().any(|extension| path.ends_with(extension))
 }
 
-/// An archive format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum ArchiveFormat {
-    Gzip,
-    Zstandard,
-    Zip,
-    /// An uncompressed tar archive.
-    Tar,
-}
-
-/// Whether `file` starts with an archive's magic bytes. Also works on a partial download.
+/// Whether `file` is an archive or is compressed. Also works on a partial download.
 pub fn is_archive(file: &File) -> bool {
-    detect_format(file).is_some()
+    starts_archive(&signature(file))
 }
 
-pub(super) fn detect_format(file: &File) -> Option<ArchiveFormat> {
-    let mut start = [0; 4];
-    file.read_exact_at(&mut start, 0).ok()?;
-    match start {
-        // Each pattern is the format's magic number.
-        [0x1f, 0x8b, 8, _] => Some(ArchiveFormat::Gzip),
-        [0x28, 0xb5, 0x2f, 0xfd] => Some(ArchiveFormat::Zstandard),
-        [b'P', b'K', 3, 4] => Some(ArchiveFormat::Zip),
-        _ => {
-            let mut magic = [0; TAR_MAGIC.len()];
-            file.read_exact_at(&mut magic, TAR_MAGIC_OFFSET).ok()?;
-            (magic == TAR_MAGIC).then_some(ArchiveFormat::Tar)
-        }
+/// Like `is_archive`, for the first `SIGNATURE_SIZE` bytes of a file.
+pub fn starts_archive(start: &[u8]) -> bool {
+    Compression::detect(start).is_some() || is_zip(start) || is_tar(start)
+}
+
+fn signature(file: &File) -> Vec<u8> {
+    let mut start = vec![0; SIGNATURE_SIZE];
+    let read = file.read_at(&mut start, 0).unwrap_or(0);
+    start.truncate(read);
+    start
+}
+
+fn is_zip(start: &[u8]) -> bool {
+    start.starts_with(b"PK\x03\x04")
+}
+
+fn is_tar(start: &[u8]) -> bool {
+    start.get(257..262) == Some(b"ustar")
+}
+
+/// The content of an archive.
+enum Content<'a> {
+    Zip(ZipArchive<BufReader<&'a File>>),
+    Tar(Stream<'a>),
+    /// A single compressed file.
+    File(Stream<'a>),
+}
+
+fn open(archive: &File) -> io::Result<Content<'_>> {
+    let reader = from_start(archive)?;
+    if is_zip(&signature(archive)) {
+        return Ok(Content::Zip(ZipArchive::new(reader)?));
     }
+    let (start, stream) = decompress(Box::new(reader))?;
+    Ok(if is_tar(&start) {
+        Content::Tar(stream)
+    } else {
+        Content::File(stream)
+    })
 }
 
-/// Returns the digest of the binary that `file` is or contains. `digest` is the digest of `file`.
+fn from_start(mut file: &File) -> io::Result<BufReader<&File>> {
+    file.seek(SeekFrom::Start(0))?;
+    Ok(BufReader::with_capacity(CHUNK_SIZE, file))
+}
+
+/// Returns the path and digest of the binary that `file` is or contains. The path is empty unless
+/// it is in an archive. `digest` is the digest of `file`.
 ///
 /// If `file` is an archive, the binary is extracted into the same directory and named after its
 /// digest, and the archive is kept. If there are several binaries, the one with the same file name
 /// as `installed` is selected.
-pub async fn resolve_binary_digest(
+pub async fn resolve_binary(
     file: PathBuf,
     digest: Digest,
     installed: PathBuf,
-) -> Result<Digest, Error> {
+) -> Result<(PathBuf, Digest), Error> {
     files::run_blocking(move || {
         let archive = File::open(&file).map_err(io_context("open", &file));
         let archive = archive.map_err(Error::Staging)?;
         if !is_archive(&archive) {
-            return Ok(digest);
+            return Ok((PathBuf::new(), digest));
         }
         let installed_name = Path::new(installed.file_name().unwrap_or_default());
         let binary_digest = select_binary(&archive, installed_name).map_err(|why| Error::Archive {
             fault: ArchiveFault::NoBinary,
             why: why.to_string(),
         });
-        let (_, binary_digest) = binary_digest?;
+        let (name, binary_digest) = binary_digest?;
         let path = file.with_file_name(binary_digest.to_string());
         let extracted = extract_by_digest(&archive, &file, &binary_digest)?;
         let changed = || Error::ModifiedConcurrently { path: file.clone() };
@@ -105,7 +129,7 @@ pub async fn resolve_binary_digest(
             .map_err(io_context("sync", &extracted.path))
             .map_err(Error::Staging)?;
         files::rename_durably(&extracted.path, &path).map_err(Error::Staging)?;
-        Ok(binary_digest)
+        Ok((name, binary_digest))
     })
     .await
 }
@@ -137,11 +161,22 @@ pub fn extract_by_digest(
         .map_err(io_context("create", &temp_path))
         .map_err(Error::Staging)?;
     // Extract each entry over the previous one, until one has the digest.
-    let size = for_each_file(archive, |_, entry| {
+    let try_entry = |_: &Path, entry: &mut dyn Read| {
         file.set_len(0)?;
         (&file).rewind()?;
         let (entry_digest, size) = copy_and_hash(entry, &mut ThrottledWriter::new(&file))?;
         Ok((entry_digest == *digest).then_some(size))
+    };
+    let size = for_each_file(archive, try_entry).and_then(|size| {
+        // A web server may have compressed the expected file, which can itself be an archive.
+        let gzip = Compression::detect(&signature(archive)).filter(|it| *it == Compression::Gzip);
+        let (None, Some(gzip)) = (size, gzip) else {
+            return Ok(size);
+        };
+        let (reader, remaining) = (&mut gzip.decoder(Box::new(from_start(archive)?)), &mut {
+            RELEASE_MAX
+        });
+        try_entry(Path::new(""), &mut LimitedReader { reader, remaining })
     });
     if let Ok(Some(size)) = size {
         let path = temp_path;
@@ -219,9 +254,13 @@ pub fn select_binary(
     if let [only] = &binaries[..] {
         return Ok(only.clone());
     }
-    let mut matching = binaries
-        .iter()
-        .filter(|(name, _)| name.ends_with(installed_name));
+    let is_named = |name: &Path| binaries.iter().any(|(path, _)| path.ends_with(name));
+    let linked_name = match binaries.len() {
+        2.. if !is_named(installed_name) => follow_links(archive, installed_name).ok(),
+        _ => None,
+    };
+    let wanted = linked_name.as_deref().unwrap_or(installed_name);
+    let mut matching = binaries.iter().filter(|(name, _)| name.ends_with(wanted));
     match (matching.next(), matching.next()) {
         (Some(found), None) => Ok(found.clone()),
         _ if binaries.is_empty() => Err(SelectionError::NoBinary),
@@ -233,6 +272,26 @@ pub fn select_binary(
             })
         }
     }
+}
+
+/// Returns the file name that the symbolic and hard links named `name` lead to in a tar archive.
+fn follow_links(archive: &File, name: &Path) -> io::Result<PathBuf> {
+    let mut links = Vec::new();
+    if let Content::Tar(stream) = open(archive)? {
+        for entry in tar::Archive::new(stream).entries()? {
+            let entry = entry?;
+            let target = entry
+                .link_name()?
+                .and_then(|it| it.file_name().map(PathBuf::from));
+            links.extend(Some(entry.path()?.into_owned()).zip(target));
+        }
+    }
+    let mut name = name;
+    for _ in 0..LINK_DEPTH_MAX {
+        let link = links.iter().find(|(path, _)| path.ends_with(name));
+        name = link.map_or(name, |(_, target)| target);
+    }
+    Ok(name.to_owned())
 }
 
 /// Copies `from` to `to`, and returns the content's digest and size.
@@ -272,64 +331,47 @@ pub fn for_each_file<T>(
     archive: &File,
     mut visit: impl FnMut(&Path, &mut dyn Read) -> io::Result<Option<T>>,
 ) -> io::Result<Option<T>> {
+    if !is_archive(archive) {
+        return Ok(None);
+    }
     let mut remaining = RELEASE_MAX;
-    let mut file = archive;
-    file.seek(SeekFrom::Start(0))?;
-    let reader = BufReader::with_capacity(CHUNK_SIZE, file);
-    match detect_format(archive) {
-        None => Ok(None),
-        Some(ArchiveFormat::Zip) => {
-            let mut zip = ZipArchive::new(reader)?;
+    let mut visit = |name: &Path, reader: &mut dyn Read| {
+        let remaining = &mut remaining;
+        visit(name, &mut LimitedReader { reader, remaining })
+    };
+    match open(archive)? {
+        Content::File(mut file) => return visit(Path::new(""), &mut file),
+        Content::Zip(mut zip) => {
             for index in 0..zip.len() {
                 let mut file = zip.by_index(index)?;
                 let name = PathBuf::from(file.name()?.into_owned());
-                if !file.is_file() {
-                    continue;
-                }
-                let mut file = LimitedReader {
-                    reader: &mut file,
-                    remaining: &mut remaining,
-                };
-                if let Some(found) = visit(&name, &mut file)? {
+                if file.is_file()
+                    && let Some(found) = visit(&name, &mut file)?
+                {
                     return Ok(Some(found));
                 }
             }
-            Ok(None)
         }
-        Some(compression) => {
-            let mut unpacked = decompress_tar(compression, reader)?;
-            let mut tar = tar::Archive::new(LimitedReader {
-                reader: &mut unpacked,
-                remaining: &mut remaining,
-            });
-            for entry in tar.entries()? {
+        Content::Tar(mut stream) => {
+            // Skipped entries are decompressed too, so the stream has a limit of its own.
+            let (reader, remaining) = (&mut stream, &mut { RELEASE_MAX });
+            for entry in tar::Archive::new(LimitedReader { reader, remaining }).entries()? {
                 let mut entry = entry?;
-                let name = entry.path()?.into_owned();
-                if !entry.header().entry_type().is_file() {
+                let (name, kind) = (entry.path()?.into_owned(), entry.header().entry_type());
+                if !(kind.is_file() || kind.is_gnu_sparse()) {
                     continue;
                 }
-                if let Some(found) = visit(&name, &mut entry)? {
-                    return Ok(Some(found));
+                let found = match PaxSparse::of(&mut entry)? {
+                    Some(sparse) => visit(&sparse.name, &mut sparse.expand(entry)?)?,
+                    None => visit(&name, &mut entry)?,
+                };
+                if found.is_some() {
+                    return Ok(found);
                 }
             }
-            Ok(None)
         }
     }
-}
-
-/// Wraps `reader` in the decompressor for a tar archive's format. Must not be called for a zip
-/// file.
-pub(super) fn decompress_tar<'a>(
-    compression: ArchiveFormat,
-    reader: impl BufRead + 'a,
-) -> io::Result<Box<dyn Read + 'a>> {
-    Ok(match compression {
-        ArchiveFormat::Gzip => Box::new(MultiGzDecoder::new(reader)),
-        ArchiveFormat::Zstandard => {
-            Box::new(StreamingDecoder::new(reader).map_err(io::Error::other)?)
-        }
-        ArchiveFormat::Tar | ArchiveFormat::Zip => Box::new(reader),
-    })
+    Ok(None)
 }
 
 /// A reader that fails once it exceeds a byte budget, which guards against decompression bombs.

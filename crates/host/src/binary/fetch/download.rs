@@ -101,6 +101,29 @@ pub async fn download_from(
     files::run_blocking(move || complete.verify_and_store(path, &name, &expected)).await
 }
 
+/// Downloads a file with the digest `expected`, and returns it open and already deleted. Nothing
+/// is extracted from it.
+pub async fn download_unnamed(
+    source: &dyn ArtifactSource,
+    directory: &Path,
+    expected: &Digest,
+    limits: &Limits,
+) -> Result<File, Error> {
+    let path = directory.join("preview");
+    let received = timeout(limits.deadline, receive(source, &path, limits)).await;
+    remove_partial(&path).await;
+    let (url, deadline) = (source.name().to_owned(), limits.deadline);
+    let received = received.map_err(|_| Error::DeadlinePassed { url, deadline })??;
+    if received.digest != *expected {
+        return Err(Error::mismatch(
+            Path::new(source.name()),
+            expected,
+            received.digest,
+        ));
+    }
+    Ok(received.file)
+}
+
 /// Returns the file with this digest if `directory` already has an intact copy.
 pub async fn find_local(directory: &Path, expected: &Digest) -> Result<Option<Downloaded>, Error> {
     let path = directory.join(expected.to_string());

@@ -13,7 +13,8 @@ use aegis_updates_http_client as http_client;
 use aegis_updates_http_client::TlsTrust;
 use futures_util::future::BoxFuture;
 use hyper::body::Bytes;
-use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, LOCATION, RANGE};
+use jiff::fmt::rfc2822::DateTimeParser;
+use reqwest::header::{CONTENT_LENGTH, CONTENT_RANGE, DATE, LOCATION, RANGE, RETRY_AFTER};
 use reqwest::redirect::Policy;
 use reqwest::{Method, Response};
 use tokio::io::AsyncReadExt;
@@ -31,6 +32,11 @@ const REDIRECTS_MAX: usize = 5;
 /// Delay between attempts to resume an interrupted download. The transfer's minimum rate limits how
 /// long the attempts continue.
 const RESUME_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// How often to repeat a request that the origin rejects as rate-limited, and the longest delay to
+/// accept. A longer one would violate the transfer's minimum rate.
+const RATE_LIMIT_RETRIES: u32 = 3;
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(20);
 
 /// Downloads releases from an allow list of origins, over HTTP, over HTTPS or from `file://` URLs.
 ///
@@ -98,6 +104,53 @@ impl Client {
         })
     }
 
+    /// Sets how long to wait for the response headers, for origins that connect at once but are
+    /// slow to respond.
+    #[must_use]
+    pub fn with_response_timeout(self, response_timeout: Duration) -> Self {
+        Self {
+            response_timeout,
+            ..self
+        }
+    }
+
+    /// Returns up to `count` bytes from the start of the file at `url`.
+    pub(crate) async fn first_bytes(&self, url: &str, count: usize) -> Result<Vec<u8>, Error> {
+        let (origin, mut bytes) = (self.at(url)?, Vec::new());
+        if origin.url.scheme() == "file" {
+            let path = origin.url.to_file_path().unwrap_or_default();
+            let read = async {
+                // Opening a pipe would block.
+                if !tokio::fs::metadata(&path).await?.is_file() {
+                    return Err(std::io::ErrorKind::InvalidInput.into());
+                }
+                tokio::fs::File::open(&path)
+                    .await?
+                    .take(count as u64)
+                    .read_to_end(&mut bytes)
+                    .await
+            };
+            read.await
+                .map_err(io_context("read", &path))
+                .map_err(Error::Staging)?;
+            return Ok(bytes);
+        }
+        let mut response = origin
+            .request(Method::GET, Some(format!("bytes=0-{}", count - 1)))
+            .await?;
+        while bytes.len() < count {
+            match response
+                .chunk()
+                .await
+                .map_err(|error| origin.read_error(&error))?
+            {
+                Some(chunk) => bytes.extend_from_slice(&chunk),
+                None => break,
+            }
+        }
+        Ok(bytes)
+    }
+
     /// Returns the size in bytes of the file at `url`, or `None` if the origin does not report it.
     ///
     /// If the server rejects `HEAD` or omits the length, this sends a `GET` and closes the
@@ -125,13 +178,12 @@ impl Client {
             let length = response.headers().get(CONTENT_LENGTH);
             length.and_then(|value| value.to_str().ok()?.parse().ok())
         };
-        // An offset of 0 requests the whole file.
-        let head_size = match origin.request(Method::HEAD, 0).await {
+        let head_size = match origin.request(Method::HEAD, None).await {
             Err(Error::OriginRefused { .. }) => None,
             head_size => size(&head_size?),
         };
         match head_size {
-            None => Ok(size(&origin.request(Method::GET, 0).await?)),
+            None => Ok(size(&origin.request(Method::GET, None).await?)),
             known => Ok(known),
         }
     }
@@ -149,12 +201,35 @@ impl Client {
         })
     }
 
-    /// Sends one request for the content from byte offset `from`, without following redirects.
-    async fn send(&self, method: Method, url: &Url, from: u64) -> Result<Response, FetchError> {
+    /// Like `send_once`, but waits and retries if the origin asks for that.
+    async fn send(
+        &self,
+        method: Method,
+        url: &Url,
+        range: Option<&str>,
+    ) -> Result<Response, FetchError> {
+        let mut retries = 0;
+        loop {
+            let response = self.send_once(method.clone(), url, range).await?;
+            match retry_delay(&response).filter(|_| retries < RATE_LIMIT_RETRIES) {
+                Some(delay) => sleep(delay).await,
+                None => return Ok(response),
+            }
+            retries += 1;
+        }
+    }
+
+    /// Sends one request, without following redirects. `range` is the value of that header.
+    async fn send_once(
+        &self,
+        method: Method,
+        url: &Url,
+        range: Option<&str>,
+    ) -> Result<Response, FetchError> {
         let request = self.http.request(method, url.clone());
         let mut request = request.headers(headers_for(&self.headers, url));
-        if from > 0 {
-            request = request.header(RANGE, format!("bytes={from}-"));
+        if let Some(range) = range {
+            request = request.header(RANGE, range);
         }
         let request = request.send();
         let proxy = self.proxies.for_url(url);
@@ -166,6 +241,26 @@ impl Client {
             }),
         }
     }
+}
+
+/// Returns how long a 429 or 503 response asks the client to wait, if that is acceptable.
+fn retry_delay(response: &Response) -> Option<Duration> {
+    let retry_after = response
+        .headers()
+        .get(RETRY_AFTER)
+        .and_then(|value| value.to_str().ok());
+    let delay = match (response.status().as_u16(), retry_after) {
+        (429 | 503, Some(text)) => text.parse().map(Duration::from_secs).ok().or_else(|| {
+            // An HTTP date, which is relative to the server's own clock.
+            let date = response.headers().get(DATE)?.to_str().ok()?;
+            let [now, until] =
+                [date, text].map(|it| DateTimeParser::new().parse_timestamp(it).ok());
+            Some(until?.duration_since(now?).try_into().unwrap_or_default())
+        })?,
+        (429, None) => RESUME_RETRY_DELAY,
+        _ => return None,
+    };
+    (delay <= RETRY_AFTER_MAX).then_some(delay)
 }
 
 impl ArtifactSource for Origin<'_> {
@@ -191,12 +286,25 @@ impl Origin<'_> {
         upload_node(&self.url)
     }
 
-    /// Requests the content from byte offset `from`, and follows redirects until it gets a
-    /// successful response.
-    async fn request(&self, method: Method, from: u64) -> Result<Response, Error> {
+    fn read_error(&self, error: &reqwest::Error) -> Error {
+        Error::Origin {
+            url: self.display_url.clone(),
+            doing: "read the response from",
+            trouble: FetchError::Other {
+                why: http_client::root_cause(error),
+            },
+        }
+    }
+
+    /// Requests the content or a byte range of it, and follows redirects until it gets a successful
+    /// response.
+    async fn request(&self, method: Method, range: Option<String>) -> Result<Response, Error> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS_MAX {
-            let response = self.client.send(method.clone(), &url, from).await;
+            let response = self
+                .client
+                .send(method.clone(), &url, range.as_deref())
+                .await;
             let response = response.map_err(|trouble| Error::Origin {
                 url: redact_url(url.as_str()),
                 doing: "fetch",
@@ -248,7 +356,7 @@ impl Origin<'_> {
     /// Streams the file over HTTP, and resumes with a range request if the connection breaks.
     async fn fetch(&self, transfer: &mut Transfer) -> Result<(), Error> {
         let mut response = transfer
-            .with_min_rate(self.request(Method::GET, 0))
+            .with_min_rate(self.request(Method::GET, None))
             .await??;
         transfer.check_size(response.content_length())?;
         let mut last_failure_offset = 0;
@@ -275,13 +383,7 @@ impl Origin<'_> {
             } else {
                 None
             };
-            response = resumed_response.ok_or_else(|| Error::Origin {
-                url: self.display_url.clone(),
-                doing: "read the response from",
-                trouble: FetchError::Other {
-                    why: http_client::root_cause(&error),
-                },
-            })?;
+            response = resumed_response.ok_or_else(|| self.read_error(&error))?;
         }
     }
 
@@ -289,7 +391,10 @@ impl Origin<'_> {
     /// Returns `None` if the origin rejects or ignores the range request.
     async fn resume(&self, from: u64) -> Option<Response> {
         loop {
-            let response = match self.request(Method::GET, from).await {
+            let response = match self
+                .request(Method::GET, Some(format!("bytes={from}-")))
+                .await
+            {
                 Ok(response) => response,
                 Err(Error::Origin { .. }) => {
                     sleep(RESUME_RETRY_DELAY).await;

@@ -29,6 +29,7 @@ use aegis_updates_core::snapshots::Signed;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust;
 use aegis_updates_host::trust::VerifiedRepository;
 use aegis_updates_raft::pki;
@@ -41,6 +42,7 @@ use tokio::time::{Instant, sleep};
 use self::authority::KeyStore;
 pub use self::authority::Keys;
 pub use self::membership::maintain_membership;
+use super::notifier;
 use super::peers::client::{self, PeerCallError};
 use super::peers::wire::{HostCheck, HostCheckRequest, LeaderResponse};
 use super::replica::Replica;
@@ -65,7 +67,7 @@ pub trait LocalHost: Send + Sync + 'static {
         Box::pin(ready(Vec::new()))
     }
 
-    /// Looks up the digest of the file at `url` in the `SHA256SUMS` file beside it.
+    /// Looks up the digest of the file at `url` in the checksum file beside it.
     fn published_digest(
         &self,
         _url: String,
@@ -80,13 +82,10 @@ pub trait LocalHost: Send + Sync + 'static {
     /// `ArtifactService::binary_digest_in_archive`.
     fn binary_digest_in_archive(
         &self,
-        _url: String,
-        _archive: Digest,
+        request: InspectRequest,
         _origins: Vec<String>,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
-        Box::pin(ready(
-            Err("this host does not support downloads".to_owned()),
-        ))
+        Box::pin(ready(Ok(Some(request.digest))))
     }
 
     /// Stores an upload if it matches the digest, and returns the digest of its binary.
@@ -147,6 +146,7 @@ pub struct MemberService {
     membership_lock: tokio::sync::Mutex<()>,
     /// Serializes changes to this host's certificates and keys.
     keys_lock: tokio::sync::Mutex<()>,
+    notification_failures: notifier::Failures,
 }
 
 impl MemberService {
@@ -164,7 +164,12 @@ impl MemberService {
             last_sample: Mutex::new(None),
             membership_lock: tokio::sync::Mutex::new(()),
             keys_lock: tokio::sync::Mutex::new(()),
+            notification_failures: notifier::Failures::default(),
         }
+    }
+
+    pub const fn notification_failures(&self) -> &notifier::Failures {
+        &self.notification_failures
     }
 
     pub fn replica(&self) -> &Replica {

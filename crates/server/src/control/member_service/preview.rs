@@ -18,6 +18,7 @@ use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::decision::{attention, gates, handoff, order};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness};
+use aegis_updates_core::plans::origins;
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::{Order, Strategy};
 use aegis_updates_core::state_machine::apply::apply;
@@ -54,6 +55,7 @@ impl MemberService {
         let (mut checks, data_warnings) =
             tokio::join!(checks, self.collect_data_cautions(&state, &request.spec));
         preview.cautions.extend(data_warnings);
+        preview.binary_path = checks.values().find_map(|check| check.binary_path.clone());
         let stored_bytes = checks.values().find_map(|check| check.stored_bytes);
         // Report each problem once, with all the nodes that have it.
         let mut problems: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
@@ -137,6 +139,7 @@ pub fn predict(state: &State, view: &ClusterView, spec: &Spec) -> Preview {
             .map(|node| node.name.clone()),
         min_available: strategy.min_available_of(state.nodes.len()),
         cautions,
+        binary_path: None,
         takes_ms: strategy
             .estimate_duration(nodes_to_update.count(), &strategy.deadlines)
             .0,
@@ -164,6 +167,20 @@ fn cautions(
             "plan {} is also active; the plans will take turns",
             active_plan.id
         ));
+    }
+    if let Some(window) = &strategy.window {
+        cautions.push(format!(
+            "nodes are updated only within the window {}",
+            window.describe()
+        ));
+    }
+    let settings = state.head.cluster.as_ref().map(|cluster| &cluster.settings);
+    if release.is_some() && state.repositories.is_empty() {
+        cautions.extend(
+            settings
+                .and_then(|it| origins::unrestricted_warning(&it.url_allow))
+                .map(str::to_owned),
+        );
     }
     match strategy.canary {
         0 => {}

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::base::limits::BACKUP_SIZE_MAX;
 use aegis_updates_raft::network::{Body, Handler, JOIN, PeerIdentity};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -58,7 +59,10 @@ async fn dispatch(
     request: Request<Incoming>,
 ) -> Response<Body> {
     let path = request.uri().path().to_owned();
-    let body = Limited::new(request.into_body(), BODY_MAX).collect();
+    // A member may forward the restore of a backup.
+    let is_write = path == wire::SUBMIT && matches!(from, PeerIdentity::Member(_));
+    let size_max = if is_write { BACKUP_SIZE_MAX } else { BODY_MAX };
+    let body = Limited::new(request.into_body(), size_max).collect();
     let body = match timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(body)) => body.to_bytes(),
         Ok(Err(error)) => return text_response(StatusCode::BAD_REQUEST, &error.to_string()),

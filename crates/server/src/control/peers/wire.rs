@@ -150,6 +150,9 @@ pub struct HostCheck {
     /// The release's size, if the host already has it. Other hosts can then fetch it from this one.
     #[serde(rename = "has_bytes")]
     pub stored_bytes: Option<u64>,
+    /// The path of the binary inside the release's archive, if this host has read it.
+    #[serde(default)]
+    pub binary_path: Option<String>,
     /// The problems that `doctor` finds on the host.
     #[serde(default)]
     #[serde(rename = "wrong")]

@@ -1,10 +1,11 @@
 //! Authenticates a request by its bearer token, its session cookie or its use of the control
 //! socket. Roles are checked in `router`.
 
-use aegis_updates_core::access::principal::Principal;
+use aegis_updates_core::access::principal::{Principal, Role};
 use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::access::token::{Permission, Token};
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::limits::ADMIN_UNDO_WINDOW;
 use aegis_updates_core::state_machine::state::State;
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
@@ -55,10 +56,45 @@ pub fn principal(
             return Err(unauthorized("the request has no token"));
         }
     };
+    if has_stale_tokens(api) {
+        let message = "this member's copy of the tokens is out of date, so it accepts none";
+        return Err(unauthorized(message).help("use another member, or this host's control socket"));
+    }
     // Use the later clock: the replicated clock stops while the log is idle, and the host's clock
     // may have been set back.
     let now_wall_ms = own_wall_ms.max(state.head.clock.wall_ms);
     token_principal(&hash, state, now_wall_ms)
+}
+
+/// Returns whether this member knows that it has missed log entries, which may have revoked tokens.
+fn has_stale_tokens(api: &ApiState) -> bool {
+    let status = api.core.consensus();
+    status.outdated || status.removed
+}
+
+/// Identifies an approver whose token was revoked within `ADMIN_UNDO_WINDOW`, as a viewer.
+///
+/// Only the routes that replace an administrator accept this. That administrator could otherwise
+/// prevent it by revoking the approvers' tokens. The approvers' signatures are the authorization.
+pub fn recently_revoked_approver(
+    api: &ApiState,
+    headers: &HeaderMap,
+    state: &State,
+) -> Option<Principal> {
+    let token = find_token(&bearer(headers).ok()??.hash(), state)?;
+    let now_wall_ms = api.core.wall_ms().max(state.head.clock.wall_ms);
+    let until_ms = token
+        .revocation
+        .as_ref()?
+        .wall_ms
+        .saturating_add(ADMIN_UNDO_WINDOW.0);
+    let is_accepted = token.key.is_some()
+        && now_wall_ms < until_ms.min(token.expires_wall_ms)
+        && !has_stale_tokens(api);
+    is_accepted.then(|| Principal::Token {
+        id: token.id.clone(),
+        role: Role::Viewer,
+    })
 }
 
 /// Returns the request's bearer token, if it has one.
@@ -67,8 +103,9 @@ pub fn bearer(headers: &HeaderMap) -> Result<Option<Secret>, Problem> {
         return Ok(None);
     };
     let text = header_value.to_str().ok();
-    let secret = text.and_then(|text| text.strip_prefix("Bearer "));
-    let secret = secret
+    let parts = text.and_then(|text| text.split_once(' '));
+    let parts = parts.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer"));
+    let (_, secret) = parts
         .ok_or_else(|| unauthorized("the Authorization header is not a valid bearer token"))?;
     Ok(Some(Secret::from(secret.trim())))
 }
@@ -84,17 +121,20 @@ pub fn check_still_valid(principal: &Principal, state: &State, own_wall_ms: u64)
     token.is_valid_at(now_wall_ms).then_some(())
 }
 
-fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
+fn find_token<'a>(hash: &Digest, state: &'a State) -> Option<&'a Token> {
     // Compare against every token in constant time, so that timing reveals nothing about any hash.
-    let matched = state.tokens.values().fold(None, |matched, token: &Token| {
+    state.tokens.values().fold(None, |matched, token: &Token| {
         let is_match = token.hash.as_bytes().ct_eq(hash.as_bytes());
         if bool::from(is_match) {
             Some(token)
         } else {
             matched
         }
-    });
-    match matched {
+    })
+}
+
+fn token_principal(hash: &Digest, state: &State, now_wall_ms: u64) -> Result<Principal, Problem> {
+    match find_token(hash, state) {
         Some(token) if !token.is_valid_at(now_wall_ms) => {
             Err(unauthorized("the token has expired or was revoked"))
         }

@@ -68,7 +68,7 @@ async fn create(call: Call, body: CreatePlan) -> Result<Created<201, PlanWriteRe
 /// Creates the plan, after storing any newer repository metadata that it needs.
 pub async fn create_plan(
     call: &Call,
-    ValidatedPlan { spec, metadata }: ValidatedPlan,
+    ValidatedPlan { spec, metadata, .. }: ValidatedPlan,
 ) -> Result<PlanId, Problem> {
     if let Some(metadata) = metadata {
         call.submit_unkeyed(UpdateMetadata { metadata }).await?;

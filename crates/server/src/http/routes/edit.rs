@@ -96,7 +96,11 @@ async fn resolve_other_file(
         irreversible: old.irreversible,
         ..CreatePlan::new(spec::Kind::Update)
     };
-    let (new, metadata) = resolve_release::release(call, &body).await?;
+    let resolve_release::Resolved {
+        release: new,
+        metadata,
+        ..
+    } = resolve_release::release(call, &body).await?;
     // Only the URL and the digest may differ from the planned release.
     let as_planned = Release {
         url: new.url.clone(),

@@ -33,7 +33,7 @@ use crate::http::error_kind::Kind;
 use crate::http::middleware::auth;
 use crate::http::parameters::FAMILY;
 use crate::http::route::{EVENTS, Respond, ResponseSpec, SchemaRef, routes};
-use crate::http::state::{ApiState, WATCHERS_MAX};
+use crate::http::state::{ApiState, WATCHERS_MAX, WATCHERS_PER_PRINCIPAL_MAX};
 
 /// The number of records to read at a time.
 const PAGE_SIZE: usize = 256;
@@ -70,7 +70,7 @@ struct EventStream {
     /// When anything was last sent to the client.
     last_sent: Instant,
     /// Counts this stream against `WATCHERS_MAX` until it is dropped.
-    _permit: OwnedSemaphorePermit,
+    _permit: [OwnedSemaphorePermit; 2],
 }
 
 /// Streams a plan's events, starting with its creation.
@@ -107,11 +107,11 @@ fn open_stream(
     after_index: Option<u64>,
 ) -> Result<Events, Problem> {
     let last_event_id = parse_last_event_id(&call)?;
-    let permit = Arc::clone(&call.api.watchers).try_acquire_owned();
-    let permit = permit.map_err(|_| {
+    let permit = call.api.acquire_watcher(&call.principal);
+    let permit = permit.ok_or_else(|| {
         Kind::TooManyWatchers
             .problem(format!(
-                "this member has reached its limit of {WATCHERS_MAX} event streams"
+                "this member has reached its limit of {WATCHERS_MAX} event streams, or of {WATCHERS_PER_PRINCIPAL_MAX} for one caller"
             ))
             .retry_after(5)
     })?;

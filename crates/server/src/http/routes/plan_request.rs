@@ -35,18 +35,24 @@ pub struct ValidatedPlan {
     /// The repository metadata that hosts need to verify the release. Set only if it is newer than
     /// the copy in the cluster state.
     pub metadata: Option<Metadata>,
+    /// Where the release's URL and digest came from.
+    pub selected_by: Option<String>,
 }
 
 /// Validates the request, and resolves its release, nodes and strategy.
 pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Problem> {
-    let (release, metadata) = match body.kind {
+    let (release, metadata, selected_by) = match body.kind {
         plans::Kind::Update => {
-            let (release, metadata) = release(call, &body).await?;
-            (Some(release), metadata)
+            let resolved = release(call, &body).await?;
+            (
+                Some(resolved.release),
+                resolved.metadata,
+                Some(resolved.selected_by),
+            )
         }
         plans::Kind::Restart | plans::Kind::Drain => {
             check_no_release(&body)?;
-            (None, None)
+            (None, None, None)
         }
         plans::Kind::Rollback => {
             let message =
@@ -94,7 +100,11 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     if let Some(release) = &mut spec.release {
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
     }
-    Ok(ValidatedPlan { spec, metadata })
+    Ok(ValidatedPlan {
+        spec,
+        metadata,
+        selected_by,
+    })
 }
 
 /// Returns whether an earlier plan rolled this release as a hard fork, and every node still has to
@@ -154,8 +164,10 @@ fn drain(body: &CreatePlan) -> Result<Option<Millis>, Problem> {
 /// Rejects release fields in a restart or drain. Ignoring them would let the caller think that the
 /// release is being rolled.
 fn check_no_release(body: &CreatePlan) -> Result<(), Problem> {
-    let has_release_fields =
-        body.version.is_some() || body.binary_url.is_some() || body.sha256.is_some();
+    let has_release_fields = body.version.is_some()
+        || body.binary_url.is_some()
+        || body.sha256.is_some()
+        || body.archive_sha256.is_some();
     if has_release_fields || body.back_up_data || body.irreversible {
         let message = "`version`, `binary_url`, `sha256`, `back_up_data` and `irreversible` are only valid for an update";
         Err(Kind::MalformedBody.problem(message))

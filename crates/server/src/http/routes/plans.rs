@@ -1,6 +1,8 @@
 //! Read-only routes for plans (rolling updates, restarts and drains): list, show, explain what a
 //! plan is waiting for, preview and dry run.
 
+use std::sync::Arc;
+
 use aegis_updates_api::member::HostView;
 use aegis_updates_api::plan::{Plan, PlanStatus};
 use aegis_updates_api::plans::{
@@ -36,13 +38,19 @@ routes! {
 }
 
 async fn preview(call: Call, body: CreatePlan) -> Result<Preview, Problem> {
-    let ValidatedPlan { spec, .. } = plan_request::validate(&call, body).await?;
+    let ValidatedPlan {
+        spec, selected_by, ..
+    } = plan_request::validate(&call, body).await?;
     let release = spec.release.clone();
     let mut preview = call.api.core.preview(spec).await?;
     // If the plan would be rejected, report that in the API's usual error format.
     let refused = preview.refused.take();
     let refused = refused.map(|refusal| *Problem::from(refusal).body);
-    Ok(Preview::new(preview, release.as_ref(), refused))
+    let preview = Preview::new(preview, release.as_ref(), refused);
+    Ok(Preview {
+        selected_by,
+        ..preview
+    })
 }
 
 /// Simulates the plan once per failure scenario. This takes a few seconds of one core, and runs on
@@ -62,8 +70,15 @@ async fn simulate(call: Call, body: CreatePlan) -> Result<DryRunResponse, Proble
     let hosts = call.api.core.hosts().await;
     let health = |(name, host): (NodeName, HostView)| Some((name, host.sample?.healthy));
     let healthy = hosts.into_iter().filter_map(health).collect();
+    let permit = Arc::clone(&call.api.simulations).try_acquire_owned();
+    let permit = permit.map_err(|_| {
+        Kind::RateLimited
+            .problem("this member is busy with other simulations")
+            .retry_after(2)
+    })?;
     let caution = rollback_preference::override_warning(&state, &spec);
     let outcomes = run_blocking(move || {
+        let _permit = permit;
         let run_scenario = |scenario| {
             dry_run::simulate(&state, &healthy, &spec, scenario).map(DryRunOutcome::from)
         };

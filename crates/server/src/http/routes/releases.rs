@@ -122,6 +122,7 @@ pub async fn list(call: Call) -> Result<Releases, Problem> {
         cohorts: repository.cohorts,
         expires_at: rfc3339(verified.expires_wall_ms),
         unreachable,
+        ignored: verified.ignored.clone(),
         uploads,
     })
 }

@@ -7,18 +7,24 @@
 //! A release's `sha256` is always the digest of its binary. If the file is an archive, the
 //! archive's own digest is stored in the URL's fragment.
 
+use std::collections::BTreeSet;
+
 use aegis_updates_api::plans::CreatePlan;
+use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::limits::URL_LENGTH_MAX;
 use aegis_updates_core::plans::origins::{archive_digest, with_archive_digest};
+use aegis_updates_core::plans::plan::Plan;
+use aegis_updates_core::plans::progress::{Progress, Status};
 use aegis_updates_core::plans::spec::Release;
 use aegis_updates_core::plans::{source, version};
 use aegis_updates_core::releases::repository::{Metadata, Repository};
 use aegis_updates_core::state_machine::approvals;
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::validation::check_url;
-use aegis_updates_host::binary::archive::has_archive_extension;
+use aegis_updates_host::binary::fetch::peer_fetch::OFFSET_PAST_END;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use aegis_updates_host::trust::VerifiedRepository;
 use semver::Version;
 
@@ -27,12 +33,29 @@ use crate::http::call::{Call, truncate_input};
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
 
-/// Resolves the release that `body` asks for. Also returns the repository's metadata if it is newer
-/// than the copy in the cluster state.
-pub async fn release(
-    call: &Call,
-    body: &CreatePlan,
-) -> Result<(Release, Option<Metadata>), Problem> {
+const GIVEN_URL: &str = "the given URL";
+
+/// A release, and where its URL and digest came from.
+pub struct Resolved {
+    pub release: Release,
+    /// Completes the phrase "selected by".
+    pub selected_by: String,
+    /// The repository's metadata, if it is newer than the copy in the cluster state.
+    pub metadata: Option<Metadata>,
+}
+
+impl Resolved {
+    fn new(release: Release, selected_by: impl Into<String>) -> Self {
+        Self {
+            release,
+            selected_by: selected_by.into(),
+            metadata: None,
+        }
+    }
+}
+
+/// Resolves the release that `body` asks for.
+pub async fn release(call: &Call, body: &CreatePlan) -> Result<Resolved, Problem> {
     let missing = || Kind::MalformedBody.problem("`version` is required for an update");
     let version = release_version(body.version.as_deref().ok_or_else(missing)?)?;
     let explicit_digest = body.sha256.as_deref().map(sha256).transpose()?;
@@ -46,7 +69,7 @@ pub async fn release(
     let state = &state_read.state;
     // Check this early, so that a preview fails before the operator is asked to confirm.
     approvals::check_creator(state, &call.principal)?;
-    let (mut release, metadata) = match state.repositories.get(&()).cloned() {
+    let mut resolved = match state.repositories.get(&()).cloned() {
         Some(repository) => {
             resolve_signed(
                 call,
@@ -59,14 +82,12 @@ pub async fn release(
             .await?
         }
         None => {
-            let release =
-                resolve_unsigned(call, state, version, explicit_url, explicit_digest, archive);
-            (release.await?, None)
+            resolve_unsigned(call, state, version, explicit_url, explicit_digest, archive).await?
         }
     };
-    release.back_up_data |= body.back_up_data;
-    release.irreversible |= body.irreversible;
-    Ok((release, metadata))
+    resolved.release.back_up_data |= body.back_up_data;
+    resolved.release.irreversible |= body.irreversible;
+    Ok(resolved)
 }
 
 /// Resolves a release against the trusted repository, whose signed metadata gives its URL and
@@ -78,7 +99,7 @@ async fn resolve_signed(
     version: Version,
     explicit_url: Option<String>,
     explicit_digest: Option<Digest>,
-) -> Result<(Release, Option<Metadata>), Problem> {
+) -> Result<Resolved, Problem> {
     let (verified, fetch_error) = match (
         releases::read_metadata(call, repository.clone()).await,
         &explicit_url,
@@ -87,9 +108,15 @@ async fn resolve_signed(
         // The repository's metadata cannot be verified, but the request has a URL. Each host
         // decides for itself whether to run the release.
         (Err(_), Some(explicit_url)) => {
-            let release =
-                release_from_url(call, state, version, explicit_url.clone(), explicit_digest);
-            return Ok((release.await?, None));
+            return release_from_url(
+                call,
+                state,
+                version,
+                explicit_url.clone(),
+                explicit_digest,
+                GIVEN_URL,
+            )
+            .await;
         }
         (Err(problem), None) => return Err(problem),
     };
@@ -111,6 +138,12 @@ async fn resolve_signed(
         };
         allowed?;
         let signed_release = candidate.to_release();
+        // A request without build metadata installs the signed build under its full version.
+        let version = if signed_release.has_version(&version) {
+            signed_release.version.clone()
+        } else {
+            version
+        };
         // The request may override the URL, but the signed digests still apply.
         let url = match (explicit_url, archive_digest(&signed_release.url)) {
             (Some(explicit_url), Some(archive)) => with_archive_digest(&explicit_url, &archive),
@@ -121,18 +154,37 @@ async fn resolve_signed(
             url,
             ..signed_release
         };
-        return Ok((release, metadata));
+        return Ok(Resolved {
+            metadata,
+            ..Resolved::new(release, "the signed repository")
+        });
     }
     // The release is not signed. Use the request's URL or an earlier upload, if this host allows
     // that.
-    let uploaded = find_previous_release(state, &version, explicit_digest)
-        .filter(|previous| previous.url.starts_with("upload:"));
+    let uploaded = find_previous_release(call, state, &version, explicit_digest, None)
+        .await
+        .ok()
+        .flatten();
+    let uploaded = uploaded.filter(|previous| previous.release.url.starts_with("upload:"));
     match (explicit_url, uploaded) {
         (Some(explicit_url), _) if verified.allows_unsigned => {
-            let release = release_from_url(call, state, version, explicit_url, explicit_digest);
-            Ok((release.await?, metadata))
+            let release = release_from_url(
+                call,
+                state,
+                version,
+                explicit_url,
+                explicit_digest,
+                GIVEN_URL,
+            );
+            Ok(Resolved {
+                metadata,
+                ..release.await?
+            })
         }
-        (None, Some(uploaded)) if verified.allows_unsigned => Ok((uploaded.clone(), metadata)),
+        (None, Some(uploaded)) if verified.allows_unsigned => Ok(Resolved {
+            metadata,
+            ..uploaded
+        }),
         _ => Err(not_signed_error(
             &verified,
             &version,
@@ -156,8 +208,13 @@ fn not_signed_error(
     let newest = newest.map_or_else(String::new, |newest| {
         format!("; the newest release is {newest}")
     });
+    let ignored = verified.ignored.first().map(|why| format!("; {why}"));
+    let newest = newest + &ignored.unwrap_or_default();
     let to_problem = |message| Kind::ReleaseRefused.problem(message);
+    let builds = version::select(version, &verified.releases, |it| &it.manifest.version);
+    let builds: BTreeSet<&Version> = builds.iter().map(|it| &it.manifest.version).collect();
     match verified.find(version) {
+        None if builds.len() > 1 => several_builds(version, &builds),
         Some(_) => to_problem(format!("the file's digest does not match signed release {version}")),
         None if is_reachable => to_problem(format!(
             "the repository at {url} has no signed release {version}{newest}"
@@ -178,19 +235,29 @@ async fn resolve_unsigned(
     explicit_url: Option<String>,
     explicit_digest: Option<Digest>,
     archive: Option<Digest>,
-) -> Result<Release, Problem> {
-    if let Some(explicit_url) = explicit_url {
-        return release_from_url(call, state, version, explicit_url, explicit_digest).await;
+) -> Result<Resolved, Problem> {
+    if let Some(url) = explicit_url {
+        return release_from_url(call, state, version, url, explicit_digest, GIVEN_URL).await;
     }
-    if let Some(release) = find_previous_release(state, &version, explicit_digest) {
-        return Ok(release.clone());
+    if let Some(previous) =
+        find_previous_release(call, state, &version, explicit_digest, archive).await?
+    {
+        return Ok(previous);
     }
     let cluster = state.head.cluster.as_ref();
     match cluster.and_then(|cluster| cluster.settings.release_source.as_ref()) {
         Some(source) => {
             let url = source::url_for(source, &version);
             let url = archive.map_or(url.clone(), |archive| with_archive_digest(&url, &archive));
-            release_from_url(call, state, version, url, explicit_digest).await
+            release_from_url(
+                call,
+                state,
+                version,
+                url,
+                explicit_digest,
+                "the release source",
+            )
+            .await
         }
         None => {
             let message = format!(
@@ -201,27 +268,75 @@ async fn resolve_unsigned(
     }
 }
 
-/// Returns the most recent release with this version among the uploads and plans.
-fn find_previous_release<'a>(
-    state: &'a State,
+/// Returns the most recent release with this version among the uploads and plans. Fails if the
+/// version could mean several builds.
+async fn find_previous_release(
+    call: &Call,
+    state: &State,
     version: &Version,
     explicit_digest: Option<Digest>,
-) -> Option<&'a Release> {
-    let is_match = |release: &Release| {
-        release.has_version(version)
-            && explicit_digest.is_none_or(|explicit_digest| explicit_digest == release.sha256)
-    };
-    let uploaded = state
-        .uploads
-        .values()
-        .find(|upload| is_match(&upload.release));
-    // A plan takes precedence over the upload only if it was created after the upload.
-    let plans_before = uploaded.map_or(0, |upload| upload.plans_before);
-    let newer_plans = state.plans.values().rev();
-    let newer_plans = newer_plans.take_while(|plan| plan.id.0 > plans_before);
-    let mut planned = newer_plans.filter_map(|plan| plan.release.as_ref());
-    let planned = planned.find(|release| is_match(release));
-    planned.or(uploaded.map(|upload| &upload.release))
+    archive: Option<Digest>,
+) -> Result<Option<Resolved>, Problem> {
+    // Each candidate has a key that orders it in time. An upload follows the plans before it.
+    let uploads = state.uploads.values().map(|upload| {
+        (
+            (upload.plans_before, 1 + upload.number),
+            &upload.release,
+            "an earlier upload".to_owned(),
+        )
+    });
+    let mut plans = Vec::new();
+    for plan in state.plans.values() {
+        if let Some(release) = plan.release.as_ref().filter(|it| it.has_version(version))
+            && !has_failed_to_fetch(call, plan, release).await
+        {
+            plans.push(((plan.id.0, 0), release, format!("plan {}", plan.id)));
+        }
+    }
+    let candidates = uploads.chain(plans).filter(|(_, release, _)| {
+        explicit_digest.is_none_or(|digest| digest == release.sha256)
+            && archive.is_none_or(|archive| Some(archive) == archive_digest(&release.url))
+    });
+    let candidates = version::select(version, candidates, |(_, release, _)| &release.version);
+    let builds: BTreeSet<&Version> = candidates.iter().map(|(_, it, _)| &it.version).collect();
+    if builds.len() > 1 {
+        return Err(several_builds(version, &builds));
+    }
+    let newest = candidates.into_iter().max_by_key(|(order, ..)| *order);
+    Ok(newest.map(|(_, release, selected_by)| Resolved::new(release.clone(), selected_by)))
+}
+
+/// Returns whether the plan ended without a verified download, so that its URL or digest may be
+/// wrong.
+async fn has_failed_to_fetch(call: &Call, plan: &Plan, release: &Release) -> bool {
+    let is_verified =
+        |node: &Progress| node.permitted || matches!(node.status, Status::Staged | Status::Updated);
+    if !plan.status.is_final() || plan.nodes.values().any(is_verified) {
+        return false;
+    }
+    // A plan that failed in its rehearsal has left the file on this host.
+    for digest in archive_digest(&release.url)
+        .into_iter()
+        .chain([release.sha256])
+    {
+        let piece = call
+            .api
+            .core
+            .read_artifact_chunk(digest, OFFSET_PAST_END)
+            .await;
+        if piece.is_some_and(|piece| piece.size.is_some()) {
+            return false;
+        }
+    }
+    true
+}
+
+fn several_builds(version: &Version, builds: &BTreeSet<&Version>) -> Problem {
+    let builds: Vec<String> = builds.iter().map(ToString::to_string).collect();
+    let message = format!("{version} has several builds: {}", builds.join(", "));
+    Kind::UnknownRelease
+        .problem(message)
+        .help("give the version with its build metadata")
 }
 
 /// Builds an unsigned release from a URL. If the request has no digest, uses the one published next
@@ -232,7 +347,8 @@ async fn release_from_url(
     version: Version,
     url: String,
     explicit_digest: Option<Digest>,
-) -> Result<Release, Problem> {
+    url_origin: &str,
+) -> Result<Resolved, Problem> {
     // Check the allowlist first, so that the daemon never reads from a URL that the plan could not
     // use.
     check_url(state, &url)?;
@@ -244,13 +360,16 @@ async fn release_from_url(
         }
     };
     let mut url = url;
-    // The digest is that of an archive, so download it to find the digest of the binary inside.
-    if has_archive_extension(&url) && archive_digest(&url).is_none_or(|archive| archive == sha256) {
-        let binary_digest = call
-            .api
-            .core
-            .binary_digest_in_archive(url.clone(), sha256)
-            .await;
+    // The digest may be that of an archive. The client has already resolved that of an upload.
+    let is_resolved =
+        url.starts_with("upload:") || archive_digest(&url).is_some_and(|archive| archive != sha256);
+    if !is_resolved {
+        let request = InspectRequest {
+            url: url.clone(),
+            digest: sha256,
+            may_store: call.principal.role().includes(Role::Operator),
+        };
+        let binary_digest = call.api.core.binary_digest_in_archive(request).await;
         let binary_digest = binary_digest.map_err(|why| Kind::ArtifactRefused.problem(why))?;
         let still_fetching = || Kind::BeingFetched.problem("the archive is still being downloaded");
         let binary_digest = binary_digest.ok_or_else(still_fetching)?;
@@ -259,7 +378,12 @@ async fn release_from_url(
         }
         sha256 = binary_digest;
     }
-    Ok(Release::plain(version, url, sha256))
+    let digest_origin =
+        explicit_digest.map_or("the checksum file next to it", |_| "the given digest");
+    Ok(Resolved::new(
+        Release::plain(version, url, sha256),
+        format!("{url_origin} and {digest_origin}"),
+    ))
 }
 
 pub fn release_version(text: &str) -> Result<Version, Problem> {

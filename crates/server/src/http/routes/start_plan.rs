@@ -140,7 +140,7 @@ async fn check_preview(
         None => Ok(()),
         Some(Obstacle::Rejected(refusal)) => Err(refusal.clone().into()),
         Some(Obstacle::Unfetchable { nodes, why }) => {
-            let message = format!("{} cannot fetch the release: {why}", format_names(&nodes));
+            let message = format!("{} cannot stage the release: {why}", format_names(&nodes));
             Err(Kind::ArtifactRefused.problem(message))
         }
         Some(Obstacle::Blocked(_)) => Ok(()),

@@ -12,6 +12,7 @@ use crate::access::token::{Permission, Token, TokenEvent};
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::limits::{ADMIN_UNDO_WINDOW, TOKENS_MAX};
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Class, Proposer};
@@ -31,6 +32,13 @@ pub struct CreateToken {
 }
 
 impl Apply for CreateToken {
+    fn min_cluster_version(&self) -> Cluster {
+        match self.grants {
+            Permission::Role(Role::Cache) => Cluster::SECOND,
+            _ => Cluster::FIRST,
+        }
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -5,6 +5,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::address::redact_urls;
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::origins::Origins;
 use crate::plans::source;
@@ -83,9 +85,17 @@ impl Apply for ChangeSettings {
             return Ok(Reply::Unchanged);
         }
         cluster.settings = new_settings.clone();
+        // Viewers read the journal. Members at cluster version 1 record the URL as it is.
+        let release_source = new_settings.release_source.map(|source| {
+            if state.head.version >= Cluster::SECOND {
+                redact_urls(&source)
+            } else {
+                source
+            }
+        });
         context.facts.push(Fact::SettingsChanged {
             url_allow: new_settings.url_allow,
-            release_source: new_settings.release_source,
+            release_source,
             voters_max: new_settings.voters_max,
             approvals: new_settings.approvals,
             snapshot_every: new_settings.snapshot_every,

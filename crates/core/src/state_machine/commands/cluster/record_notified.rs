@@ -3,6 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::version::Cluster;
 use crate::state_machine::apply::Context;
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::refusal::Refusal;
@@ -13,18 +14,35 @@ pub struct RecordNotified {
     /// The log index, and the ordinal of the record within that entry.
     #[serde(rename = "place")]
     pub position: (u64, u32),
+    /// The receiver that has got this far. `None` means all of them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub receiver: Option<String>,
 }
 
 impl Apply for RecordNotified {
+    fn min_cluster_version(&self) -> Cluster {
+        self.receiver
+            .as_ref()
+            .map_or(Cluster::FIRST, |_| Cluster::SECOND)
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Leader
     }
 
     fn apply(&self, state: &mut State, _context: &mut Context<'_>) -> Result<Reply, Refusal> {
-        if state.head.notified >= Some(self.position) {
+        let cursor = match &self.receiver {
+            None => state.head.notified.get_or_insert_default(),
+            Some(name) => state
+                .head
+                .notified_by_receiver
+                .entry(name.clone())
+                .or_default(),
+        };
+        if *cursor >= self.position {
             return Ok(Reply::Unchanged);
         }
-        state.head.notified = Some(self.position);
+        *cursor = self.position;
         Ok(Reply::Done)
     }
 }

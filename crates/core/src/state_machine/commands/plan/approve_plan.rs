@@ -9,8 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::access::principal::Principal;
 use crate::base::base64::Base64;
 use crate::base::ids::PlanId;
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
-use crate::plans::approval::{Approval, statement};
+use crate::plans::approval::{Approval, maintenance_statement, statement};
 use crate::plans::plan::Status;
 use crate::releases::certificate::verify_signature;
 use crate::state_machine::apply::Context;
@@ -83,7 +84,16 @@ impl Apply for ApprovePlan {
         let (release, data) = (plan.release.as_ref(), plan.data.as_ref());
         let statement = release
             .map(|plan_release| statement(cluster, plan.id, plan.revision, plan_release, data));
-        let statement = statement.unwrap_or_default();
+        let statement = match statement {
+            None if state.head.version >= Cluster::SECOND => maintenance_statement(
+                cluster,
+                plan.id,
+                plan.revision,
+                plan.kind,
+                &plan.strategy.hooks,
+            ),
+            statement => statement.unwrap_or_default(),
+        };
         if !verify_signature(
             key.as_bytes(),
             statement.as_bytes(),

@@ -8,7 +8,8 @@ use crate::base::limits::PENDING_PLANS_MAX;
 use crate::base::version::Cluster;
 use crate::plans::plan::{Plan, Status};
 pub use crate::plans::spec::Spec as CreatePlan;
-use crate::plans::spec::{DrainExpiry, Kind, Spec};
+use crate::plans::spec::{DrainExpiry, Spec};
+use crate::plans::window::Window;
 use crate::state_machine::apply::Context;
 use crate::state_machine::approvals;
 use crate::state_machine::commands::{Apply, Class, Proposer};
@@ -20,7 +21,9 @@ use crate::state_machine::validation::check_request;
 
 impl Apply for Spec {
     fn min_cluster_version(&self) -> Cluster {
-        self.data.min_cluster_version()
+        let window = self.strategy.window.as_ref();
+        let for_window = window.map_or(Cluster::FIRST, Window::min_cluster_version);
+        self.data.min_cluster_version().max(for_window)
     }
 
     fn proposer(&self) -> Proposer<'_> {
@@ -41,7 +44,7 @@ impl Apply for Spec {
         } = self;
         let strategy = strategy.clone().normalized();
         let kind = self.kind();
-        if kind == Kind::Update {
+        if approvals::applies_to(state, kind, &strategy) {
             approvals::check_creator(state, context.actor)?;
         }
         check_request(state, release.as_ref(), nodes.as_ref(), &strategy)?;

@@ -95,7 +95,10 @@ impl Apply for ExecutePlan {
         }) {
             return Err(Refusal::PreviewOutdated);
         }
-        check_request(state, release, nodes, &plan.strategy)?;
+        match plan.kind {
+            Kind::Rollback => super::restore_backups::check_still_valid(state, &plan)?,
+            _ => check_request(state, release, nodes, &plan.strategy)?,
+        }
         check_ready_to_start(state, &names)?;
         let targets = match plan.kind {
             Kind::Restart => restart::targets(state, &names)?,

@@ -10,13 +10,16 @@ use serde::{Deserialize, Serialize};
 
 use super::roll_back_plan::{add_rollback_plan, targets_unchecked};
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
 use crate::fleet::node::Node;
 use crate::journal::fact::Fact;
 use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
 use crate::plans::spec::Binary;
 use crate::state_machine::apply::Context;
+use crate::state_machine::approvals;
 use crate::state_machine::commands::{Apply, Class, Proposer};
+use crate::state_machine::plan_expiry::has_expired;
 use crate::state_machine::plan_start::start;
 use crate::state_machine::refusal::Refusal;
 use crate::state_machine::state::{Reply, State};
@@ -47,6 +50,20 @@ impl Apply for RestoreBackups {
                 "be restored from backups; cancel it first",
             ));
         }
+        // A restore discards data, so it waits for approval like an update.
+        let needs_approval =
+            state.head.version >= Cluster::SECOND && approvals::are_required(state);
+        if needs_approval {
+            approvals::check_creator(state, context.actor)?;
+            let is_pending_restore = |plan: &&Plan| {
+                plan.rolls_back == Some(self.plan)
+                    && plan.executed_wall_ms.is_none()
+                    && !has_expired(plan, state.head.clock.wall_ms)
+            };
+            if let Some(&Plan { id, revision, .. }) = state.plans.open().find(is_pending_restore) {
+                return Ok(Reply::Plan { id, revision });
+            }
+        }
         let targets = targets(state, &plan_to_undo);
         let (plan, names) = add_rollback_plan(state, context, &plan_to_undo, targets)?;
         for (node, backup) in backups {
@@ -57,7 +74,9 @@ impl Apply for RestoreBackups {
                 .facts
                 .push(Fact::RestoreOrdered { plan, node, backup });
         }
-        start(state, context, plan, &names)?;
+        if approvals::check(state, state.plan(plan)?).is_ok() {
+            start(state, context, plan, &names)?;
+        }
         Ok(Reply::Plan {
             id: plan,
             revision: 1,
@@ -93,6 +112,23 @@ pub fn backups(state: &State, plan_to_undo: &Plan) -> Result<BTreeMap<NodeName, 
         None => Err(Refusal::NoBackup { plan, node }),
     };
     targets.into_keys().map(backup_of).collect()
+}
+
+/// Checks that a restore that waited for approval would still restore the same backups.
+pub fn check_still_valid(state: &State, restore: &Plan) -> Result<(), Refusal> {
+    let Some(update) = restore.rolls_back else {
+        return Ok(());
+    };
+    let planned = restore
+        .nodes
+        .iter()
+        .map(|(name, node)| (name, node.backup.as_ref()));
+    let current = backups(state, state.plan(update)?)?;
+    if planned.eq(current.iter().map(|(name, backup)| (name, Some(backup)))) {
+        Ok(())
+    } else {
+        Err(Refusal::PreviewOutdated)
+    }
 }
 
 /// Returns the newest later plan that installed the same release on this node again, after the node

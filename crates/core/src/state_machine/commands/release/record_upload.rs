@@ -4,6 +4,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::limits::UPLOADS_MAX;
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::spec::{Release, UploadedRelease};
 use crate::state_machine::apply::Context;
@@ -24,10 +25,16 @@ impl Apply for RecordUpload {
 
     fn apply(&self, state: &mut State, context: &mut Context<'_>) -> Result<Reply, Refusal> {
         let Self { release } = self;
+        // Before cluster version 2, an upload replaces every build of its version.
+        let keeps_other_builds = state.head.version >= Cluster::SECOND;
+        let is_replaced = |other: &Release| {
+            other.version == release.version
+                || (!keeps_other_builds && other.has_version(&release.version))
+        };
         let uploads = &mut state.uploads;
         // Uploads are keyed by a sequence number.
         let number = uploads.keys().next_back().map_or(0, |newest| newest + 1);
-        uploads.retain(|upload| !upload.release.has_version(&release.version));
+        uploads.retain(|upload| !is_replaced(&upload.release));
         uploads.insert(UploadedRelease {
             number,
             plans_before: state.head.plans_created,

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use crate::base::version::Cluster;
 use crate::journal::fact::Fact;
 use crate::plans::strategy::Strategy;
 use crate::plans::window::Window;
@@ -25,6 +26,12 @@ pub struct ScheduleRolls {
 }
 
 impl Apply for ScheduleRolls {
+    fn min_cluster_version(&self) -> Cluster {
+        self.window
+            .as_ref()
+            .map_or(Cluster::FIRST, Window::min_cluster_version)
+    }
+
     fn proposer(&self) -> Proposer<'_> {
         Proposer::Client
     }

@@ -5,13 +5,14 @@
 mod tests;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, Read, Seek};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
 
 use zip::ZipArchive;
 
-use super::{ArchiveFormat, CHUNK_SIZE, LimitedReader, decompress_tar, detect_format, violation};
+use super::sparse::PaxSparse;
+use super::{Content, LimitedReader, open, violation};
 use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
 use crate::binary::install::copy::ThrottledWriter;
@@ -19,16 +20,13 @@ use crate::files;
 
 /// Unpacks `archive` into `directory`, which must be empty.
 pub fn extract(archive: &File, directory: &Path) -> io::Result<()> {
-    let mut file = archive;
-    file.seek(SeekFrom::Start(0))?;
-    let reader = BufReader::with_capacity(CHUNK_SIZE, file);
-    match detect_format(archive) {
-        None => Err(violation(
-            ArchiveFault::Corrupt,
-            "unrecognized archive format".to_owned(),
-        )),
-        Some(ArchiveFormat::Zip) => zip(ZipArchive::new(reader)?, directory),
-        Some(compression) => tar(&mut decompress_tar(compression, reader)?, directory),
+    match open(archive)? {
+        Content::Zip(archive) => zip(archive, directory),
+        Content::Tar(mut stream) => tar(&mut stream, directory),
+        Content::File(_) => {
+            let why = "it is a single file, but this host installs release directories";
+            Err(violation(ArchiveFault::Corrupt, why.to_owned()))
+        }
     }
 }
 
@@ -48,22 +46,27 @@ fn zip<R: Read + Seek>(mut zip: ZipArchive<R>, directory: &Path) -> io::Result<(
             continue;
         }
         files::create_public_dirs(files::parent(&path))?;
-        // Keep only the permission bits, which drops set-UID, set-GID and sticky.
-        let mode = file.unix_mode().unwrap_or(0o644) & 0o777;
-        let output = OpenOptions::new()
-            .write(true)
-            .create_new(true)
-            .mode(mode)
-            .open(&path)?;
-        // The mode given to `open` is reduced by the umask.
-        output.set_permissions(fs::Permissions::from_mode(mode))?;
-        let mut input = LimitedReader {
-            reader: &mut file,
-            remaining: &mut remaining,
-        };
-        io::copy(&mut input, &mut ThrottledWriter::new(&output))?;
+        let mode = file.unix_mode().unwrap_or(0o644);
+        write_file(&path, mode, &mut file, &mut remaining)?;
     }
     Ok(())
+}
+
+fn write_file(
+    path: &Path,
+    mode: u32,
+    reader: &mut dyn Read,
+    remaining: &mut u64,
+) -> io::Result<()> {
+    let output = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)?;
+    // Keep only the permission bits, which drops set-UID, set-GID and sticky.
+    output.set_permissions(fs::Permissions::from_mode(mode & 0o777))?;
+    let mut input = LimitedReader { reader, remaining };
+    io::copy(&mut input, &mut ThrottledWriter::new(&output)).map(drop)
 }
 
 /// Unpacks a tar stream. `unpack_in` also refuses to write outside `directory`.
@@ -74,14 +77,25 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
         remaining: &mut remaining,
     });
     tar.set_overwrite(false);
+    // The holes of sparse files are not in the stream.
+    let mut sparse_remaining = RELEASE_MAX;
     for entry in tar.entries()? {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
         if kind.is_pax_global_extensions() {
             continue;
         }
-        let name = entry.path()?.into_owned();
-        if !(kind.is_file() || kind.is_dir() || kind.is_symlink() || kind.is_hard_link()) {
+        let sparse = PaxSparse::of(&mut entry)?;
+        let name = match &sparse {
+            Some(sparse) => sparse.name.clone(),
+            None => entry.path()?.into_owned(),
+        };
+        if !(kind.is_file()
+            || kind.is_gnu_sparse()
+            || kind.is_dir()
+            || kind.is_symlink()
+            || kind.is_hard_link())
+        {
             let why = format!("{} is not a file, directory or link", name.display());
             return Err(violation(ArchiveFault::SpecialFile, why));
         }
@@ -91,11 +105,25 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
             .into_iter()
             .flatten()
             .any(|path| !is_inside(directory, path));
-        if !is_outside {
-            // An archive need not list its directories.
-            files::create_public_dirs(files::parent(&directory.join(&name)))?;
+        if is_outside {
+            return Err(escape_error(&name.to_string_lossy()));
         }
-        if is_outside || !entry.unpack_in(directory)? {
+        // An archive need not list its directories.
+        let (path, mode) = (
+            directory.join(&name),
+            entry.header().mode().unwrap_or(0o644),
+        );
+        files::create_public_dirs(files::parent(&path))?;
+        if let Some(sparse) = sparse {
+            write_file(
+                &path,
+                mode,
+                &mut sparse.expand(entry)?,
+                &mut sparse_remaining,
+            )?;
+        } else if kind.is_gnu_sparse() {
+            write_file(&path, mode, &mut entry, &mut sparse_remaining)?;
+        } else if !entry.unpack_in(directory)? {
             return Err(escape_error(&name.to_string_lossy()));
         }
     }

@@ -23,6 +23,9 @@ use crate::install::Install;
 
 /// Name of the temporary directory that an archive is unpacked into.
 const TEMP_DIR_NAME: &str = "part";
+/// The file in a release's directory that holds the digest of its archive. Two archives can have
+/// the same binary and differ in their other files.
+const ARCHIVE_DIGEST_FILE: &str = ".aegis-updates-archive";
 /// How deep inside an archive the release's root directory may be.
 const DEPTH_MAX: usize = 3;
 
@@ -39,7 +42,12 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     register_installed(install)?;
     let release_dir = store.join(digest.to_string());
     let binary_path = install.program_of(&release_dir);
-    if binary_path.exists() && verify::verify(&binary_path, digest).is_ok() {
+    let opened = File::open(archive).map_err(staging_error("open", archive))?;
+    let archive_digest = verify::digest_of(&opened).map_err(staging_error("read", archive))?;
+    check_replaceable(install, digest, &archive_digest)?;
+    let is_current =
+        is_installed(install, digest) || unpacked_from(&release_dir) == Some(archive_digest);
+    if is_current && verify::verify(&binary_path, digest).is_ok() {
         return Ok(binary_path);
     }
     // Unpack into the temporary directory, after removing what an interrupted attempt left.
@@ -49,7 +57,6 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     }
     files::create_public_dirs(&temp_dir)
         .map_err(staging_error("create the directory", &temp_dir))?;
-    let opened = File::open(archive).map_err(staging_error("open", archive))?;
     extract(&opened, &temp_dir)
         .map_err(|error| classify_error(&error, "unpack into", &temp_dir))?;
     let root = find_release_root(&temp_dir, install, digest, DEPTH_MAX)?.ok_or_else(|| {
@@ -63,6 +70,10 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
             why,
         }
     })?;
+    let record = root.join(ARCHIVE_DIGEST_FILE);
+    // The archive itself could have a link of this name.
+    remove(&record)?;
+    fs::write(&record, archive_digest.to_string()).map_err(staging_error("write", &record))?;
     // Give the files the installed release's owner, check the binary, and move the release into
     // place.
     let installed = install.program_of(install.swap_path());
@@ -76,6 +87,39 @@ pub fn unpack(archive: &Path, install: &Install, digest: &Digest) -> Result<Path
     files::rename_durably(&root, &release_dir).map_err(Error::Staging)?;
     remove(&temp_dir)?;
     Ok(binary_path)
+}
+
+/// Fails if the installed release has the binary `digest` but came from another archive. The node
+/// would count as up to date and keep the old files. Blocking.
+pub fn check_replaceable(
+    install: &Install,
+    digest: &Digest,
+    archive: &Digest,
+) -> Result<(), Error> {
+    let installed_from =
+        unpacked_from(install.swap_path()).filter(|_| is_installed(install, digest));
+    match installed_from.filter(|installed_from| installed_from != archive) {
+        None => Ok(()),
+        Some(_) => Err(Error::NotPlain {
+            path: install.swap_path().to_owned(),
+            why: "already has this binary, from an archive with other files; roll back first, or build a new version",
+        }),
+    }
+}
+
+fn is_installed(install: &Install, digest: &Digest) -> bool {
+    let stored = install
+        .releases_dir()
+        .map(|store| store.join(digest.to_string()));
+    let stored = stored.and_then(|stored| stored.canonicalize().ok());
+    stored.is_some() && stored == install.swap_path().canonicalize().ok()
+}
+
+fn unpacked_from(release_dir: &Path) -> Option<Digest> {
+    fs::read_to_string(release_dir.join(ARCHIVE_DIGEST_FILE))
+        .ok()?
+        .parse()
+        .ok()
 }
 
 /// Copies a single binary into the store as a release of its own. Does nothing if the host has no

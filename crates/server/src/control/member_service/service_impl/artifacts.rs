@@ -5,6 +5,7 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_host::binary::fetch::peer_fetch::Piece;
 use aegis_updates_host::binary::fetch::upload::Upload;
+use aegis_updates_host::binary::inspect::InspectRequest;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;
@@ -18,12 +19,10 @@ impl ArtifactService for MemberService {
 
     fn binary_digest_in_archive(
         &self,
-        url: String,
-        archive: Digest,
+        request: InspectRequest,
     ) -> BoxFuture<'_, Result<Option<Digest>, String>> {
         let origins = self.replica.origins();
-        self.local_host
-            .binary_digest_in_archive(url, archive, origins)
+        self.local_host.binary_digest_in_archive(request, origins)
     }
 
     fn store_artifact(

@@ -9,11 +9,12 @@ use aegis_updates_api::member::Preview;
 use aegis_updates_core::decision;
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::plans::spec::Spec;
+use aegis_updates_core::releases::expiry;
 use futures_util::future::BoxFuture;
 
 use crate::control::member_service::MemberService;
 use crate::control::peers::wire::{self, ExplainResponse, LeaderResponse, PreviewRequest};
-use crate::control::service::{PlanningService, Unavailable, WriteError};
+use crate::control::service::{PlanningService, StatusService as _, Unavailable, WriteError};
 
 /// Long enough for every host to check the release.
 const PREVIEW_TIMEOUT: Duration = Duration::from_secs(6);
@@ -27,7 +28,13 @@ impl MemberService {
         let state = self.replica.state();
         let consensus = self.replica.consensus();
         let view = self.replica.evidence().view(&state, &consensus);
-        LeaderResponse::Known(decision::attention::explain(&state, &view))
+        let mut waits = decision::attention::explain(&state, &view);
+        // These depend on the time, which the state lacks while the log is idle.
+        waits.extend(self.notification_failures.waits(self.wall_ms()));
+        let repository = state.repositories.get(&());
+        waits.extend(repository.and_then(|it| expiry::wait(it, self.wall_ms())));
+        waits.sort_by_key(|wait| wait.kind);
+        LeaderResponse::Known(waits)
     }
 }
 

@@ -58,6 +58,11 @@ impl StatusService for MemberService {
         }
     }
 
+    fn failed_receivers(&self) -> Vec<&'static str> {
+        let failures = self.notification_failures.current(self.wall_ms());
+        failures.into_iter().map(|(name, _)| name).collect()
+    }
+
     fn wall_ms(&self) -> u64 {
         clock::wall_ms(&self.replica.clock().now())
     }
