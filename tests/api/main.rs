@@ -13,6 +13,7 @@
 //! rejected. The testbed crate provides `Rig`, which starts the member and brings its cluster to a
 //! given stage.
 
+mod backups;
 mod cli;
 mod client_rejections;
 mod cluster_version;

@@ -26,6 +26,7 @@ mod data_rollback;
 mod endurance;
 mod hard_fork;
 mod host_setups;
+mod inputs;
 mod plan_editing;
 mod real_aegis;
 mod release_archives;
@@ -39,6 +40,7 @@ mod maintenance;
 mod membership;
 mod monitoring;
 mod node_leave;
+mod notification_receivers;
 mod notifications;
 mod quorum_loss;
 mod quorum_loss_while_drained;
@@ -48,6 +50,7 @@ mod administration;
 mod approvals;
 mod signed_releases;
 mod snapshots;
+mod status_advice;
 
 mod week;
 

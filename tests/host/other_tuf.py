@@ -1,6 +1,7 @@
 """Drives python-tuf and securesystemslib for the interoperability tests.
 
 make DIRECTORY FILE         Publishes FILE as aegis-server 1.0.0.
+make-foreign DIRECTORY FILE Like make, but without a release manifest and with a delegation.
 read DIRECTORY ROOT NAME    Prints the target NAME, as fetched by a client that trusts ROOT.
 certify DIRECTORY FILE      Writes two builders' certificates for FILE, and their public keys.
 certified CERTIFICATE KEY   Verifies a certificate and prints the digest that it certifies.
@@ -18,11 +19,11 @@ from cryptography.hazmat.primitives import serialization
 from securesystemslib.dsse import Envelope
 from securesystemslib.signer import CryptoSigner, SSlibKey
 from tuf.api.exceptions import DownloadHTTPError
-from tuf.api.metadata import Metadata, MetaFile, Root, Snapshot, TargetFile, Targets, Timestamp
+from tuf.api.metadata import DelegatedRole, Delegations, Metadata, MetaFile, Root, Snapshot, TargetFile, Targets, Timestamp
 from tuf.ngclient import FetcherInterface, Updater
 
 
-def make(directory, file):
+def make(directory, file, foreign=False):
     ends = datetime.now(timezone.utc).replace(microsecond=0) + timedelta(days=30)
     signers = {role: CryptoSigner.generate_ed25519() for role in ("root", "timestamp", "snapshot", "targets")}
     target = TargetFile.from_file("server/aegis", str(file))
@@ -41,6 +42,14 @@ def make(directory, file):
         "timestamp": Timestamp(expires=ends, snapshot_meta=MetaFile(1)),
         "root": root,
     }
+    if foreign:
+        target.unrecognized_fields.clear()
+        signers["team"] = CryptoSigner.generate_ed25519()
+        key = signers["team"].public_key
+        team = DelegatedRole("team", [key.keyid], 1, False, ["team/*"])
+        roles["targets"].delegations = Delegations({key.keyid: key}, {"team": team})
+        roles["snapshot"].meta["team.json"] = MetaFile(1)
+        roles["team"] = Targets(expires=ends)
     metadata = directory / "metadata"
     metadata.mkdir(parents=True)
     for role, signed in roles.items():
@@ -111,6 +120,7 @@ if __name__ == "__main__":
     verb, directory, *rest = sys.argv[1:]
     directory = pathlib.Path(directory)
     of_two = {"make": make, "certify": certify, "certified": certified}
+    of_two["make-foreign"] = lambda directory, file: make(directory, file, foreign=True)
     if verb in of_two:
         of_two[verb](directory, pathlib.Path(rest[0]))
     else:

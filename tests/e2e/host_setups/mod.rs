@@ -8,6 +8,7 @@
 mod dead_host;
 pub mod host;
 mod mishaps;
+mod privileges;
 
 use self::host::Host;
 

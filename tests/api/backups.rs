@@ -1,0 +1,85 @@
+//! Tests that a cluster-state backup restores whole, at the largest size that the limits allow.
+
+use aegis_updates_core::access::principal::Role;
+use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::base::limits::{CACHE_FLOORS_MAX, CACHE_KEY_LENGTH_MAX, TOKENS_MAX};
+use aegis_updates_core::base::version::{Cluster, Supported};
+use aegis_updates_core::state_machine::commands::RaiseVersion;
+use aegis_updates_testbed::in_process::fixtures::{node_name, submission, token};
+use aegis_updates_testbed::in_process::rig::{ME, Rig};
+use serde_json::json;
+
+use crate::client_rejections::ApiRequest;
+
+async fn rig(nodes: u64) -> Rig {
+    let rig = Rig::with_nodes(nodes).await;
+    let supported = (1..=nodes).map(|member| (node_name(member), Supported::THIS_BUILD));
+    let raise = RaiseVersion {
+        to: Some(Cluster::SECOND),
+        supported: supported.collect(),
+    };
+    rig.must_apply(ME, raise.into()).await;
+    rig
+}
+
+async fn send(rig: &Rig, request: ApiRequest) -> serde_json::Value {
+    let response = request.header("x-reason", "a test").send(&rig.api).await;
+    assert!(response.status < 300, "{}", response.text());
+    response.json()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn largest_backup_restores_with_holds_and_labels() {
+    let old = rig(2).await;
+    let keys: Vec<String> = (0..CACHE_FLOORS_MAX)
+        .map(|number| format!("{number:0CACHE_KEY_LENGTH_MAX$}"))
+        .collect();
+    for keys in keys.chunks(1_000) {
+        send(
+            &old,
+            ApiRequest::post("/cache/invalidations", json!({ "keys": keys, "epoch": 7 })),
+        )
+        .await;
+    }
+    let ids = (old.state().tokens.len()..TOKENS_MAX).map(|number| format!("t{number:062}"));
+    old.must_apply_all(
+        ids.map(|id| submission(ME, token(&id, &id, Permission::Role(Role::Viewer)))),
+    )
+    .await;
+    send(&old, ApiRequest::post("/holds", json!({ "ttl": "1h" }))).await;
+    for node in ["node-1", "node-2"] {
+        send(
+            &old,
+            ApiRequest::post(
+                &format!("/nodes/{node}/labels"),
+                json!({ "set": ["rack=a"], "remove": [] }),
+            ),
+        )
+        .await;
+    }
+    let backup = send(&old, ApiRequest::get("/records")).await;
+
+    // The second node has not joined the new cluster yet.
+    let new = rig(1).await;
+    let body =
+        json!({ "cluster": backup["cluster"], "epoch": backup["epoch"], "rows": backup["rows"] });
+    send(&new, ApiRequest::post("/records", body)).await;
+    let (before, after) = (old.state(), new.state());
+    // Join tokens are not restored.
+    let tokens = before
+        .tokens
+        .values()
+        .filter(|token| matches!(token.permission, Permission::Role(_)));
+    assert!(
+        tokens.map(|token| &token.id).eq(after.tokens.keys()) && before.tokens.len() == TOKENS_MAX
+    );
+    assert!(
+        before.floors.values().eq(after.floors.values()) && after.floors.len() == CACHE_FLOORS_MAX
+    );
+    assert_eq!(after.head.holds, before.head.holds);
+    assert_eq!(new.node(1).labels, old.node(1).labels);
+    assert_eq!(
+        after.head.restored_labels[&node_name(2)],
+        old.node(2).labels
+    );
+}
