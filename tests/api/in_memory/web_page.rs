@@ -67,15 +67,21 @@ impl TestServer {
 #[tokio::test]
 async fn static_files_are_public_with_strict_csp() {
     let server = TestServer::new();
-    for path in ["/", "/page.css", "/page.js"] {
+    for path in ["/", "/page.css", "/page.js", "/console.js", "/roll.js"] {
         let request = Request::get(path).body(Body::empty()).unwrap();
         let response = router(&server.api).oneshot(request).await.unwrap();
         let policy = &response.headers()[header::CONTENT_SECURITY_POLICY];
         assert_eq!(response.status(), StatusCode::OK);
         assert!(policy.to_str().unwrap().starts_with("default-src 'none'"));
     }
-    // The script must never insert text as HTML.
-    assert!(!include_str!("../../../crates/server/src/dashboard/page.js").contains("innerHTML"));
+    // The scripts must never insert text as HTML.
+    for script in [
+        include_str!("../../../crates/server/src/dashboard/page.js"),
+        include_str!("../../../crates/server/src/dashboard/console.js"),
+        include_str!("../../../crates/server/src/dashboard/roll.js"),
+    ] {
+        assert!(!script.contains("innerHTML"));
+    }
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! Serves the web page: three embedded static files with no dependencies.
+//! Serves the web page: embedded static files with no dependencies.
 //!
 //! The page uses the public API like any other client. The files contain no cluster data, so they
 //! are served without authentication.
@@ -14,7 +14,7 @@ const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; c
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
 
 /// The path, content type and contents of each file.
-const FILES: [(&str, &str, &str); 3] = [
+const FILES: [(&str, &str, &str); 5] = [
     ("/", "text/html; charset=utf-8", include_str!("page.html")),
     (
         "/page.css",
@@ -25,6 +25,16 @@ const FILES: [(&str, &str, &str); 3] = [
         "/page.js",
         "text/javascript; charset=utf-8",
         include_str!("page.js"),
+    ),
+    (
+        "/console.js",
+        "text/javascript; charset=utf-8",
+        include_str!("console.js"),
+    ),
+    (
+        "/roll.js",
+        "text/javascript; charset=utf-8",
+        include_str!("roll.js"),
     ),
 ];
 

@@ -19,11 +19,13 @@ const MEANINGS = {
   attention: "An operator must act to resolve this.",
   no_quorum: "The databases keep running without their daemons. Updates and rollbacks are blocked until a majority of the daemons is reachable.",
 };
-const COLOURS = { ok: "good", attention: "bad", no_quorum: "bad" };
+const COLOURS = { ok: "good", going_back: "warn", attention: "bad", no_quorum: "bad" };
 // Between these a node is out of the balancer.
 const AWAY = ["Draining", "Drained", "Flushing", "BackingUp", "Swapping", "Restarting", "Verifying", "Rejoining"];
 
 let role = null;
+/** @type {(() => Promise<void>)[]} The views of other modules, refreshed on every poll. */
+const views = [];
 let showsAll = false;
 let timer = null;
 // Looks follow each other, so that an older answer is never drawn over a newer one.
@@ -81,6 +83,7 @@ function told(ms) {
 }
 
 const few = (names) => (names.length > 7 ? `${names.slice(0, 5).join(", ")} and ${names.length - 5} more` : names.join(", "));
+const canOperate = () => ["operator", "admin"].includes(role);
 const serves = (node) => node.doing === "serving";
 const person = (actor) => actor.replace(/^(token|person) /, "");
 const capital = (text) => text.charAt(0).toUpperCase() + text.slice(1);
@@ -214,21 +217,38 @@ function notable(nodes, steps) {
   return [sorted, showsAll ? sorted : shown];
 }
 
-function showNodes(nodes, steps) {
+/**
+ * Returns the version that most nodes run. In a tie, returns the one that appears first.
+ * @param {{version: ?string}[]} nodes
+ * @returns {string | undefined}
+ */
+function mostCommonVersion(nodes) {
+  const counts = new Map();
+  for (const { version } of nodes) if (version) counts.set(version, (counts.get(version) ?? 0) + 1);
+  return [...counts].sort((a, b) => b[1] - a[1])[0]?.[0];
+}
+
+function showNodes(nodes, steps, isRolling) {
+  const common = mostCommonVersion(nodes);
   const [sorted, shown] = nodes.length > NODES_SHOWN ? notable(nodes, steps) : [nodes, nodes];
   const all = shown.flatMap((node) => steps.get(node.node) ?? []);
   const [begins, ends] = [all.map((step) => step.begin), all.map((step) => step.end ?? Date.now())];
   const [from, until] = [Math.min(...begins), Math.max(...ends)];
-  $("nodes").replaceChildren(...shown.map((node) => {
+  fill($("nodes"), shown.map((node) => {
     const long = node.left_ms >= 1000 ? ` for another ${told(node.left_ms)}`
       : node.for_ms >= 1000 ? ` (${told(node.for_ms)})` : "";
     const balancer = node.in_balancer == null ? "" : node.in_balancer ? "in" : "out";
     const title = { in: "In rotation", out: "Out of rotation" }[balancer] ?? "Daemon unreachable";
     const row = element("li", { className: /^(unhealthy|not serving)/.test(node.doing) ? "ill" : "" },
       element("span", { className: `dot ${balancer}`, title }),
-      element("span", { className: "name", textContent: node.node }),
+      element("a", { className: "name", textContent: node.node, href: `#node/${node.node}` }),
       element("span", { className: "version", textContent: node.version ?? "-" }),
       element("span", { className: "doing", textContent: node.doing + long }));
+    if (node.version && node.version !== common) {
+      // Mixed versions are expected during a roll, so the mark is then neutral.
+      const mark = { className: isRolling ? "badge" : "badge warn", title: `The most common version is ${common}` };
+      row.querySelector(".version").append(" ", element("span", mark, "differs"));
+    }
     const own = steps.get(node.node);
     if (own?.length) row.append(track(own, from, until));
     return row;
@@ -295,23 +315,8 @@ function showActs(summary) {
     acts.push(button(`Roll back to ${update.from}`, update.plan, `Roll back from ${update.to} to ${update.from}?`,
       `The previous release is restored on ${nodes}, one node after another.${lost}`, steer(update.plan, "rollback")));
   }
-  const canAct = role !== "viewer" && summary.verdict !== "no_quorum";
+  const canAct = canOperate() && summary.verdict !== "no_quorum";
   fill($("acts"), canAct ? acts : []);
-}
-
-// What a link leads to, also long after its end.
-async function showPlan(id) {
-  const parts = [];
-  if (id) {
-    const { plan } = await read(`/plans/${id}`);
-    const what = plan.version ? `${plan.id}: update to ${plan.version}` : `${plan.id}: ${plan.kind}`;
-    const took = plan.took_ms == null ? "" : ` after ${told(plan.took_ms)}`;
-    const why = plan.detail ? `: ${plan.detail}` : "";
-    const approved = plan.approved_by.length ? `, approved by ${plan.approved_by.join(" and ")}` : "";
-    parts.push(element("span", { textContent: `${what}, created by ${person(plan.creator)}${approved}. ${plan.status}${took}${why}` }),
-      " ", element("a", { href: "#", textContent: "Back to current status" }));
-  }
-  $("plan").replaceChildren(...parts);
 }
 
 // An update that did not stay must not look like a quiet day, however well the nodes are now.
@@ -406,17 +411,15 @@ async function listen() {
 
 async function look() {
   const summary = await read("/summary");
-  const linked = /^#(p-\d+)$/.exec(location.hash)?.[1];
   const live = summary.progress?.plan;
-  const steps = await followed(linked ?? live, summary.nodes.length > NODES_SHOWN);
+  const steps = await followed(live, summary.nodes.length > NODES_SHOWN);
   showHeader(summary);
-  $("link").href = `#${linked ?? live ?? ""}`;
-  await showPlan(linked);
+  $("link").href = `#${live ?? ""}`;
   showWaits(summary);
   showActs(summary);
-  showNodes(summary.nodes, steps);
+  showNodes(summary.nodes, steps, Boolean(live));
   showLast(summary);
-  await Promise.all([showApprovals(summary), showJournal(), showReleases()]);
+  await Promise.all([showApprovals(summary), showJournal(), showReleases(), ...views.map((show) => show())]);
   if (!live) listen();
   return live ? SOON : LATER;
 }
@@ -432,7 +435,11 @@ async function lap() {
   if (document.hidden) return listening?.abort();
   let pause = LATER;
   try {
-    role ??= (await ask("GET", "/whoami")).role;
+    if (!role) {
+      const user = await ask("GET", "/whoami");
+      role = user.role;
+      $("user").textContent = `Signed in as ${person(user.principal)} (${role})`;
+    }
     pause = await look();
     crowd = Math.max(1, crowd * 0.9);
     $("page").hidden = false;
@@ -448,6 +455,7 @@ async function lap() {
 
 function signIn() {
   role = null;
+  $("detail").replaceChildren();
   listening?.abort();
   $("page").hidden = true;
   $("sign-in").hidden = false;
@@ -477,3 +485,11 @@ $("releases").addEventListener("toggle", () => lapIn(0));
 window.addEventListener("hashchange", () => lapIn(0));
 document.addEventListener("visibilitychange", () => lapIn(0));
 lapIn(0);
+
+/** @param {() => Promise<void>} show Refreshes a view. It is called now and on every poll. */
+function addView(show) {
+  views.push(show);
+  lapIn(0);
+}
+
+export { $, Refused, addView, ask, canOperate, capital, complain, element, fill, line, person, read, told, track, tracks };

@@ -1,0 +1,272 @@
+// Navigation and the read-only views: the roll history, one roll, and one node. The URL fragment selects the view.
+
+import {
+  $, Refused, addView, ask, canOperate, capital, complain, element, fill, line, person, read,
+  told as formatDuration, track, tracks,
+} from "./page.js";
+
+/**
+ * @typedef {{node: string, status: string, detail: ?string, data_notes: string[],
+ *   rollback_target: ?{version: string}}} PlanNode
+ * @typedef {{id: string, kind: string, version: ?string, status: string, detail: ?string, creator: string,
+ *   approved_by: string[], created_at: ?string, ended_at: ?string, took_ms: ?number, takes_back: ?string,
+ *   nodes: PlanNode[], data_policy: ?{skip_rehearsal: boolean, rehearse_only: boolean}}} Plan
+ * @typedef {{at: string, actor: string, reason: ?string, told: ?string, fact: object}} JournalRecord
+ */
+
+const PLANS_PER_PAGE = 20;
+const JOURNAL_PAGES_PER_REFRESH = 5;
+const PLAN_LOG_LINES = 300;
+const NODE_LOG_LINES = 30;
+/** The label and badge class of each plan status. */
+const STATUSES = {
+  Pending: ["Pending", ""],
+  InProgress: ["In progress", "busy"],
+  Paused: ["Paused", "warn"],
+  RollingBack: ["Rolling back", "warn"],
+  Completed: ["Completed", "good"],
+  Failed: ["Failed", "bad"],
+  RolledBack: ["Rolled back", "warn"],
+  Cancelled: ["Cancelled", ""],
+};
+
+/**
+ * The records loaded so far for the most recently opened plan.
+ * @type {{plan: ?string, cursor: ?string, records: JournalRecord[]}}
+ */
+let journal = { plan: null, cursor: null, records: [] };
+
+/** @type {(text: string, href: string) => HTMLElement} */
+const link = (text, href) => element("a", { href }, text);
+/** @type {(text: string, className: string) => HTMLElement} */
+const span = (text, className) => element("span", { className }, text);
+/** @type {(time: ?string) => string} */
+const formatTime = (time) => (time ? new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }) : "");
+/** @type {(status: string) => string} */
+const formatNodeStatus = (status) => status.replace(/(?<=.)[A-Z]/g, " $&").toLowerCase();
+
+/**
+ * Builds a definition list, omitting entries that have no value.
+ * @param {[string, ?(string | Node)][]} entries
+ * @returns {HTMLElement}
+ */
+export function definitionList(entries) {
+  const present = entries.filter(([, value]) => value);
+  return element("dl", {}, ...present.flatMap(([term, value]) => [element("dt", {}, term), element("dd", {}, value)]));
+}
+
+/** @param {Plan} plan */
+function statusBadge({ status }) {
+  const [label, tone] = STATUSES[status] ?? [status, ""];
+  return span(label, `badge ${tone}`);
+}
+
+/** @param {Plan} plan */
+function planTitle(plan) {
+  if (plan.kind === "rollback") return `Rollback of ${plan.takes_back}`;
+  if (plan.kind !== "update") return capital(plan.kind);
+  return `${plan.data_policy?.rehearse_only ? "Rehearsal of" : "Update to"} ${plan.version}`;
+}
+
+/**
+ * @param {string} [cursor] Lists only the plans that are older than this plan ID.
+ * @returns {Promise<Node[]>}
+ */
+async function historyView(cursor) {
+  const page = await read(`/plans?limit=${PLANS_PER_PAGE}${cursor ? `&cursor=${cursor}` : ""}`);
+  const rows = page.plans.map((/** @type {Plan} */ plan) => {
+    const facts = [plan.id, formatTime(plan.created_at), person(plan.creator), plan.took_ms && formatDuration(plan.took_ms)];
+    return element("li", {}, element("a", { href: `#${plan.id}` },
+      span(planTitle(plan), "name"), statusBadge(plan), span(facts.filter(Boolean).join(" · "), "faint")));
+  });
+  return [
+    element("h2", {}, "History"),
+    rows.length ? element("ul", { className: "history" }, ...rows) : line("No rolls yet.", "faint"),
+    element("p", {}, page.next_cursor ? link("Older rolls", `#history/${page.next_cursor}`) : ""),
+  ];
+}
+
+/**
+ * Appends the plan's new records to `journal`. A long journal takes several refreshes to load.
+ * @param {string} plan
+ * @returns {Promise<boolean>} Whether all records are loaded.
+ */
+async function loadJournal(plan) {
+  if (journal.plan !== plan) journal = { plan, cursor: null, records: [] };
+  for (let count = 0; count < JOURNAL_PAGES_PER_REFRESH; count++) {
+    const cursor = journal.cursor ? `&cursor=${journal.cursor}` : "";
+    const page = await ask("GET", `/journal?order=oldest&limit=1000&plan=${plan}${cursor}`);
+    journal.records.push(...page.records);
+    journal.cursor = page.seen ?? journal.cursor;
+    if (!page.next_cursor) return true;
+  }
+  return false;
+}
+
+/**
+ * Draws each node's steps on a shared time axis, in the order in which the nodes started.
+ * @param {Plan} plan
+ * @param {JournalRecord[]} records
+ * @returns {Node[]}
+ */
+function timeline(plan, records) {
+  const stepsByNode = tracks(records);
+  const stepsOf = (/** @type {PlanNode} */ node) => stepsByNode.get(node.node) ?? [];
+  const steps = plan.nodes.flatMap(stepsOf);
+  const end = plan.ended_at ? Date.parse(plan.ended_at) : Date.now();
+  const from = Math.min(end, ...steps.map((step) => step.begin));
+  const until = Math.max(from, ...steps.map((step) => step.end ?? end));
+  const startOf = (/** @type {PlanNode} */ node) => stepsOf(node)[0]?.begin ?? Number.MAX_SAFE_INTEGER;
+  const rows = plan.nodes.toSorted((a, b) => startOf(a) - startOf(b)).map((node) => {
+    const isUntouched = plan.ended_at && ["Pending", "Staging", "Staged"].includes(node.status);
+    return element("li", {}, link(node.node, `#node/${node.node}`),
+      span(isUntouched ? "not changed" : formatNodeStatus(node.status), "faint"), track(stepsOf(node), from, until));
+  });
+  const keys = [["out", "out of rotation"], ["in", "soaking"], ["failed", "failed"]]
+    .map(([className, label]) => element("span", {}, element("i", { className }), ` ${label}`));
+  return [
+    element("h3", {}, steps.length ? `Timeline (${formatDuration(until - from)})` : "Timeline"),
+    element("ul", { className: "timeline" }, ...rows),
+    steps.length ? element("p", { className: "legend" }, ...keys) : line("No node steps are recorded.", "faint"),
+  ];
+}
+
+/**
+ * @param {Plan} plan
+ * @param {JournalRecord[]} records
+ * @returns {Node[]}
+ */
+function planLog(plan, records) {
+  const described = records.filter((record) => record.told);
+  const rows = described.slice(-PLAN_LOG_LINES).map(({ at, actor, reason, told: sentence }) => {
+    // The plan's reason can be long, and is already shown above the timeline.
+    const text = plan.detail ? sentence.replace(`: ${plan.detail}`, "") : sentence;
+    const by = actor.startsWith("member") ? "" : ` (${person(actor)})`;
+    const why = reason && !sentence.includes(reason) ? `: ${reason}` : "";
+    return element("li", {}, element("time", { dateTime: at, title: at }, new Date(at).toLocaleTimeString()), span(text + by + why, ""));
+  });
+  const truncated = described.length > rows.length
+    ? [element("p", { className: "faint" }, `Showing the last ${rows.length} entries. For the rest, run `,
+      element("code", {}, `aegis-updates journal list --plan ${plan.id}`))]
+    : [];
+  return [element("h3", {}, "Log"), ...truncated, element("ol", { className: "log" }, ...rows)];
+}
+
+/**
+ * @param {string} id
+ * @returns {Promise<Node[]>}
+ */
+async function planView(id) {
+  /** @type {{plan: Plan}} */
+  const { plan } = await read(`/plans/${id}`);
+  const isLoaded = await loadJournal(id);
+  return [
+    element("h2", {}, `${plan.id}: ${planTitle(plan)} `, statusBadge(plan)),
+    definitionList([
+      ["Created", `${formatTime(plan.created_at)} by ${person(plan.creator)}`],
+      ["Approved by", plan.approved_by.join(", ")],
+      ["Duration", plan.took_ms == null ? null : formatDuration(plan.took_ms)],
+      ["Reason", plan.detail],
+    ]),
+    line(isLoaded ? "" : "Loading more of the journal…", "faint"),
+    ...timeline(plan, journal.records),
+    ...planLog(plan, journal.records),
+  ];
+}
+
+/**
+ * Describes a node's rehearsal. The API reports only findings, so a rehearsal that passed cannot be
+ * distinguished from one that did not run. The text must therefore never claim a pass.
+ * @param {Plan} plan
+ * @param {PlanNode} node
+ * @returns {string}
+ */
+function rehearsalResult(plan, node) {
+  const failure = node.detail?.includes("rehears") ? [node.detail] : [];
+  const findings = [...failure, ...node.data_notes];
+  if (findings.length) return findings.map(capital).join("\n");
+  if (plan.data_policy?.skip_rehearsal) return "Skipped";
+  const isStaged = !["Pending", "Staging", "Failed", "Skipped"].includes(node.status);
+  return isStaged ? "No findings (passed or not run)" : "No result";
+}
+
+/**
+ * Reads the database's last log lines. A failure is shown in their place, because the other details
+ * are most useful when the host is unreachable.
+ * @param {string} name
+ * @returns {Promise<Node>}
+ */
+async function nodeLog(name) {
+  try {
+    const { lines } = await ask("GET", `/nodes/${name}/logs?limit=${NODE_LOG_LINES}`);
+    return lines.length ? element("pre", {}, lines.join("\n")) : line("The log is empty.", "faint");
+  } catch (error) {
+    return line(`Failed to read the log of ${name}: ${error.message}`, "faint");
+  }
+}
+
+/**
+ * @param {string} name
+ * @returns {Promise<Node[]>}
+ */
+async function nodeView(name) {
+  const [{ node }, { plans }] = await Promise.all([read(`/nodes/${name}`), read(`/plans?limit=${PLANS_PER_PAGE}`)]);
+  const isThisNode = (/** @type {PlanNode} */ entry) => entry.node === name;
+  /** @type {Plan | undefined} */
+  const plan = plans.find(({ kind, nodes }) => kind === "update" && nodes.some(isThisNode));
+  const progress = plan?.nodes.find(isThisNode);
+  const health = node.healthy ? "Healthy" : capital(node.remarks.unwell ?? "unhealthy");
+  const rotation = node.ready && !node.drained ? "in rotation" : "out of rotation";
+  const follower = node.voter ? "Follower" : "Learner";
+  const previous = progress?.status === "Updated" ? progress.rollback_target?.version : null;
+  const details = definitionList([
+    ["Status", node.reachable ? `${health}, ${rotation}` : "Daemon unreachable"],
+    ["Raft role", node.leads ? "Leader" : follower],
+    ["Database version", node.version ?? "Unknown"],
+    ["Previous version", previous === node.version ? null : previous],
+    ["Daemon version", node.remarks.updater],
+    ["Binary SHA-256", node.digest && element("code", {}, node.digest)],
+    ["Address", node.address],
+    ["Mode", node.watched ? "Observe-only" : null],
+    ["Marked down", node.marked_down],
+    ["Drift", node.drifted],
+    ["Problem", node.remarks.trouble],
+    ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
+    ["Rehearsal", plan ? rehearsalResult(plan, progress) : "No recent update"],
+  ]);
+  const log = canOperate() ? [element("h3", {}, "Last log lines"), await nodeLog(name)] : [];
+  return [element("h2", {}, `Node ${name}`), details, ...log];
+}
+
+/**
+ * The fragment pattern, navigation tab and builder of each view. The builder receives the captured group.
+ * @type {[RegExp, string, (argument: string) => Promise<Node[]>][]}
+ */
+const ROUTES = [
+  [/^#history(?:\/(p-\d+))?$/, "#history", historyView],
+  [/^#(p-\d+)$/, "#history", planView],
+  [/^#node\/(\w[\w.-]*)$/, "#", nodeView],
+];
+
+/** Shows the view that the URL fragment selects, and refreshes its content. */
+async function showSelectedView() {
+  const { hash } = location;
+  const [pattern, routeTab, build] = ROUTES.find(([candidate]) => candidate.test(hash)) ?? [];
+  const content = await build?.(pattern.exec(hash)[1]).catch((error) => {
+    // The polling loop handles expired sessions, rate limits and outages.
+    if (!(error instanceof Refused && [400, 404].includes(error.status))) throw error;
+    const message = line("");
+    complain(message, error);
+    return [message];
+  });
+  if (location.hash !== hash) return;
+  const isRollForm = hash === "#roll" && canOperate();
+  fill($("detail"), content ?? []);
+  $("overview").hidden = Boolean(content) || isRollForm;
+  $("roll").hidden = !isRollForm;
+  $("roll-tab").hidden = !canOperate();
+  const selectedTab = isRollForm ? "#roll" : routeTab ?? "#";
+  for (const tab of $("tabs").children) tab.ariaCurrent = tab.getAttribute("href") === selectedTab ? "page" : null;
+}
+
+addView(showSelectedView);

@@ -1,0 +1,176 @@
+// The form that previews a roll and starts exactly the previewed release.
+
+import { definitionList } from "./console.js";
+import { $, addView, ask, capital, complain, element, fill, line, told as formatDuration } from "./page.js";
+
+/**
+ * @typedef {{version: string, binary_url?: string, sha256?: string}} PlanRequest
+ * @typedef {{node: string, leads: boolean, running: ?string, already_there: boolean, artifact_error: ?string}} PreviewNode
+ * @typedef {{waves: PreviewNode[][], version: ?string, binary_url: ?string, binary_path: ?string, sha256: ?string,
+ *   archive_sha256: ?string, selected_by: ?string, takes_ms: number, cautions: string[], blocked: {detail: string}[],
+ *   refused: ?{error: string, remedy: string}, ready: boolean, basis: ?string}} Preview
+ */
+
+/**
+ * The preview on screen and the request that produced it. Null unless that roll can start.
+ * @type {?{request: PlanRequest, preview: Preview}}
+ */
+let startable = null;
+/** Incremented when a preview is discarded, so that a late response for earlier input is ignored. */
+let generation = 0;
+/** Whether the release suggestions were loaded since the form was opened. */
+let hasSuggestions = false;
+
+function discardPreview() {
+  generation++;
+  startable = null;
+  $("preview").replaceChildren();
+  $("roll-start").hidden = true;
+  $("roll-error").hidden = true;
+}
+
+/**
+ * @param {Preview} preview
+ * @returns {string[]} Every reason that the roll cannot start now.
+ */
+function findBlockers({ refused, waves, blocked }) {
+  if (refused) return [`${capital(refused.error)}. ${capital(refused.remedy)}`];
+  const nodesByError = new Map();
+  for (const { node, artifact_error: error } of waves.flat()) {
+    if (error) nodesByError.set(error, [...(nodesByError.get(error) ?? []), node]);
+  }
+  const stagingErrors = [...nodesByError].map(([error, nodes]) => `${nodes.join(", ")} cannot stage the release: ${error}`);
+  return [...stagingErrors, ...blocked.map(({ detail }) => detail)];
+}
+
+/**
+ * @param {string} title
+ * @param {string} tone
+ * @param {string[]} messages
+ * @returns {Node[]} A titled list, or nothing if there are no messages.
+ */
+function notice(title, tone, messages) {
+  if (!messages.length) return [];
+  const list = element("ul", {}, ...messages.map((message) => element("li", {}, message)));
+  return [element("div", { className: `notice ${tone}` }, element("b", {}, title), list)];
+}
+
+/** @param {PreviewNode} node */
+function describeNode({ node, leads, running, already_there: isCurrent }) {
+  const version = running ?? "an unknown version";
+  return `${node}${leads ? " (leader)" : ""}, ${isCurrent ? `already runs this binary as ${version}` : `now on ${version}`}`;
+}
+
+/**
+ * @param {PlanRequest} request
+ * @param {Preview} preview
+ */
+function showPreview(request, preview) {
+  const version = preview.version ?? request.version;
+  const blockers = findBlockers(preview);
+  const isUpToDate = preview.waves.flat().every((node) => node.already_there);
+  const canStart = preview.ready && !isUpToDate && Boolean(preview.sha256);
+  const order = preview.waves.map((wave) => element("li", {}, wave.map(describeNode).join("; ")));
+  $("preview").replaceChildren(
+    element("h3", {}, `Preview of ${version}`),
+    ...notice("This roll cannot start", "bad", blockers),
+    ...notice("Warnings", "warn", preview.cautions),
+    line(isUpToDate && !blockers.length ? "Nothing to do: all nodes already run this binary." : ""),
+    definitionList([
+      ["Source", preview.binary_url],
+      ["Selected by", preview.selected_by],
+      ["SHA-256", preview.sha256 && element("code", {}, preview.sha256)],
+      ["Archive SHA-256", preview.archive_sha256 && element("code", {}, preview.archive_sha256)],
+      ["Path in archive", preview.binary_path],
+      ["Order", order.length ? element("ol", {}, ...order) : null],
+      ["Duration", canStart ? `About ${formatDuration(preview.takes_ms)}` : null],
+    ]));
+  startable = canStart ? { request, preview } : null;
+  $("roll-start").hidden = !canStart;
+  $("roll-start").querySelector("button").textContent = `Start roll to ${version}`;
+}
+
+async function previewRoll() {
+  discardPreview();
+  const requestGeneration = generation;
+  const valueOf = (/** @type {string} */ id) => $(id).value.trim() || undefined;
+  const request = { version: valueOf("roll-version"), binary_url: valueOf("roll-url"), sha256: valueOf("roll-sha256") };
+  $("preview").append(line("Checking the release and the nodes…", "faint"));
+  try {
+    const preview = await ask("POST", "/plans/preview", { body: request });
+    if (generation === requestGeneration) showPreview(request, preview);
+  } catch (error) {
+    if (generation !== requestGeneration) return;
+    discardPreview();
+    complain($("roll-error"), error);
+  }
+}
+
+/**
+ * Creates and executes the previewed plan. The digests pin the release, and `basis` pins the nodes
+ * and their binaries. A plan that needs approvals stays pending.
+ * @param {{request: PlanRequest, preview: Preview}} previewed
+ * @param {string} reason
+ */
+async function createAndExecute({ request, preview }, reason) {
+  const body = { ...request, sha256: preview.sha256, archive_sha256: preview.archive_sha256 };
+  const { plan } = await ask("POST", "/plan", { body, reason });
+  try {
+    await ask("POST", "/execute", { body: { plan_id: plan.id, revision: plan.revision, basis: preview.basis }, reason });
+  } catch (error) {
+    if (error.code === "not_approved") return;
+    if (error.code === "preview_outdated") error.remedy = "preview the roll again";
+    // Cancel only after a definite rejection: after any other failure the plan may be running. Keep
+    // a plan that another operator edited, because cancelling would discard that work.
+    if (error.status < 500 && error.code !== "revision_mismatch") {
+      await ask("POST", `/plans/${plan.id}/cancel`, { body: {} }).catch(() => {
+        error.remedy = `to discard the pending plan, run \`aegis-updates plan cancel ${plan.id}\``;
+      });
+    }
+    throw error;
+  }
+}
+
+async function startRoll() {
+  const previewed = startable;
+  if (!previewed) return;
+  // Discarding the preview first keeps a double click from creating two plans.
+  discardPreview();
+  $("preview").append(line("Starting the roll…", "faint"));
+  try {
+    await createAndExecute(previewed, $("roll-reason").value.trim());
+    location.hash = "";
+  } catch (error) {
+    discardPreview();
+    complain($("roll-error"), error);
+    if (!(error.status < 500)) $("roll-error").append(" The roll may have started. Check the history before you retry.");
+  }
+}
+
+function resetForm() {
+  hasSuggestions = false;
+  discardPreview();
+  $("roll-form").reset();
+  $("roll-start").reset();
+}
+
+/** Suggests the uploaded releases and those in the repository, once each time the form is opened. */
+async function loadSuggestions() {
+  if (location.hash !== "#roll" || hasSuggestions) return;
+  hasSuggestions = true;
+  // The form works without suggestions.
+  const { releases = [], uploads = [] } = await ask("GET", "/releases").catch(() => ({}));
+  const usable = [...uploads, ...releases.filter((release) => !release.not_for_us)];
+  fill($("roll-versions"), [...new Set(usable.map(({ version }) => version))].map((value) => element("option", { value })));
+}
+
+for (const [id, submit] of [["roll-form", previewRoll], ["roll-start", startRoll]]) {
+  $(id).addEventListener("submit", (event) => {
+    event.preventDefault();
+    submit();
+  });
+}
+$("roll-form").addEventListener("input", discardPreview);
+$("sign-in").addEventListener("submit", resetForm);
+window.addEventListener("hashchange", resetForm);
+addView(loadSuggestions);

@@ -1,0 +1,88 @@
+//! Tests the web page's console views in a real browser, against three real daemons: the history,
+//! node details, and starting a roll from its preview.
+
+use aegis_updates_testbed::releases::Recipe;
+use aegis_updates_testbed::stage;
+use aegis_updates_testbed::support::browser::Browser;
+
+use crate::web_page::{create_token, roll};
+
+/// Clicks the visible link to `fragment`, and waits until the page shows `expected`.
+async fn follow_link(browser: &Browser, fragment: &str, expected: &str) {
+    let links = format!("[...document.querySelectorAll('a[href=\"{fragment}\"]')]");
+    let click = format!("{links}.find((link) => link.checkVisibility()).click()");
+    let result = browser.evaluate(&click).await;
+    assert!(result.is_null(), "no link to {fragment}: {result}");
+    browser.wait_for_text(expected).await;
+}
+
+/// Returns the visible text of the first element that matches `selector`.
+async fn read_text(browser: &Browser, selector: &str) -> String {
+    let expression = format!("document.querySelector('{selector}').innerText");
+    let text = browser.evaluate(&expression).await;
+    text.as_str().expect(selector).to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn console_shows_history_and_starts_a_previewed_roll() {
+    let Some(browser) = Browser::start().await else {
+        println!("skipped: needs chromedriver and chromium");
+        return;
+    };
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let alice_token = create_token(&cluster, "alice", &["--role", "operator"]).await;
+    let vera_token = create_token(&cluster, "vera", &["--role", "viewer"]).await;
+    let address = cluster.hosts[0].ports.api.address();
+
+    // Updating only n1 leaves a finished roll in the history and one node on another version.
+    let only_n1 = ["--nodes", "n1", "--soak", "0s"];
+    let exit_code = roll(&cluster, &Recipe::healthy("1.1.0"), &only_n1).await;
+    assert_eq!(exit_code, Some(0));
+    browser.sign_in(&address, &alice_token).await;
+    browser.wait_for_text("Signed in as alice (operator)").await;
+    browser.wait_for_text("1.1.0 differs").await;
+    let nodes = read_text(&browser, "#nodes").await;
+    assert_eq!(nodes.matches("differs").count(), 1, "{nodes}");
+
+    follow_link(&browser, "#node/n1", "Last log lines").await;
+    let details = read_text(&browser, "#detail").await;
+    for expected in [
+        "Raft role",
+        "Database version\n1.1.0",
+        "Previous version\n1.0.0",
+        "Rehearsal",
+        "node n1 of version 1.1.0",
+    ] {
+        assert!(details.contains(expected), "{expected}: {details}");
+    }
+
+    follow_link(&browser, "#history", "p-1 · ").await;
+    follow_link(&browser, "#p-1", "plan p-1 completed").await;
+    assert!(read_text(&browser, ".timeline").await.contains("updated"));
+
+    follow_link(&browser, "#roll", "Download from a URL").await;
+    let enter_version = "document.getElementById('roll-version').value = '1.1.0'";
+    browser.evaluate(enter_version).await;
+    browser.click("Preview").await;
+    browser.wait_for_text("Preview of 1.1.0").await;
+    let preview = read_text(&browser, "#preview").await;
+    for expected in ["SHA-256", "(leader)", "already runs", "now on 1.0.0"] {
+        assert!(preview.contains(expected), "{expected}: {preview}");
+    }
+    browser.click("Start roll to 1.1.0").await;
+    browser.wait_for_text("UPDATING").await;
+    follow_link(&browser, "#history", "p-2 · ").await;
+    follow_link(&browser, "#p-2", "plan p-2 started (alice)").await;
+
+    // A viewer sees the running roll, but no controls and no database log.
+    browser.click("Sign out").await;
+    browser.wait_for_text("Sign in").await;
+    browser.sign_in(&address, &vera_token).await;
+    browser.wait_for_text("Signed in as vera (viewer)").await;
+    assert_eq!(read_text(&browser, "#acts").await, "");
+    assert!(!read_text(&browser, "#tabs").await.contains("New roll"));
+    follow_link(&browser, "#node/n1", "Raft role").await;
+    let details = read_text(&browser, "#detail").await;
+    assert!(!details.contains("Last log lines"), "{details}");
+}
