@@ -24,11 +24,12 @@
 //! The `daemon` feature is enabled by default. It builds the `aegis-updates` binary and adds the
 //! `cli`, `config` and `daemon` modules, which embed the command line or the daemon in another
 //! program. With `default-features = false`, the crate has only the modules above and does not
-//! depend on RocksDB or openraft.
+//! depend on RocksDB or openraft. The `cli` feature then adds the `cli` module and a binary without
+//! the daemon.
 
 #![warn(missing_docs)]
 
-#[cfg(feature = "daemon")]
+#[cfg(feature = "cli")]
 pub mod cli;
 #[cfg(feature = "daemon")]
 pub mod config;

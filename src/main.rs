@@ -4,7 +4,13 @@
 use std::process::ExitCode;
 
 use aegis_updates::cli::{Cli, Exit};
-use aegis_updates::daemon;
+#[cfg(feature = "daemon")]
+use aegis_updates::daemon::command::run;
+
+#[cfg(not(feature = "daemon"))]
+async fn run(cli: Cli) -> Exit {
+    aegis_updates::cli::run(cli.globals, cli.verb).await
+}
 
 fn main() -> ExitCode {
     let cli = Cli::read();
@@ -12,7 +18,7 @@ fn main() -> ExitCode {
         .enable_all()
         .build();
     let exit = match runtime {
-        Ok(runtime) => runtime.block_on(daemon::command::run(cli)),
+        Ok(runtime) => runtime.block_on(run(cli)),
         Err(error) => {
             eprintln!("error: failed to start the async runtime: {error}");
             Exit::Internal

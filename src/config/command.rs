@@ -34,7 +34,7 @@ fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -
     let mut config = match load(path, std::env::vars()) {
         Ok(config) => config,
         Err(error) => {
-            note!("error: {error}");
+            term::error(error);
             return Exit::Configuration;
         }
     };
@@ -47,13 +47,13 @@ fn check_file(path: &Path, show: bool, check_host: fn(&Config) -> Vec<String>) -
         match toml::to_string(&config) {
             Ok(text) => term::data(text.trim_end()),
             Err(error) => {
-                note!("error: failed to print the configuration: {error}");
+                term::error(format!("failed to print the configuration: {error}"));
                 return Exit::Internal;
             }
         }
     }
     for problem in &problems {
-        note!("error: {problem}");
+        term::error(problem);
     }
     if !problems.is_empty() {
         return Exit::Configuration;

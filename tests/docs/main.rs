@@ -4,6 +4,7 @@
 //! To regenerate the reference pages, run these tests with `UPDATE_DOCS=1`.
 
 mod commands;
+mod completions;
 mod configuration;
 mod links;
 mod machine_paths;

@@ -15,6 +15,7 @@ mod roll_under_load;
 
 mod builtin_updater;
 mod daemon_crashes;
+mod web_console;
 mod web_page;
 
 mod outage_clients;

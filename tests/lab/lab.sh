@@ -19,6 +19,7 @@ lab_boot() { # HOST
         mount --make-rprivate /
         mount -t overlay overlay -o "lowerdir=/,upperdir=$at/upper,workdir=$at/work" "$at/root"
         cd "$at/root"
+        rm -f usr/sbin/policy-rc.d # A container image forbids packages to start services.
         mount -t proc proc proc
         mount --rbind /dev dev
         mount -t tmpfs tmpfs run

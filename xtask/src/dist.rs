@@ -1,5 +1,5 @@
-//! `cargo xtask dist`: builds the Debian package, with the binary, its systemd unit and example
-//! configurations.
+//! `cargo xtask dist`: builds the Debian package and a tarball, with the binary, its systemd units,
+//! documentation and shell completions, and writes their checksums.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -18,6 +18,14 @@ const EXAMPLES: [&str; 6] = [
     "deploy/prometheus/alerts.yml",
     "deploy/grafana/aegis-updates.json",
 ];
+/// Each shell, and the path of its completion script under `/usr/share`.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/aegis-updates"),
+    ("fish", "fish/vendor_completions.d/aegis-updates.fish"),
+    ("zsh", "zsh/vendor-completions/_aegis-updates"),
+];
+/// Debian requires an address. The project has none, so this one uses a reserved domain.
+const MAINTAINER: &str = "aegis-updates contributors <contributors@aegis-updates.example>";
 /// The Cargo profile of the packaged binary. It takes twice as long to compile as `release`.
 pub const DIST_PROFILE: &str = "small";
 /// The Debian maintainer scripts in `deploy/debian`.
@@ -88,15 +96,26 @@ impl Package<'_> {
             let destination = root.join("usr/share/doc/aegis-updates/examples");
             self.install_file(&self.workspace.join(example), &destination, 0o644)?;
         }
+        self.install_documentation(&program, &root.join("usr/share"))?;
+        // Set the modes, which would otherwise depend on the umask.
+        run(Command::new("chmod")
+            .args(["-R", "u+w,go-w,a+rX"])
+            .arg(&root))?;
         let control = root.join("DEBIAN");
         for script in SCRIPTS {
             let script = self.workspace.join("deploy/debian").join(script);
             self.install_file(&script, &control, 0o755)?;
         }
-        // Write the control file and build the archive.
+        shell(
+            &root,
+            "find usr -type f | sort | xargs md5sum > DEBIAN/md5sums; chmod 644 DEBIAN/md5sums; chmod 755 DEBIAN",
+        )?;
+        let kilobytes = shell(&root, "du -sk --apparent-size usr | cut -f1")?;
+        // Write the control file and build the archives.
         let text = format!(
             "Package: aegis-updates\nVersion: {}\nArchitecture: {architecture}\nSection: database\nPriority: optional\n\
-             Maintainer: aegis-updates\nDepends: libc6 (>= {libc}), libgcc-s1, libstdc++6, iproute2, mount, nftables\n\
+             Maintainer: {MAINTAINER}\nInstalled-Size: {kilobytes}\n\
+             Depends: libc6 (>= {libc}), libgcc-s1, libstdc++6, iproute2, mount, nftables\n\
              Description: Rolling updates of an Aegis database cluster\n \
              A daemon beside each database node updates the cluster one node at a time,\n \
              and rolls back a node that fails its checks.\n",
@@ -108,7 +127,41 @@ impl Package<'_> {
         run(Command::new("dpkg-deb")
             .args(["--root-owner-group", "--build"])
             .args([&root, &deb]))?;
+        let name = format!("aegis-updates_{}_{architecture}", self.version);
+        shell(out, &format!(
+            "tar -C root --owner=0 --group=0 --sort=name --transform 's,^usr,{name},' -czf {name}.tar.gz usr
+            sha256sum {name}.deb {name}.tar.gz > SHA256SUMS"
+        ))?;
         Ok(deb)
+    }
+
+    /// Installs the manual, man pages, completions, copyright file and changelog under `share`.
+    fn install_documentation(&self, program: &Path, share: &Path) -> Result<(), Failure> {
+        let documentation = share.join("doc/aegis-updates");
+        for file in ["README.md", "deploy/debian/copyright"] {
+            self.install_file(&self.workspace.join(file), &documentation, 0o644)?;
+        }
+        run(Command::new("cp")
+            .arg("-r")
+            .arg(self.workspace.join("docs"))
+            .arg(&documentation))?;
+        for (shell, path) in COMPLETIONS {
+            let script = capture_stdout(Command::new(program).args(["completions", shell]))?;
+            let path = share.join(path);
+            fs::create_dir_all(path.parent().unwrap_or(share))
+                .and_then(|()| fs::write(&path, script))
+                .map_err(error_at(path.display()))?;
+        }
+        let man = share.join("man/man1");
+        fs::create_dir_all(&man).map_err(error_at(man.display()))?;
+        run(Command::new(program).arg("man-pages").arg(&man))?;
+        let (version, date) = (self.version, shell(share, "date -R")?);
+        let changelog = format!(
+            "aegis-updates ({version}) unstable; urgency=medium\n\n  * See docs/compatibility.md for the upgrade notes.\n\n -- {MAINTAINER}  {date}\n"
+        );
+        fs::write(documentation.join("changelog"), changelog)
+            .map_err(error_at(documentation.display()))?;
+        shell(share, "gzip -9nr man doc/aegis-updates/changelog").map(drop)
     }
 
     fn install_file(&self, file: &Path, directory: &Path, mode: u32) -> Result<PathBuf, Failure> {
@@ -119,6 +172,16 @@ impl Package<'_> {
         fs::set_permissions(&destination, mode).map_err(error_at(destination.display()))?;
         Ok(destination)
     }
+}
+
+/// Runs `script` in `directory` and returns its trimmed output.
+fn shell(directory: &Path, script: &str) -> Result<String, Failure> {
+    let output = capture_stdout(
+        Command::new("sh")
+            .args(["-ec", script])
+            .current_dir(directory),
+    )?;
+    Ok(output.trim().to_owned())
 }
 
 /// Derives `aegis-updates@.service`, for hosts with several nodes, from the installed unit. Each

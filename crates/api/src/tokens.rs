@@ -39,6 +39,17 @@ pub struct TokenTtl {
     pub ttl: Option<String>,
 }
 
+/// The request for a join token.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CreateJoinToken {
+    #[schema(value_type = Option<Lifetime>)]
+    pub ttl: Option<String>,
+    /// Whether any number of hosts can join until the token expires.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub reusable: bool,
+}
+
 // The response to creating or rotating a token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct TokenMade {

@@ -17,6 +17,8 @@ use crate::commands::{
     admin, cache, cluster, journal, node, overview, plan, policy, release, roll, scope, snapshot,
     token,
 };
+use crate::exit::Exit;
+use crate::output::{report, term};
 
 /// Rolling updates for clustered databases
 #[derive(Debug, Parser)]
@@ -44,17 +46,16 @@ pub struct Globals {
         value_delimiter = ','
     )]
     pub endpoint: Vec<String>,
-    /// Context to use from ~/.config/aegis-updates/cli.toml
+    /// Context to use instead of the current one
     #[arg(
         long,
         global = true,
         value_name = "NAME",
         env = "AEGIS_UPDATES_CONTEXT",
-        hide_env_values = true,
-        hide = true
+        hide_env_values = true
     )]
     pub context: Option<String>,
-    /// File that contains the access token
+    /// File that contains the access token, or - for stdin
     #[arg(
         long,
         global = true,
@@ -63,6 +64,15 @@ pub struct Globals {
         hide_env_values = true
     )]
     pub token_file: Option<PathBuf>,
+    /// CA certificate that the daemons' API certificates are signed with
+    #[arg(
+        long,
+        global = true,
+        value_name = "FILE",
+        env = "AEGIS_UPDATES_CA_FILE",
+        hide_env_values = true
+    )]
+    pub ca_file: Option<PathBuf>,
     /// Output format
     #[arg(
         short,
@@ -119,7 +129,22 @@ impl Cli {
         } else {
             Detail::Common
         };
-        Self::parse_args(args.collect(), detail).unwrap_or_else(|error| error.exit())
+        let args: Vec<OsString> = args.collect();
+        let format = requested_format(&args);
+        Self::parse_args(args, detail).unwrap_or_else(|error| {
+            if error.use_stderr() {
+                report::begin(format);
+                let text = error.to_string();
+                let message = text
+                    .split("\n\n")
+                    .next()
+                    .unwrap_or_default()
+                    .trim_start_matches("error: ");
+                report::record_error(serde_json::json!({ "error": message }));
+                term::finish(Exit::Usage);
+            }
+            error.exit()
+        })
     }
 
     /// Parses a command line. A group without a command, such as `journal`, runs its `list`.
@@ -135,6 +160,27 @@ impl Cli {
         });
         Self::from_arg_matches(&matches?)
     }
+}
+
+/// Finds the output format in a command line that may not parse.
+fn requested_format(args: &[OsString]) -> Format {
+    let words: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
+    let value_at = |(index, word): (usize, &std::borrow::Cow<'_, str>)| {
+        let rest = word
+            .strip_prefix("--output")
+            .or_else(|| word.strip_prefix("-o"))?;
+        let value = if rest.is_empty() {
+            words.get(index + 1)?
+        } else {
+            rest.trim_start_matches('=')
+        };
+        Format::from_str(value, false).ok()
+    };
+    words
+        .iter()
+        .enumerate()
+        .find_map(value_at)
+        .unwrap_or_default()
 }
 
 // Each flattened variant contributes the commands of one module in `commands`.
@@ -171,7 +217,8 @@ pub enum Verb {
     Config(ConfigVerb),
     /// Detect the database on this host and write a configuration for it
     ///
-    /// The database is not touched. The node stays observe-only until `node arm`.
+    /// The database is not touched. The node stays observe-only until `node arm`. If the database is
+    /// already adopted, this changes nothing.
     Adopt {
         /// Configuration file to write
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]
@@ -215,6 +262,15 @@ pub enum Verb {
         /// Set inside the rehearsal's namespaces
         #[arg(long)]
         isolated: bool,
+    },
+    /// Save and select the settings for connecting to a cluster
+    #[command(subcommand)]
+    Context(crate::commands::context::ContextVerb),
+    /// Write the man pages. Used to build the package
+    #[command(hide = true)]
+    ManPages {
+        /// Directory to write to
+        directory: PathBuf,
     },
     /// Print a shell completion script
     Completions {

@@ -21,17 +21,17 @@ const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The contents of `~/.config/aegis-updates/cli.toml`.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-struct ContextFile {
+pub(crate) struct ContextFile {
     /// The context to use if `--context` is not given.
-    current: Option<String>,
-    contexts: BTreeMap<String, Context>,
+    pub current: Option<String>,
+    pub contexts: BTreeMap<String, Context>,
 }
 
 /// One named set of connection settings.
 #[derive(Debug, Default, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Context {
-    endpoints: Vec<String>,
+pub(crate) struct Context {
+    pub endpoints: Vec<String>,
     token_file: Option<PathBuf>,
     ca_file: Option<PathBuf>,
 }
@@ -63,7 +63,8 @@ pub fn build_session(globals: Globals) -> Result<Session, Failure> {
         let path = from_env.map_or_else(|| PathBuf::from(CONTROL_SOCKET), PathBuf::from);
         endpoints.push(Endpoint::ControlSocket(path));
     }
-    let ca_pem = context.ca_file.as_deref().map(read_file).transpose()?;
+    let ca_file = globals.ca_file.as_ref().or(context.ca_file.as_ref());
+    let ca_pem = ca_file.map(read_file).transpose()?;
     let client = Client::new(Settings {
         endpoints,
         token,
@@ -90,11 +91,11 @@ fn token(globals: &Globals, context: &Context) -> Result<Option<String>, Failure
             None => return Ok(None),
         },
     };
-    Ok(Some(read_file(path)?.trim().to_owned()))
+    Ok(Some(read_secret(path).map_err(Failure::usage)?))
 }
 
 /// Parses an endpoint: `unix:PATH`, or an HTTP or HTTPS URL.
-fn endpoint(text: &str) -> Result<Endpoint, Failure> {
+pub(crate) fn endpoint(text: &str) -> Result<Endpoint, Failure> {
     if let Some(path) = text.strip_prefix("unix:") {
         return Ok(Endpoint::ControlSocket(PathBuf::from(path)));
     }
@@ -106,29 +107,59 @@ fn endpoint(text: &str) -> Result<Endpoint, Failure> {
     )))
 }
 
+/// Reads a token from a file, or from stdin if `path` is `-`.
+pub fn read_secret(path: &Path) -> Result<String, String> {
+    let text = if path == Path::new("-") {
+        std::io::read_to_string(std::io::stdin())
+    } else {
+        std::fs::read_to_string(path)
+    };
+    let text = text.map_err(|error| format!("failed to read {}: {error}", path.display()))?;
+    Ok(text.trim().to_owned())
+}
+
+pub(crate) fn context_path() -> Option<PathBuf> {
+    let home = || std::env::var_os("HOME").map(|home| PathBuf::from(home).join(".config"));
+    let directory = std::env::var_os("XDG_CONFIG_HOME")
+        .map(PathBuf::from)
+        .or_else(home)?;
+    Some(directory.join("aegis-updates/cli.toml"))
+}
+
+impl ContextFile {
+    /// Returns the file's contents and its text. A missing file counts as empty.
+    pub fn read(path: &Path) -> Result<(Self, String), Failure> {
+        let text = if path.exists() {
+            read_file(path)?
+        } else {
+            String::new()
+        };
+        let file = toml::from_str(&text)
+            .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?;
+        Ok((file, text))
+    }
+
+    pub fn find(&self, name: &str) -> Result<&Context, Failure> {
+        self.contexts.get(name).ok_or_else(|| {
+            let available: Vec<_> = self.contexts.keys().map(String::as_str).collect();
+            Failure::usage(format!(
+                "unknown context `{name}` (available contexts: {})",
+                available.join(", ")
+            ))
+        })
+    }
+}
+
 /// Loads the selected context, or returns an empty one if none is selected.
 fn context(globals: &Globals) -> Result<Context, Failure> {
-    let config_dir = std::env::var_os("XDG_CONFIG_HOME")
-        .map(PathBuf::from)
-        .or_else(|| {
-            std::env::var_os("HOME").map(|config_dir| PathBuf::from(config_dir).join(".config"))
-        });
-    let path = config_dir.map(|config_dir| config_dir.join("aegis-updates/cli.toml"));
-    let file: ContextFile = match path.as_ref().filter(|path| path.exists()) {
-        Some(path) => toml::from_str(&read_file(path)?)
-            .map_err(|error| Failure::usage(format!("{}: {error}", path.display())))?,
-        None => ContextFile::default(),
-    };
-    let Some(name) = globals.context.as_ref().or(file.current.as_ref()) else {
-        return Ok(Context::default());
-    };
-    file.contexts.get(name).cloned().ok_or_else(|| {
-        let available: Vec<_> = file.contexts.keys().map(String::as_str).collect();
-        Failure::usage(format!(
-            "unknown context `{name}` (available contexts: {})",
-            available.join(", ")
-        ))
-    })
+    let (file, _) = context_path()
+        .map(|path| ContextFile::read(&path))
+        .transpose()?
+        .unwrap_or_default();
+    match globals.context.as_ref().or(file.current.as_ref()) {
+        Some(name) => file.find(name).cloned(),
+        None => Ok(Context::default()),
+    }
 }
 
 fn read_file(path: impl AsRef<Path>) -> Result<String, Failure> {

@@ -9,6 +9,9 @@ use std::process::ExitCode;
 
 use aegis_updates_api::client::{Error, ErrorResponse};
 use aegis_updates_api::plan::{NodeStatus, Plan, PlanStatus};
+use serde_json::json;
+
+use crate::output::{report, term};
 
 /// Every exit code with its meaning, for the help and the manual.
 pub const HELP: &str = "\
@@ -68,10 +71,38 @@ pub enum Failure {
     NotConfirmed(String),
 }
 
+/// How rustls reports a certificate that fails verification.
+const INVALID_CERTIFICATE: &str = "invalid peer certificate";
 /// The remedy for a request whose outcome is unknown.
 const OUTCOME_UNKNOWN_REMEDY: &str = "the request may still take effect. Check `aegis-updates status` and `aegis-updates journal list` before retrying";
 
 impl Exit {
+    /// Returns the default `code` and `error` of a JSON document.
+    pub(crate) const fn describe(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Reached => ("success", "the command succeeded"),
+            Self::Internal => ("internal", "an internal error occurred"),
+            Self::Usage => ("usage", "the arguments are invalid"),
+            Self::Refused => (
+                "refused",
+                "the request was refused, or the check did not pass",
+            ),
+            Self::NotAllowed => ("forbidden", "the token does not allow this"),
+            Self::Unavailable => ("unavailable", "no daemon is available"),
+            Self::StillRunning => ("still_running", "the plan is still running"),
+            Self::OutcomeUnknown => ("outcome_unknown", "the outcome is unknown"),
+            Self::PlanFailed => ("plan_failed", "the plan failed"),
+            Self::RolledBack => ("rolled_back", "the update was rolled back"),
+            Self::Cancelled => ("cancelled", "the plan was cancelled"),
+            Self::NeedsOperator => ("needs_operator", "the plan needs an operator"),
+            Self::Storage => ("storage", "the daemon's storage failed"),
+            Self::Configuration => (
+                "configuration",
+                "the configuration or the host has a problem",
+            ),
+        }
+    }
+
     /// Returns the exit code for a plan's current state. `expected` is the final status that the
     /// caller requested, which counts as success.
     pub fn of_plan(plan: &Plan, expected: PlanStatus) -> Self {
@@ -114,6 +145,22 @@ impl From<Exit> for ExitCode {
 impl Failure {
     pub fn usage(message: impl Into<String>) -> Self {
         Self::Usage(message.into())
+    }
+
+    /// Prints the error, includes it in the command's JSON or YAML output, and returns its exit code.
+    pub(crate) fn report(&self) -> Exit {
+        let text = term::sanitize(&self.to_string());
+        let (message, remedy) = text.split_once("\n  help: ").unwrap_or((&text, ""));
+        let message = message.strip_prefix("error: ").unwrap_or(message);
+        report::record_error(match self {
+            Self::Client(Error::Refused(response)) => json!(response.body),
+            Self::Client(Error::Unreachable { why, .. }) if why.contains(INVALID_CERTIFICATE) => {
+                json!({ "error": message, "remedy": remedy, "code": "certificate" })
+            }
+            _ => json!({ "error": message, "remedy": remedy }),
+        });
+        term::tell(&text);
+        self.exit()
     }
 
     /// Returns the exit code for this error.
@@ -163,8 +210,8 @@ impl fmt::Display for Failure {
                     Error::Unreachable { why, .. } if why.contains("Permission denied") => {
                         "you do not have access to the control socket. Use sudo, or add `--endpoint http://127.0.0.1:7460 --token-file FILE`"
                     }
-                    Error::Unreachable { why, .. } if why.contains("invalid peer certificate") => {
-                        "the daemon's certificate is not trusted, or does not match the endpoint's name. For a private CA, set `ca_file` in a context in ~/.config/aegis-updates/cli.toml"
+                    Error::Unreachable { why, .. } if why.contains(INVALID_CERTIFICATE) => {
+                        "the daemon's certificate is not trusted, or does not match the endpoint's name. Add `--ca-file FILE`. The cluster's own CA is /var/lib/aegis-updates/tls/ca.pem on any member"
                     }
                     Error::Unreachable { why, .. } if why.contains("invalid HTTP version") => {
                         "the daemon probably uses TLS; start the endpoint with https://"

@@ -27,7 +27,7 @@ pub mod output;
 
 use aegis_updates_api::client::Client;
 pub use args::{Cli, ConfigVerb, Format, Globals, ServeArgs, Verb};
-use clap::CommandFactory as _;
+pub use endpoint::read_secret;
 pub use exit::Exit;
 use exit::Failure;
 
@@ -39,6 +39,9 @@ use self::commands::{
 };
 pub use self::output::confirm::typed;
 use self::output::term;
+
+/// The error of a host command in a binary that was built without the `daemon` feature.
+const NEEDS_DAEMON: &str = "this command works on a database host, and this build has no daemon; install the full package there";
 
 /// The API client and the global flags, which every command receives.
 struct Session {
@@ -52,22 +55,23 @@ type CommandResult = Result<Exit, Failure>;
 /// Runs a command that does not need the daemon's local state, and returns its exit code. Errors
 /// are printed to stderr.
 pub async fn run(globals: Globals, verb: Verb) -> Exit {
+    output::report::begin(globals.output);
     let outcome = match verb {
         Verb::Completions { shell } => {
-            let mut script = Vec::new();
-            clap_complete::generate(shell, &mut Cli::command(), "aegis-updates", &mut script);
-            term::verbatim(String::from_utf8_lossy(&script).trim_end());
-            return Exit::Reached;
+            term::verbatim(help::generate::completions(shell).trim_end());
+            Ok(Exit::Reached)
         }
+        Verb::ManPages { directory } => {
+            let written = help::generate::man_pages(&directory).map(|()| Exit::Reached);
+            written.map_err(|error| Failure::usage(format!("{}: {error}", directory.display())))
+        }
+        Verb::Context(verb) => commands::context::run(&globals, verb).map(|()| Exit::Reached),
         verb => match endpoint::build_session(globals) {
             Ok(session) => dispatch(&session, verb).await,
             Err(failure) => Err(failure),
         },
     };
-    outcome.unwrap_or_else(|failure| {
-        term::tell(&failure.to_string());
-        failure.exit()
-    })
+    term::finish(outcome.unwrap_or_else(|failure| failure.report()))
 }
 
 async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
@@ -91,8 +95,8 @@ async fn dispatch(session: &Session, verb: Verb) -> CommandResult {
         | Verb::Serve(_)
         | Verb::RunDatabase { .. }
         | Verb::DataHelper { .. }
-        | Verb::Completions { .. } => {
-            Err(Failure::usage("this command does not contact a cluster"))
-        }
+        | Verb::ManPages { .. }
+        | Verb::Context(_)
+        | Verb::Completions { .. } => Err(Failure::usage(NEEDS_DAEMON)),
     }
 }

@@ -47,7 +47,9 @@ use self::connections::Lane;
 use self::dialer::Dialer;
 pub use self::faults::{FaultAction, Faults, MessageKind};
 pub(crate) use self::leader_contact::LeaderContact;
-pub use self::peer::{JoinError, PeerClient, PeerError, member_at, request_join};
+pub use self::peer::{
+    JoinError, PeerClient, PeerError, accepts_as_member, member_at, request_join,
+};
 pub(crate) use self::quiet::is_sole_voter_leader;
 pub(crate) use self::routes::{Routes, local_read_index};
 pub(crate) use self::server::{Router, serve};

@@ -119,6 +119,26 @@ pub async fn member_at(address: &str, fingerprint: [u8; 32], time_limit: Duratio
     Some(identity?.member)
 }
 
+/// Returns whether the member at `address` responds, and treats `credentials` as a member's.
+pub async fn accepts_as_member(
+    address: &str,
+    credentials: &pki::Credentials,
+    time_limit: Duration,
+) -> bool {
+    let exchange = async {
+        let connector = Connector::new(None, tls::member_configs(credentials, false).ok()?.client);
+        let (stream, _) = connector.connect(address).await.ok()?;
+        let mut connection = http_handshake(stream).await.ok()?;
+        // A member is told that the path does not exist. Anyone else is forbidden to ask.
+        let response = connection
+            .send_request(Request::new(Full::default()))
+            .await
+            .ok()?;
+        Some(response.status() != http::StatusCode::FORBIDDEN)
+    };
+    timeout(time_limit, exchange).await == Ok(Some(true))
+}
+
 /// The join request failed, or the member's CA does not match the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinError(pub String);

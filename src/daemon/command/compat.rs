@@ -7,8 +7,7 @@ use aegis_updates_cli::{Exit, Globals};
 
 /// Runs `cluster init` with a newly generated CA.
 pub fn init(path: &Path, globals: &Globals) -> Exit {
-    // `None`: no existing certificate authority is imported.
-    super::init_with_ca(path, None, globals)
+    super::bootstrap::init(path, None, None, globals)
 }
 
 /// Runs `run-database` without `--detach` or `--foreground`.

@@ -3,22 +3,37 @@
 
 use std::path::Path;
 
-use aegis_updates_cli::Exit;
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_server::config::DEFAULT_PATH;
+use aegis_updates_cli::{Exit, Format, output};
+use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
 use aegis_updates_server::daemon::doctor;
 use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
 use super::{fail, read};
 
 /// Runs `adopt`, which writes a configuration for each database that is running on this host.
-pub fn adopt(options: &AdoptOptions) -> Exit {
+pub fn adopt(options: &AdoptOptions, format: Format) -> Exit {
     let configs = match adopt::adopt(options) {
         Ok(configs) => configs,
         Err(message) => return fail(Exit::Refused, message),
     };
+    let paths: Vec<_> = configs.iter().map(|config| config.path.clone()).collect();
+    let print_result = |changed: bool| {
+        output::print_for_programs(format, &json!({ "changed": changed, "configs": paths }))
+    };
+    let configs: Vec<_> = configs
+        .into_iter()
+        .filter(|config| !config.is_adopted(options))
+        .collect();
+    if configs.is_empty() {
+        note!("no change: already adopted");
+        print_result(false);
+        return Exit::Reached;
+    }
     let summaries = configs.iter().flat_map(|config| &config.summary);
     summaries.for_each(|line| note!("{line}"));
     if let Some(existing) = configs.iter().find(|config| config.path.exists()) {
@@ -34,6 +49,7 @@ pub fn adopt(options: &AdoptOptions) -> Exit {
             return exit;
         }
     }
+    print_result(true);
     note!("The database was not changed and is still running.");
     match &configs[..] {
         [only] => {
@@ -83,7 +99,7 @@ fn cluster_commands(configs: &[GeneratedConfig]) -> Vec<String> {
             let socket = config.control_socket.as_deref().unwrap_or_default();
             commands.push(format!("export AEGIS_UPDATES_CONTROL_SOCKET={socket}"));
             commands.push(format!(
-                "aegis-updates cluster init{config_flag} > admin.token"
+                "aegis-updates cluster init{config_flag} --save-token admin.token"
             ));
         } else {
             commands.push(
@@ -123,42 +139,96 @@ fn config_flag(config: &Path) -> String {
     }
 }
 
+/// The result of `doctor`.
+#[derive(Serialize, Deserialize)]
+struct Diagnosis {
+    checks: Vec<Check>,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Check {
+    name: String,
+    status: Status,
+    message: Option<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Status {
+    Ok,
+    Warn,
+    Fail,
+}
+
 /// Runs `doctor`, which checks this host's setup and prints one line per check.
-pub async fn doctor(path: &Path) -> Exit {
+pub async fn doctor(path: &Path, format: Format) -> Exit {
     let Ok(config) = read(path) else {
         return Exit::Configuration;
     };
+    let diagnosis = diagnose(&config, path).await;
+    output::print_for_programs(format, &diagnosis);
+    for Check {
+        name,
+        status,
+        message,
+    } in &diagnosis.checks
+    {
+        let message = message.as_deref().unwrap_or_default();
+        term::data(&match status {
+            Status::Ok => format!("ok   {name}"),
+            Status::Warn => format!("warn {name}: {message}"),
+            Status::Fail => format!("FAIL {name}: {message}"),
+        });
+    }
+    if diagnosis
+        .checks
+        .iter()
+        .any(|check| check.status == Status::Fail)
+    {
+        Exit::Configuration
+    } else {
+        Exit::Reached
+    }
+}
+
+async fn diagnose(config: &Config, path: &Path) -> Diagnosis {
     // If the daemon runs under its unit, or will, check the host as the daemon sees it.
     let unit = DaemonUnit::for_config(path).filter(|_| !doctor::is_in_daemon_sandbox());
-    if let Some(unit) = unit.filter(|unit| unit.is_active() || !doctor::is_daemon_running(&config))
-    {
-        match doctor_in_sandbox(&unit, path) {
-            Some(exit) => return exit,
+    if let Some(unit) = unit.filter(|unit| unit.is_active() || !doctor::is_daemon_running(config)) {
+        match diagnose_in_sandbox(&unit, path) {
+            Some(diagnosis) => return diagnosis,
             None => note!(
                 "warning: could not run in the sandbox of {}.service, so the daemon may have less access than shown here",
                 unit.name()
             ),
         }
     }
-    let mut exit = Exit::Reached;
-    for finding in doctor::run_checks(&config, path).await {
-        match finding.problem {
-            None => term::data(&format!("ok   {}", finding.name)),
-            Some(problem) => {
-                exit = Exit::Configuration;
-                term::data(&format!("FAIL {}: {problem}", finding.name));
-            }
-        }
+    let findings = doctor::run_checks(config, path)
+        .await
+        .into_iter()
+        .map(|finding| Check {
+            name: finding.name,
+            status: finding
+                .problem
+                .as_ref()
+                .map_or(Status::Ok, |_| Status::Fail),
+            message: finding.problem,
+        });
+    let warnings = doctor::warnings(config)
+        .await
+        .into_iter()
+        .map(|(name, warning)| Check {
+            name: name.to_owned(),
+            status: Status::Warn,
+            message: Some(warning),
+        });
+    Diagnosis {
+        checks: findings.chain(warnings).collect(),
     }
-    for (name, warning) in doctor::warnings(&config).await {
-        term::data(&format!("warn {name}: {warning}"));
-    }
-    exit
 }
 
-/// Runs `doctor` again in the unit's sandbox and prints its output. Returns `None` if it could not
-/// start there.
-fn doctor_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Exit> {
+/// Runs `doctor` again in the unit's sandbox. Returns `None` if it could not start there.
+fn diagnose_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Diagnosis> {
     let mut command = unit.sandboxed_command();
     command.arg(format!(
         "--unit=aegis-updates-doctor-{}",
@@ -166,16 +236,7 @@ fn doctor_in_sandbox(unit: &DaemonUnit, path: &Path) -> Option<Exit> {
     ));
     command
         .arg(std::env::current_exe().ok()?)
-        .args(["doctor", "--config"])
+        .args(["doctor", "--output", "json", "--config"])
         .arg(path);
-    let output = command
-        .output()
-        .ok()
-        .filter(|output| !output.stdout.is_empty())?;
-    term::data(String::from_utf8_lossy(&output.stdout).trim_end());
-    Some(if output.status.success() {
-        Exit::Reached
-    } else {
-        Exit::Configuration
-    })
+    serde_json::from_slice(&command.output().ok()?.stdout).ok()
 }

@@ -8,6 +8,7 @@
 //! A `Verb` is a parsed subcommand, and `Exit::Reached` means success. `term::data` prints to
 //! standard output and `note!` to standard error.
 
+mod bootstrap;
 mod compat;
 mod host_setup;
 
@@ -20,10 +21,9 @@ use aegis_updates_cli as cli;
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
 use aegis_updates_cli::{
-    Cli, ClusterVerb, ClusterVerbs, Exit, Format, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
+    Cli, ClusterVerb, ClusterVerbs, Exit, Globals, NodeVerb, NodeVerbs, ServeArgs, Verb,
 };
 use aegis_updates_core::access::secret::JoinTicket;
-use aegis_updates_core::plans::origins::unrestricted_warning;
 use aegis_updates_host::supervisor;
 use aegis_updates_raft::pki::Authority;
 use aegis_updates_server::config::check::check;
@@ -32,22 +32,21 @@ use aegis_updates_server::config::load::load;
 use aegis_updates_server::config::{Config, LogFormat};
 use aegis_updates_server::daemon::adopt::AdoptOptions;
 use aegis_updates_server::daemon::recover::Survivor;
-use aegis_updates_server::daemon::{Error, Options, bootstrap, host, serve as daemon};
+use aegis_updates_server::daemon::{Error, Options, bootstrap as setup, host, serve as daemon};
+pub use bootstrap::join;
 pub use compat::{init, run_database};
-use serde_json::json;
 use tracing_subscriber::EnvFilter;
 
 use self::host_setup::{adopt, doctor, start_command};
-use crate::config::command::note_loopback;
 
 /// Runs the parsed command line and returns its exit status.
 pub async fn run(cli: Cli) -> Exit {
-    term::finish(dispatch(cli).await)
-}
-
-async fn dispatch(cli: Cli) -> Exit {
     let Cli { globals, verb, .. } = cli;
-    match verb {
+    // The output of a long-running process cannot wait for its end.
+    if !matches!(verb, Verb::Serve(_) | Verb::RunDatabase { .. }) {
+        cli::output::report::begin(globals.output);
+    }
+    let exit = match verb {
         Verb::Config(verb) => crate::config::command::run(&verb, host::problems),
         Verb::Serve(args) => serve(args).await,
         Verb::RunDatabase {
@@ -63,14 +62,17 @@ async fn dispatch(cli: Cli) -> Exit {
             Ok(()) => Exit::Reached,
             Err(message) => fail(Exit::Internal, message),
         },
-        Verb::Adopt { config, port, name } => adopt(&AdoptOptions { port, name, config }),
-        Verb::Doctor { config } => doctor(&config).await,
+        Verb::Adopt { config, port, name } => {
+            adopt(&AdoptOptions { port, name, config }, globals.output)
+        }
+        Verb::Doctor { config } => doctor(&config, globals.output).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {
             config,
             ca_certificate,
             ca_key,
+            save_token,
         })) => match ca_certificate.zip(ca_key).map(load_authority).transpose() {
-            Ok(authority) => init_with_ca(&config, authority, &globals),
+            Ok(authority) => bootstrap::init(&config, authority, save_token.as_deref(), &globals),
             Err(message) => fail(Exit::Configuration, message),
         },
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Recover { config })) => {
@@ -81,8 +83,9 @@ async fn dispatch(cli: Cli) -> Exit {
             join_token_file,
         })) => join(&config, &join_token_file, &globals).await,
         Verb::Node(NodeVerbs::Node(NodeVerb::Leave { config })) => leave(&config, &globals).await,
-        verb => cli::run(globals, verb).await,
-    }
+        verb => return cli::run(globals, verb).await,
+    };
+    term::finish(exit)
 }
 
 /// Runs `node leave`. It cannot be undone, so without `--yes` it only explains what it would do.
@@ -171,14 +174,14 @@ fn init_dev_cluster(config: &Config) -> Result<(), Exit> {
         return Err(fail(Exit::Configuration, message));
     }
     // `None`: generate a new CA.
-    match bootstrap::init(config, None) {
+    match setup::init(config, None) {
         Ok(new_cluster) => {
             let cluster = &new_cluster.identity.cluster;
             note!("Created single-host cluster {cluster}. Admin token (shown only once):");
             term::secret(new_cluster.token.reveal());
             Ok(())
         }
-        Err(bootstrap::Error::Member { cluster, .. }) => {
+        Err(setup::Error::Member { cluster, .. }) => {
             note!("Using existing cluster {cluster}. Its tokens are unchanged.");
             Ok(())
         }
@@ -231,7 +234,7 @@ fn load_authority((certificate, key): (PathBuf, PathBuf)) -> Result<Authority, S
         let text = std::fs::read_to_string(path);
         text.map_err(|error| format!("failed to read {}: {error}", path.display()))
     };
-    let authority = Authority::import(&read(&certificate)?, &read(&key)?, bootstrap::wall_now());
+    let authority = Authority::import(&read(&certificate)?, &read(&key)?, setup::wall_now());
     authority.map_err(|error| error.to_string())
 }
 
@@ -290,93 +293,18 @@ fn recover(path: &Path, globals: &Globals) -> Exit {
     Exit::Reached
 }
 
-/// Runs `cluster init`, which writes a new cluster's identity to disk. The daemon creates the
-/// cluster when it starts.
-fn init_with_ca(path: &Path, authority: Option<Authority>, globals: &Globals) -> Exit {
-    let Some(config) = read_valid_config(path) else {
-        return Exit::Configuration;
-    };
-    match bootstrap::init(&config, authority) {
-        Ok(new_cluster) => {
-            let cluster = &new_cluster.identity.cluster;
-            let fingerprint = new_cluster.ca_fingerprint;
-            match globals.output {
-                Format::Json | Format::Yaml => print_json(&json!({
-                    "cluster": cluster,
-                    "node": new_cluster.identity.node,
-                    "token": new_cluster.token.reveal(),
-                    "ca_fingerprint": fingerprint,
-                })),
-                Format::Table | Format::Name => {
-                    note_loopback(&config);
-                    if let Some(warning) = unrestricted_warning(&config.cluster.url_allow) {
-                        note!("warning: {warning}");
-                    }
-                    note!(
-                        "Created cluster {cluster}. Start the daemon on this host: `{}`",
-                        start_command(path, "enable --now")
-                    );
-                    note!(
-                        "The admin token is written to standard output. It cannot be shown again."
-                    );
-                    term::secret(new_cluster.token.reveal());
-                }
-            }
-            Exit::Reached
-        }
-        Err(error) => report_bootstrap_error(error),
-    }
-}
-
-/// Runs `cluster join`. The host starts to take part in Raft when its daemon starts.
-pub async fn join(path: &Path, token_file: &Path, globals: &Globals) -> Exit {
-    let Some(config) = read_valid_config(path) else {
-        return Exit::Configuration;
-    };
-    let ticket = match ticket(token_file) {
-        Ok(ticket) => ticket,
-        Err(exit) => return exit,
-    };
-    match bootstrap::join(&config, &ticket).await {
-        Ok(identity) => {
-            match globals.output {
-                Format::Json | Format::Yaml => print_json(&json!({
-                    "cluster": identity.cluster,
-                    "node": identity.node,
-                    "member": identity.member,
-                })),
-                Format::Table | Format::Name => note!(
-                    "{} is now member {} of cluster {}. Start the daemon on this host: `{}`",
-                    identity.node,
-                    identity.member,
-                    identity.cluster,
-                    start_command(path, "enable --now")
-                ),
-            }
-            // With `joins_watched`, the node is monitored but not updated until an operator arms
-            // it.
-            if config.node.joins_watched {
-                let node = &config.node.name;
-                note!("The node is observe-only until you run `aegis-updates node arm {node}`.");
-            }
-            Exit::Reached
-        }
-        Err(error) => report_bootstrap_error(error),
-    }
-}
-
 /// Prints an error from creating or joining a cluster, and returns its exit status.
-fn report_bootstrap_error(error: bootstrap::Error) -> Exit {
+fn report_bootstrap_error(error: setup::Error) -> Exit {
     let exit = match &error {
-        bootstrap::Error::Refused(_)
-        | bootstrap::Error::Member { .. }
-        | bootstrap::Error::Owned { .. } => Exit::Refused,
-        bootstrap::Error::Origins(_) => Exit::Configuration,
-        bootstrap::Error::Unreachable(_) => Exit::Unavailable,
-        bootstrap::Error::Identity(_)
-        | bootstrap::Error::Credentials(_)
-        | bootstrap::Error::Directories(_)
-        | bootstrap::Error::Former(_) => Exit::Storage,
+        setup::Error::Refused(_) | setup::Error::Member { .. } | setup::Error::Owned { .. } => {
+            Exit::Refused
+        }
+        setup::Error::Origins(_) => Exit::Configuration,
+        setup::Error::Unreachable(_) => Exit::Unavailable,
+        setup::Error::Identity(_)
+        | setup::Error::Credentials(_)
+        | setup::Error::Directories(_)
+        | setup::Error::Former(_) => Exit::Storage,
     };
     fail(exit, error)
 }
@@ -391,7 +319,7 @@ fn exit_for_error(error: &Error) -> Exit {
 
 /// Loads the configuration without validating it. Prints the error if that fails.
 fn read(path: &Path) -> Result<Config, ()> {
-    load(path, std::env::vars()).map_err(|error| note!("error: {error}"))
+    load(path, std::env::vars()).map_err(term::error)
 }
 
 fn read_valid_config(path: &Path) -> Option<Config> {
@@ -402,17 +330,14 @@ fn read_valid_config(path: &Path) -> Option<Config> {
 fn validate_config(config: &Config) -> bool {
     let problems = check(config);
     for problem in &problems {
-        note!("error: {problem}");
+        term::error(problem);
     }
     problems.is_empty()
 }
 
 /// Reads a join token from a file. Prints the error if that fails.
 fn ticket(path: &Path) -> Result<JoinTicket, Exit> {
-    let text = std::fs::read_to_string(path).map_err(|error| {
-        let message = format!("failed to read {}: {error}", path.display());
-        fail(Exit::Usage, message)
-    })?;
+    let text = cli::read_secret(path).map_err(|message| fail(Exit::Usage, message))?;
     text.parse().map_err(|_| {
         let message = format!(
             "{} does not contain a valid join token; create one with \
@@ -447,12 +372,8 @@ fn init_logging(config: &Config) -> Result<(), String> {
     initialized.map_err(|error| format!("failed to initialize logging: {error}"))
 }
 
-fn print_json(value: &serde_json::Value) {
-    term::verbatim(&value.to_string());
-}
-
 /// Prints the error and returns `exit`.
 fn fail(exit: Exit, message: impl Display) -> Exit {
-    note!("error: {message}");
+    term::error(message);
     exit
 }

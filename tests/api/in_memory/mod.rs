@@ -154,7 +154,10 @@ async fn every_route_enforces_its_role() {
             );
             match role {
                 None => assert_eq!(response.status, StatusCode::UNAUTHORIZED, "{context}"),
-                Some(Role::Cache) if path.contains("/cache/") || path.ends_with("/whoami") => {
+                Some(Role::Cache)
+                    if path.contains("/cache/")
+                        || ["/whoami", "/journal"].contains(&route.path) =>
+                {
                     continue;
                 }
                 Some(role) if !role.includes(route.role) => {

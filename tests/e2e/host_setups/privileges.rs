@@ -54,7 +54,7 @@ fn release_reaches_neither_the_control_socket_nor_the_keys() {
             // Run as root, the same binary reaches all three.
             host.run(&format!(
                 r#"chmod +x /releases/{version}
-                {{ /releases/{version} --version && /releases/{version}; }} 2>&1 | grep 'uid=0 socket=OPEN key=OPEN store=OPEN'
+                {{ /releases/{version} --version && /releases/{version}; }} 2>&1 | tee seen; grep -q seen -e 'uid=0 socket=OPEN key=OPEN store=OPEN'
                 {{ roll {version} || true; }} 2>&1 | tr -s ' \n' ' ' | grep -o '{stage}: uid=[^ ]* [^ ]* [^ ]* store=[a-zA-Z]*' | tee seen
                 grep -q "uid=$(id -u aegis) socket=denied key=denied store=denied" seen"#
             ));

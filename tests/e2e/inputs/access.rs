@@ -11,7 +11,9 @@ async fn roles_have_only_their_own_rights() {
             "cache role",
             r#"new_token app cache
             as app cache set key value --epoch 1; says value as app cache get key; as app cache invalidate key --epoch 2
-            for path in /metrics /api/v1/updates/{summary,journal,journal/events}; do [ $(code app $path) = 403 ]; done
+            curl -sf -H "Authorization: Bearer $(cat app.token)" $API/api/v1/updates/journal > seen; grep -q key seen; fails grep -i 'token.\?created' seen
+            timeout 2 $UPDATER --endpoint $API --token-file app.token cache follow || [ $? = 124 ]
+            for path in /metrics /api/v1/updates/{summary,journal/events}; do [ $(code app $path) = 403 ]; done
             [ $(code app /api/v1/updates/plans/preview -d '{"version": "1.1.0"}') = 403 ]"#,
         ),
         (

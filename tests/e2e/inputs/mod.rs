@@ -2,6 +2,7 @@
 //! case is a shell script that uses the CLI and `curl` against a running cluster.
 
 mod access;
+mod automation;
 mod output;
 mod releases;
 

@@ -13,7 +13,7 @@ use aegis_updates_api::cluster::{
     Cluster, Finalize, Finalized, Member, MemberAddressRequest, Members, ProvidedCa, ReplaceCa,
     ReplaceMemberRequest, SettingsRequest, TransferLeaderRequest,
 };
-use aegis_updates_api::tokens::TokenTtl;
+use aegis_updates_api::tokens::CreateJoinToken;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::state_machine::commands as machine;
@@ -40,7 +40,7 @@ pub enum Verbs {
 pub enum ClusterVerb {
     /// Create a new cluster on this host
     ///
-    /// Run this once, on one host. Add the other hosts with `cluster join`.
+    /// Run this on one host, and add the others with `cluster join`. Repeating it changes nothing.
     Init {
         /// Path to the daemon's configuration file
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
@@ -51,6 +51,9 @@ pub enum ClusterVerb {
         /// Private key of that CA. Every voter stores a copy, to admit new hosts
         #[arg(long, requires = "ca_certificate", value_name = "FILE")]
         ca_key: Option<PathBuf>,
+        /// Save the admin token in this file instead of printing it
+        #[arg(long, value_name = "FILE")]
+        save_token: Option<PathBuf>,
     },
     /// Recover the cluster from this host after permanently losing a majority
     ///
@@ -62,12 +65,12 @@ pub enum ClusterVerb {
     },
     /// Join this host to an existing cluster
     ///
-    /// Start the daemon after joining.
+    /// Start the daemon after joining. On a host that is already a member, this changes nothing.
     Join {
         /// Path to the daemon's configuration file
         #[arg(long, default_value = DEFAULT_CONFIG, value_name = "FILE")]
         config: PathBuf,
-        /// File that contains a token from `cluster join-token`
+        /// File that contains a token from `cluster join-token`, or - for stdin
         #[arg(long, value_name = "FILE")]
         join_token_file: PathBuf,
     },
@@ -151,11 +154,14 @@ pub enum ClusterVerb {
         #[arg(long)]
         wait: bool,
     },
-    /// Create a token that lets one host join the cluster
+    /// Create a token that lets a host join the cluster
     JoinToken {
         /// Lifetime of the token, such as 10m [default: 1h]
         #[arg(long, value_name = "DURATION")]
         ttl: Option<Millis>,
+        /// Let any number of hosts join until the token expires
+        #[arg(long)]
+        reusable: bool,
     },
 }
 
@@ -215,8 +221,7 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
     let client = &session.client;
     match verb {
         ClusterVerb::Init { .. } | ClusterVerb::Join { .. } | ClusterVerb::Recover { .. } => {
-            let message = "this command must be run locally on the host";
-            return Err(Failure::usage(message));
+            return Err(Failure::usage(crate::NEEDS_DAEMON));
         }
         ClusterVerb::Show => show(session, CLUSTER).await?,
         ClusterVerb::Leader => show(session, LEADER).await?,
@@ -282,9 +287,9 @@ pub async fn run(session: &Session, Verbs::Cluster(verb): Verbs) -> CommandResul
             let finalized: Finalized = client.post("/cluster/finalize", &body).await?;
             note!("the cluster version is {}", finalized.version);
         }
-        ClusterVerb::JoinToken { ttl } => {
+        ClusterVerb::JoinToken { ttl, reusable } => {
             let ttl = ttl.map(|ttl| ttl.to_string());
-            let body = TokenTtl { ttl };
+            let body = CreateJoinToken { ttl, reusable };
             let token = client.post("/cluster/join-tokens", &body).await?;
             super::token::print_secret(session, &token);
         }
@@ -310,6 +315,7 @@ async fn set(session: &Session, settings: Settings) -> Result<(), Failure> {
     };
     let path = "/cluster/settings";
     let api::WriteOutcome { changed } = session.client.post(path, &body).await?;
+    output::print_for_programs(session.globals.output, &api::WriteOutcome { changed });
     let cluster: Cluster = session.client.get("/cluster").await?;
     let Some(current) = cluster.settings else {
         return Ok(());

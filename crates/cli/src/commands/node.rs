@@ -91,8 +91,11 @@ pub enum NodeVerb {
     /// An adopted node is observe-only until you arm it.
     Arm {
         /// Nodes to arm
-        #[arg(required = true, value_name = "NODE")]
+        #[arg(required_unless_present = "all", value_name = "NODE")]
         nodes: Vec<String>,
+        /// Arm every node
+        #[arg(long, conflicts_with = "nodes")]
+        all: bool,
     },
     /// Accept changes made to a node outside aegis-updates
     ///
@@ -177,15 +180,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
         NodeVerb::Skip { node, plan } => return skip(session, &node, plan).await,
         NodeVerb::Drain(args) => return drain(session, *args).await,
         NodeVerb::Undrain { node } => return undrain(session, &node).await,
-        NodeVerb::Arm { nodes } => {
-            for node in nodes {
-                let path = format!("/nodes/{node}/arm");
-                client
-                    .post::<api::WriteOutcome>(&path, &EmptyBody {})
-                    .await?;
-                note!("armed {node}; plans can now act on it");
-            }
-        }
+        NodeVerb::Arm { nodes, all } => arm(session, nodes, all).await?,
         NodeVerb::Accept { node } => {
             let path = format!("/nodes/{node}/clear");
             client
@@ -206,8 +201,7 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
             }
         }
         NodeVerb::Leave { .. } => {
-            let message = "`aegis-updates node leave` must be run on the host itself";
-            return Err(Failure::usage(message));
+            return Err(Failure::usage(crate::NEEDS_DAEMON));
         }
         NodeVerb::MarkDown { node } => mark_down(session, &node).await?,
         NodeVerb::MarkUp { node } => {
@@ -239,6 +233,29 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
         }
     }
     Ok(Exit::Reached)
+}
+
+async fn arm(session: &Session, mut nodes: Vec<String>, all: bool) -> Result<(), Failure> {
+    if all {
+        let response: Nodes = session.client.get_linearizable("/nodes").await?;
+        let observe_only = response.nodes.iter().filter(|node| node.watched);
+        nodes.extend(observe_only.map(|node| node.node.to_string()));
+    }
+    let mut armed = Vec::new();
+    for node in nodes {
+        let path = format!("/nodes/{node}/arm");
+        let api::WriteOutcome { changed } = session.client.post(&path, &EmptyBody {}).await?;
+        if changed {
+            note!("armed {node}; plans can now act on it");
+            armed.push(node);
+        }
+    }
+    if armed.is_empty() {
+        note!("no change: already armed");
+    }
+    let result = serde_json::json!({ "changed": !armed.is_empty(), "armed": armed });
+    output::print_for_programs(session.globals.output, &result);
+    Ok(())
 }
 
 async fn mark_down(session: &Session, node: &str) -> Result<(), Failure> {

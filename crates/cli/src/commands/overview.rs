@@ -19,12 +19,15 @@ pub enum Verbs {
     /// Show the state of the cluster and its nodes
     ///
     /// The output starts with the cluster's state: OK, UPDATING, RESTARTING, GOING BACK (a rollback
-    /// is running), MAINTENANCE, ATTENTION, STARTING or NO QUORUM. The exit status is 0 in every
-    /// state.
+    /// is running), MAINTENANCE, ATTENTION, STARTING or NO QUORUM. Without --check, the exit status
+    /// is 0 in every state.
     Status {
         /// Show detailed tables for the cluster, its nodes and the current plan
         #[arg(short, long)]
         verbose: bool,
+        /// Exit with status 3 unless the state is OK
+        #[arg(long, conflicts_with = "verbose")]
+        check: bool,
     },
     /// Explain what the cluster is waiting for and what to do about it
     ///
@@ -77,8 +80,8 @@ struct VerboseStatus<'a> {
 
 pub async fn run(session: &Session, verbs: Verbs) -> CommandResult {
     match verbs {
-        Verbs::Status { verbose: true } => print_verbose_status(session).await,
-        Verbs::Status { verbose: false } => status::status(session).await,
+        Verbs::Status { verbose: true, .. } => print_verbose_status(session).await,
+        Verbs::Status { check, .. } => status::status(session, check).await,
         Verbs::Explain { plan } => status::explain(session, plan).await,
         Verbs::Watch { plan } => {
             let id = plan::resolve_id(session, plan).await?;

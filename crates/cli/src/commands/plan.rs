@@ -335,7 +335,7 @@ async fn override_check(
     if withdraw {
         let path = format!("/plans/{plan}/overrides/{gate}");
         session.client.delete::<PlanWriteResponse>(&path).await?;
-        return status::status(session).await;
+        return status::status(session, false).await;
     }
     if session.globals.reason.is_none() {
         return Err(Failure::usage(
@@ -429,7 +429,7 @@ pub async fn post_action(
 /// other formats.
 pub async fn print_outcome(session: &Session, response: &PlanWriteResponse) -> CommandResult {
     if session.globals.output == Format::Table {
-        return status::status(session).await;
+        return status::status(session, false).await;
     }
     print_write_response(session, response);
     Ok(Exit::Reached)

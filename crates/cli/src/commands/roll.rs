@@ -25,6 +25,7 @@ use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::plans::gates::Gate;
+use aegis_updates_core::plans::origins::archive_digest;
 use aegis_updates_core::plans::spec::Kind;
 use aegis_updates_core::plans::version;
 use clap::{Args, Subcommand};
@@ -287,12 +288,16 @@ pub(crate) async fn run_plan(
     describe_preview: impl Fn(&Preview) -> Result<String, String>,
 ) -> CommandResult {
     let preview: Preview = session.client.preview("/plans/preview", &body).await?;
+    if let Some(running) = find_same_roll(session, &preview).await? {
+        note!(
+            "{running} is already rolling this release on these nodes, with the options that it was given"
+        );
+        return follow(session, &running.to_string(), detach).await;
+    }
     let description = describe_preview(&preview).map_err(Failure::NotConfirmed)?;
     note!("{description}");
     if is_up_to_date(&preview) {
-        if matches!(session.globals.output, Format::Json | Format::Yaml) {
-            output::print_document(session.globals.output, &preview);
-        }
+        output::print_for_programs(session.globals.output, &preview);
         return Ok(Exit::Reached);
     }
     confirm::yes_no(session, "Continue?")?;
@@ -301,6 +306,36 @@ pub(crate) async fn run_plan(
     };
     if detach {
         note!("started plan {id}. To follow it, run `aegis-updates watch {id}`");
+    }
+    follow(session, &id, detach).await
+}
+
+/// Returns the running plan that installs the previewed release on the previewed nodes, so that a
+/// repeated command follows it instead of failing.
+async fn find_same_roll(session: &Session, preview: &Preview) -> Result<Option<PlanId>, Failure> {
+    if preview.sha256.is_none() || preview.refused.is_none() {
+        return Ok(None);
+    }
+    let nodes: BTreeSet<&NodeName> = preview.waves.iter().flatten().map(|it| &it.node).collect();
+    let is_same = |plan: &&Plan| {
+        let is_running = plan.executed_at.is_some() && plan.ended_at.is_none() && !plan.cancelling;
+        let archive = plan.binary_url.as_deref().and_then(archive_digest);
+        let has_release = (plan.sha256, archive, &plan.version)
+            == (preview.sha256, preview.archive_sha256, &preview.version);
+        is_running
+            && has_release
+            && !plan
+                .data_policy
+                .as_ref()
+                .is_some_and(|policy| policy.rehearse_only)
+            && plan.node_statuses.keys().eq(nodes.iter().copied())
+    };
+    let Plans { plans, .. } = session.client.get("/plans").await?;
+    Ok(plans.iter().find(is_same).map(|plan| plan.id))
+}
+
+async fn follow(session: &Session, id: &str, detach: bool) -> CommandResult {
+    if detach {
         // For machine-readable output, fetch the plan again to print its state after the start.
         if session.globals.output != Format::Table {
             let response: PlanResponse = session.client.get(&format!("/plans/{id}")).await?;
@@ -308,7 +343,7 @@ pub(crate) async fn run_plan(
         }
         return Ok(Exit::Reached);
     }
-    watch::watch(session, &id, PlanStatus::Completed).await
+    watch::watch(session, id, PlanStatus::Completed).await
 }
 
 /// Creates and starts a previewed plan. If the start fails, tries to cancel the plan.

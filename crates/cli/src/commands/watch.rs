@@ -30,7 +30,7 @@ use super::{drain, journal, plan, status};
 use crate::args::Format;
 use crate::exit::{Exit, Failure};
 use crate::output::records;
-use crate::output::term::{data, erase, note, remark};
+use crate::output::term::{erase, note, remark};
 use crate::{CommandResult, Session, output};
 
 /// Delay before reconnecting to the next member after an event stream ends or fails.
@@ -448,7 +448,8 @@ impl EventPrinter {
         }
         self.last = event.id.or(self.last);
         if let Some(line) = event.data.as_ref().filter(|_| self.json_lines) {
-            data(line);
+            // The plan's outcome is still the exit code if the reader has gone.
+            let _ = crate::output::term::written(line);
         }
         // Skip facts that were added in a newer version than this CLI.
         let parsed = event.record().and_then(|record| {

@@ -4,6 +4,8 @@
 const EXAMPLES: &[&str] = &[
     "status",
     "status -o json",
+    "status --check",
+    "context set prod --endpoint https://10.0.0.1:7460 --ca-file ca.pem --token-file me.token",
     "roll 0.3.0 --url https://releases.example.com/0.3.0/aegis-server",
     "roll 0.3.0 --file ./aegis-server --canary 1",
     "roll 0.3.0 --window 'sat,sun 02:00-04:00' --detach --yes",

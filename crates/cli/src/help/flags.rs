@@ -10,6 +10,7 @@ const LOCAL: &[&str] = &[
     "cluster recover",
     "completions",
     "config",
+    "context",
     "doctor",
     "node leave",
     "release add",
@@ -125,7 +126,8 @@ pub fn applies(path: &str, arg: &Arg) -> bool {
     match flag {
         "help" => true,
         "yes" => is_listed_in(CONFIRMING),
-        "output" => !is_listed_in(LOCAL) || is_listed_in(&["cluster init", "cluster join"]),
+        "output" => path != "serve",
+        "endpoint" | "token-file" | "ca-file" if path == "context set" => true,
         "reason" if path == "release revoke" => true,
         "reason" | "idempotency-key" => !is_listed_in(LOCAL) && !is_listed_in(READ_ONLY),
         _ => !is_listed_in(LOCAL),

@@ -5,6 +5,7 @@
 
 mod examples;
 mod flags;
+pub mod generate;
 
 use std::fmt::Write as _;
 
@@ -28,6 +29,7 @@ pub const GROUPS: &[(&str, &[&str])] = &[
         "Set up a host",
         &["adopt", "doctor", "config", "serve", "completions"],
     ),
+    ("Connect from another machine", &["context"]),
     (
         "Administer the cluster",
         &[

@@ -35,7 +35,7 @@ pub struct StrategyArgs {
     /// Update nodes only in this window, such as "mon-fri 02:00-04:00 Europe/Berlin" (default zone: UTC)
     ///
     /// The release is fetched immediately. A node's update starts only if it can finish inside the
-    /// window. Days are `daily` or a list, not a range.
+    /// window.
     #[arg(long, value_name = "WINDOW")]
     window: Option<Window>,
     /// Pause after the first N nodes until you run `plan resume`

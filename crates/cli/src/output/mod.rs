@@ -2,6 +2,7 @@
 
 pub(crate) mod confirm;
 pub mod records;
+pub mod report;
 pub mod term;
 
 use aegis_updates_api::Success;
@@ -115,13 +116,26 @@ pub fn value(response: &impl Serialize) -> Value {
 
 /// Prints a response as JSON or YAML, in the API's success envelope.
 pub fn print_document(format: Format, response: &impl Serialize) {
-    let response = Success::new(response);
-    // The response was parsed from JSON, so serializing it cannot fail.
+    let document = value(&Success::new(response));
+    if !report::hold_document(&document) {
+        term::verbatim(&serialize(format, &document));
+    }
+}
+
+/// Like `print_document`, but prints nothing in the formats for humans.
+pub fn print_for_programs(format: Format, response: &impl Serialize) {
+    if matches!(format, Format::Json | Format::Yaml) {
+        print_document(format, response);
+    }
+}
+
+fn serialize(format: Format, document: &Value) -> String {
+    // Serializing a JSON value cannot fail.
     let text = match format {
-        Format::Yaml => serde_yaml_ng::to_string(&response).unwrap_or_default(),
-        _ => serde_json::to_string_pretty(&response).unwrap_or_default(),
+        Format::Yaml => serde_yaml_ng::to_string(document).unwrap_or_default(),
+        _ => serde_json::to_string_pretty(document).unwrap_or_default(),
     };
-    term::verbatim(text.trim_end());
+    text.trim_end().to_owned()
 }
 
 /// Prints text to stdout without the trailing spaces that tables leave on each line.

@@ -11,6 +11,7 @@ use std::sync::OnceLock;
 
 use aegis_updates_core::base::address::redact_urls;
 
+use super::report;
 use crate::commands::status::{WIDTH, wrapped};
 use crate::exit::Exit;
 
@@ -35,6 +36,9 @@ pub fn data(text: &str) {
 /// Prints to stdout without `sanitize`: a document for programs, or text that was sanitized before
 /// it was coloured.
 pub fn verbatim(text: &str) {
+    if report::hold_text(text) {
+        return;
+    }
     // A reader such as `head` closes the pipe on purpose.
     if let Err(error) = written(text)
         && error.kind() != io::ErrorKind::BrokenPipe
@@ -54,11 +58,13 @@ pub fn secret(text: &str) {
 
 /// Like `verbatim`, but returns the write error so that a streaming command can stop.
 pub fn written(text: &str) -> io::Result<()> {
+    report::record_stream();
     writeln!(io::stdout(), "{text}")
 }
 
-/// Returns the command's exit code, which is not success if any output was lost.
+/// Prints any output that was held back. Returns the command's exit code, which is not success if any output was lost.
 pub fn finish(exit: Exit) -> Exit {
+    report::finish(exit);
     let Some(error) = WRITE_ERROR.get() else {
         return exit;
     };
@@ -85,11 +91,18 @@ pub fn remark_verbatim(text: &str) {
 /// Prints a message to stderr. The message is wrapped only on a terminal, because scripts search it
 /// for phrases.
 pub fn tell(text: &str) {
+    report::record_note(&sanitize(text));
     if io::stderr().is_terminal() {
         remark(&wrap_message(text))
     } else {
         remark(text)
     }
+}
+
+/// Prints an error to stderr, and includes it in the command's JSON or YAML output.
+pub fn error(message: impl std::fmt::Display) {
+    report::record_error(serde_json::json!({ "error": sanitize(&message.to_string()) }));
+    tell(&format!("error: {message}"));
 }
 
 /// Wraps text to `WIDTH`. Commands stay on one line so that they can be copied: a line that starts

@@ -41,12 +41,14 @@ pub struct TokenEvent {
 #[serde(rename_all = "snake_case")]
 pub enum Permission {
     Role(Role),
-    /// Lets one host join. The same host may retry.
+    /// Lets one host join, or any number if the ID has `REUSABLE_PREFIX`. A host may retry.
     Join,
 }
 
 /// The ID prefix under which a used join token is retained, so that its host can retry.
 pub const SPENT_PREFIX: &str = "spent/";
+/// The ID prefix of a join token that is not used up.
+pub const REUSABLE_PREFIX: &str = "reusable-join";
 
 impl Token {
     /// Returns whether this is a join token that a host has already used.

@@ -185,6 +185,9 @@ fn parse(text: &str) -> Result<Window, String> {
 
 /// Parses `daily`, or a list of days and ranges such as `mon-wed, sat`.
 fn parse_days(text: &str) -> Result<[bool; 7], String> {
+    if text.trim().is_empty() {
+        return Err("it has no days".to_owned());
+    }
     let index_of = |name: &str| {
         let name = name.trim();
         let index = DAYS

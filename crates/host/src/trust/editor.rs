@@ -522,7 +522,7 @@ async fn sign_root(
     let (needed, given) = (root_threshold(authority).get(), authorized_key_ids.len());
     if (given as u64) < needed {
         return Err(format!(
-            "not enough root keys: {needed} required, {given} given; pass the repository's root keys with `--root-key`"
+            "not enough root keys: {needed} required, {given} of those given are current; pass the repository's root keys with `--root-key`"
         ));
     }
     let (holder, signers) = (KeyHolder::Root(authority.clone()), key_sources(keys));

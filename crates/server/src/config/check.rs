@@ -57,6 +57,17 @@ pub fn check(config: &Config) -> Vec<Problem> {
 
 fn check_listeners(config: &Config, problems: &mut Vec<Problem>) {
     let listen = &config.listen;
+    if config
+        .tls
+        .iter()
+        .flat_map(|tls| [&tls.certificate, &tls.key])
+        .any(|path| path.as_os_str().is_empty())
+    {
+        problems.push(Problem::new(
+            "tls",
+            "set both `certificate` and `key`, or neither to use the cluster's CA",
+        ));
+    }
     let requires_loopback = config.tls.is_none() && !listen.insecure_plaintext;
     if requires_loopback && !listen.api.ip().is_loopback() {
         problems.push(Problem::new(

@@ -12,6 +12,14 @@ pub fn fill_defaults(mut config: Config) -> Config {
     if config.database.address_advertised.is_none() {
         config.database.address_advertised = inferred_database_address(&config);
     }
+    if let Some(tls) = config
+        .tls
+        .as_mut()
+        .filter(|tls| **tls == super::Tls::default())
+    {
+        tls.certificate = config.node.data_dir.join("tls/member.pem");
+        tls.key = config.node.data_dir.join("tls/member.key");
+    }
     with_earlier_lan_timing(&config).unwrap_or(config)
 }
 

@@ -126,9 +126,10 @@ pub struct Listen {
     pub insecure_plaintext: bool,
 }
 
-/// The `[tls]` table: the PEM files of the API listener.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+/// The `[tls]` table: the PEM files of the API listener. Both default to this member's own, which
+/// the cluster's CA has issued.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
 pub struct Tls {
     pub certificate: PathBuf,
     pub key: PathBuf,

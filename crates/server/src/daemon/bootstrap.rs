@@ -18,7 +18,7 @@ use aegis_updates_core::state_machine::commands::{FormCluster, JoinCluster, Sett
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_host::marker;
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_raft::network::{JOIN, request_join};
+use aegis_updates_raft::network::{JOIN, accepts_as_member, request_join};
 use aegis_updates_raft::pki::{self, Authority, Credentials, Request};
 use http::{Method, StatusCode};
 use hyper::body::Bytes;
@@ -127,6 +127,33 @@ pub fn init(config: &Config, imported_ca: Option<Authority>) -> Result<Formed, E
         token,
         ca_fingerprint,
     })
+}
+
+/// Returns this host's identity if it created its cluster, with `ca` if that is given.
+pub fn founded_here(config: &Config, ca: Option<&Authority>) -> Option<Identity> {
+    let (identity, credentials) = stored_membership(config)?;
+    let has_ca = ca.is_none_or(|ca| {
+        credentials
+            .authority_pem
+            .contains(ca.certificate_pem.trim())
+    });
+    (identity.member == FOUNDER && has_ca).then_some(identity)
+}
+
+/// Returns this host's identity if the member that issued `ticket` still accepts it as a member.
+pub async fn current_membership(config: &Config, ticket: &JoinTicket) -> Option<Identity> {
+    let (identity, credentials) = stored_membership(config)?;
+    accepts_as_member(&ticket.peer, &credentials, JOIN_TIMEOUT)
+        .await
+        .then_some(identity)
+}
+
+fn stored_membership(config: &Config) -> Option<(Identity, Credentials)> {
+    let identity = Identity::load(&config.node.data_dir, &config.node.name).ok()??;
+    Some((
+        identity,
+        Credentials::load(&DataDirectory::of(config).tls).ok()??,
+    ))
 }
 
 /// Builds the Raft command that creates the cluster. `key` is the hash of this member's public key.

@@ -132,8 +132,19 @@ impl Probes {
         };
         // Writing to a string cannot fail.
         let text = metrics::text(&state, &scrape_input).unwrap_or_default();
+        let accept = headers
+            .get(header::ACCEPT)
+            .and_then(|value| value.to_str().ok());
+        let (text, content_type) = if accept.is_some_and(|accept| accept.contains("openmetrics")) {
+            (text, metrics::CONTENT_TYPE)
+        } else {
+            (
+                metrics::to_prometheus_text(&text),
+                metrics::PROMETHEUS_CONTENT_TYPE,
+            )
+        };
         let mut response = Response::new(Body::from(text));
-        let content_type = HeaderValue::from_static(metrics::CONTENT_TYPE);
+        let content_type = HeaderValue::from_static(content_type);
         response
             .headers_mut()
             .insert(header::CONTENT_TYPE, content_type);

@@ -46,7 +46,9 @@ impl Route {
     /// Returns whether a caller with `role` may use this route.
     pub fn allows(&self, role: Role) -> bool {
         match role {
-            Role::Cache => self.path.starts_with("/cache/") || self.path == "/whoami",
+            Role::Cache => {
+                self.path.starts_with("/cache/") || ["/whoami", "/journal"].contains(&self.path)
+            }
             _ => role.includes(self.role),
         }
     }

@@ -32,6 +32,7 @@ use prometheus_client::registry::Registry;
 use self::catalog::Metric;
 
 /// The media type of the rendered metrics.
+pub const PROMETHEUS_CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 type Labels = Vec<(&'static str, String)>;
@@ -104,6 +105,18 @@ pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
     let mut text = String::new();
     encode(&mut text, &scrape.0)?;
     Ok(text)
+}
+
+/// Converts OpenMetrics text to the older Prometheus format, in which a counter's metadata has the
+/// name of its samples.
+pub fn to_prometheus_text(open_metrics: &str) -> String {
+    let counters = open_metrics
+        .lines()
+        .filter_map(|line| line.strip_prefix("# TYPE ")?.strip_suffix(" counter"));
+    counters.fold(open_metrics.replace("# EOF\n", ""), |text, name| {
+        let text = text.replace(&format!("# HELP {name} "), &format!("# HELP {name}_total "));
+        text.replace(&format!("# TYPE {name} "), &format!("# TYPE {name}_total "))
+    })
 }
 
 fn add_daemon(scrape: &mut Scrape, state: &State, input: &ScrapeInput) {

@@ -326,7 +326,7 @@ impl LocalHost for StubHost {
                 ignored: Vec::new(),
                 releases: Vec::new(),
                 metadata: repository.metadata,
-                expires_wall_ms: u64::MAX,
+                expires_wall_ms: 4_102_444_800_000,
                 newer_root: None,
                 root: Digest::of(b"root"),
                 allows_unsigned: false,

@@ -429,7 +429,7 @@ impl RepositoryService for InMemoryService {
                 signed_release("1.2.0", None),
             ],
             metadata: repository.metadata.clone(),
-            expires_wall_ms: FORMED_WALL_MS,
+            expires_wall_ms: 4_102_444_800_000,
             newer_root: None,
             root: Digest::of(b"root"),
             allows_unsigned: repository.url.ends_with("lax"),

@@ -208,7 +208,11 @@ async fn list(session: &Session) -> Result<(), Failure> {
     output::print_rows(session.globals.output, &response, list, RELEASES);
     for Upload { version, sha256 } in &response.uploads {
         let sha256 = sha256.short();
-        note!("uploaded: {version} ({sha256}); to roll it, run `aegis-updates roll {version}`");
+        if response.url.is_some() && !list.iter().any(|release| release.version == *version) {
+            note!("uploaded: {version} ({sha256}), which is not signed");
+        } else {
+            note!("uploaded: {version} ({sha256}); to roll it, run `aegis-updates roll {version}`");
+        }
     }
     if response.url.is_none() {
         note!(

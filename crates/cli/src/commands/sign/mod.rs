@@ -105,7 +105,8 @@ pub enum PublisherVerb {
     },
     /// Replace the root keys, and renew the root and all signatures
     ///
-    /// Clusters follow the change automatically. The number of required signatures stays the same.
+    /// Afterwards, only the keys given with --key can sign releases. Clusters follow the change
+    /// automatically. The number of required signatures stays the same.
     RotateRoot {
         /// Repository directory
         directory: PathBuf,
@@ -270,7 +271,7 @@ pub async fn run_publisher_command(
                     signing.lasts.as_duration(),
                 )
                 .await?;
-            Ok("replaced the root keys. Keep every root file published, because clusters follow them in order".to_owned())
+            Ok("replaced the root keys. Only the keys given with --key can now sign releases. Keep every root file published, because clusters follow them in order".to_owned())
         }
         PublisherVerb::Remove {
             directory,
@@ -281,7 +282,9 @@ pub async fn run_publisher_command(
             repository
                 .remove(&version, &signing.key, signing.lasts.as_duration())
                 .await?;
-            Ok(format!("removed {version}"))
+            Ok(format!(
+                "removed {version}. Publish the repository again, and delete the release's files from the web server"
+            ))
         }
         PublisherVerb::Renew { directory, signing } => {
             let repository = LocalRepository::new(directory.clone());

@@ -35,7 +35,7 @@ const PROGRESS_BAR_WIDTH: usize = 20;
 /// causes one per host.
 const MAX_SIMILAR_WAITS: usize = 5;
 
-pub(crate) async fn status(session: &Session) -> CommandResult {
+pub(crate) async fn status(session: &Session, check: bool) -> CommandResult {
     let summary: Summary = session.client.get("/summary").await?;
     match session.globals.output {
         Format::Table => {
@@ -46,7 +46,11 @@ pub(crate) async fn status(session: &Session) -> CommandResult {
         Format::Name => print_names(summary.nodes.iter().map(|node| node.node.as_str())),
         format => output::print_document(format, &compat::status(session, &summary).await),
     }
-    Ok(Exit::Reached)
+    Ok(if check && summary.verdict != Verdict::Ok {
+        Exit::Refused
+    } else {
+        Exit::Reached
+    })
 }
 
 /// Returns the commands that cancel the running plans, so that an operator does not have to look

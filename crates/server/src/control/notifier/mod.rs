@@ -63,7 +63,7 @@ impl Failures {
             let detail = format!("notifications to the {name} receiver are failing: {why}");
             Wait::new(WaitKind::NeedsPerson, "notification_failed", None, detail)
                 .then("this clears with the next successful delivery, after a day, or when the leader's daemon restarts")
-                .help("on the leader's host, to check `[notify]`", "aegis-updates config check")
+                .help("to see the events", "aegis-updates journal list")
         })
     }
 }
@@ -189,7 +189,17 @@ impl Notifier<'_> {
             );
             // One failed attempt is not worth an operator's attention.
             if error.is_permanent || retry_delay > POLL_INTERVAL * 4 {
-                failures.lock().insert(name, (error.why, now_ms));
+                failures.lock().insert(
+                    name,
+                    (
+                        if error.is_permanent {
+                            format!("{}, so the message was dropped", error.why)
+                        } else {
+                            error.why
+                        },
+                        now_ms,
+                    ),
+                );
             }
             if error.is_permanent {
                 break;

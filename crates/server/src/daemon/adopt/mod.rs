@@ -20,8 +20,8 @@ use toml::{Table, Value};
 
 use self::discovery::{RunningDatabase, VersionLink, find_databases};
 use super::systemd_unit::instance_name;
-use crate::config::DEFAULT_PATH;
 use crate::config::database::argument;
+use crate::config::{Config, DEFAULT_PATH, load};
 
 /// The default port of each listener.
 const LISTENERS: [(&str, u16); 4] = [
@@ -51,6 +51,28 @@ pub struct GeneratedConfig {
     pub config: String,
     /// The path and contents of the environment file, if the database needs variables to restart.
     pub environment: Option<(PathBuf, String)>,
+}
+
+impl GeneratedConfig {
+    /// Returns whether the file exists and describes the same database. Its other settings may
+    /// have been edited.
+    pub fn is_adopted(&self, options: &AdoptOptions) -> bool {
+        let (Ok(existing), Ok(generated)) = (
+            load::load(&self.path, []),
+            load::parse(&self.config, "adopt", []),
+        ) else {
+            return false;
+        };
+        let identify = |config: &Config| {
+            let port = super::host::port(config);
+            (
+                port,
+                config.database.install().program().canonicalize().ok(),
+            )
+        };
+        identify(&existing) == identify(&generated)
+            && (options.name.is_none() || existing.node.name == generated.node.name)
+    }
 }
 
 /// Detects the databases and generates their configurations. Blocking.

@@ -7,6 +7,7 @@ use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::journal::{Journal, JournalCursor, PruneJournal};
 use aegis_updates_api::member::Order;
 use aegis_updates_api::timestamp::Moment;
+use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
 use aegis_updates_core::journal::fact::Fact;
 use aegis_updates_core::journal::family::Family;
@@ -57,7 +58,11 @@ async fn list(call: Call) -> Result<Journal, Problem> {
     let order = call.query.text("order").map(order).transpose()?;
     let order = order.unwrap_or_default();
     let after: Option<JournalCursor> = call.query.parsed("cursor", Kind::MalformedPlace)?;
-    let filter = JournalFilter::from_query(&call)?;
+    let mut filter = JournalFilter::from_query(&call)?;
+    // The cache role follows invalidations here, and sees no other record.
+    if call.principal.role() == Role::Cache {
+        filter.family = Some(Family::CacheInvalidated);
+    }
     let scan_limit = if filter == JournalFilter::default() {
         // Read one extra record to learn whether there is another page.
         limit + 1

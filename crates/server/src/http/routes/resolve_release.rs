@@ -137,6 +137,13 @@ async fn resolve_signed(
             Some(_) => candidate.check_can_run(),
         };
         allowed?;
+        // The stored metadata is returned even after it has expired, but no host would accept it.
+        if verified.expires_wall_ms <= call.api.core.wall_ms() {
+            let problem =
+                Kind::ReleaseRefused.problem("the release repository's metadata has expired");
+            return Err(problem
+                .help("run `aegis-updates status` for the command that the publisher must run"));
+        }
         let signed_release = candidate.to_release();
         // A request without build metadata installs the signed build under its full version.
         let version = if signed_release.has_version(&version) {

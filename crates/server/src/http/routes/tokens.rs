@@ -4,11 +4,13 @@
 //! A repeated request gets `replayed: true` and no secret.
 
 use aegis_updates_api::timestamp::rfc3339;
-use aegis_updates_api::tokens::{CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami};
+use aegis_updates_api::tokens::{
+    CreateJoinToken, CreateToken, Token, TokenMade, TokenTtl, Tokens, Whoami,
+};
 use aegis_updates_api::{WriteOutcome, random};
 use aegis_updates_core::access::principal::Role;
 use aegis_updates_core::access::secret::{JoinTicket, Secret};
-use aegis_updates_core::access::token::Permission;
+use aegis_updates_core::access::token::{Permission, REUSABLE_PREFIX};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::{JOIN_TOKEN_TTL, TOKEN_TTL};
@@ -80,7 +82,7 @@ async fn rotate(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
     token_response(&call, id, hash, secret.reveal().to_owned()).await
 }
 
-async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Problem> {
+async fn create_join(call: Call, body: CreateJoinToken) -> Result<TokenResponse, Problem> {
     let identity = call.api.core.identity();
     // If a release repository is trusted, the token also pins its root for the new host.
     let repository = call.read().await?.state.repositories.get(&()).cloned();
@@ -101,7 +103,11 @@ async fn create_join(call: Call, body: TokenTtl) -> Result<TokenResponse, Proble
         peer: identity.peer,
     };
     let command = commands::CreateToken {
-        id: random_id("join"),
+        id: random_id(if body.reusable {
+            REUSABLE_PREFIX
+        } else {
+            "join"
+        }),
         hash: ticket.hash(),
         grants: Permission::Join,
         ttl_ms: ttl(body.ttl.as_deref(), JOIN_TOKEN_TTL)?,

@@ -8,7 +8,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::access::principal::{Principal, Role};
-use crate::access::token::{Permission, Token, TokenEvent};
+use crate::access::token::{Permission, REUSABLE_PREFIX, Token, TokenEvent};
 use crate::base::base64::Base64;
 use crate::base::digest::Digest;
 use crate::base::limits::{ADMIN_UNDO_WINDOW, TOKENS_MAX};
@@ -35,6 +35,7 @@ impl Apply for CreateToken {
     fn min_cluster_version(&self) -> Cluster {
         match self.grants {
             Permission::Role(Role::Cache) => Cluster::SECOND,
+            Permission::Join if self.id.starts_with(REUSABLE_PREFIX) => Cluster::SECOND,
             _ => Cluster::FIRST,
         }
     }

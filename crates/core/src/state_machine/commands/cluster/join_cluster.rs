@@ -1,9 +1,9 @@
-//! Adds a node to the cluster state in exchange for a single-use join token.
+//! Adds a node to the cluster state in exchange for a join token.
 
 use serde::{Deserialize, Serialize};
 
 use super::update_addresses;
-use crate::access::token::{Permission, SPENT_PREFIX, Token};
+use crate::access::token::{Permission, REUSABLE_PREFIX, SPENT_PREFIX, Token};
 use crate::base::digest::Digest;
 use crate::base::ids::{MemberId, NodeName};
 use crate::base::limits::NODES_MAX;
@@ -98,7 +98,10 @@ impl Apply for JoinCluster {
             },
         );
         // Keep the spent token until it expires, to recognize retries.
-        if let Some(token) = state.tokens.remove(&id) {
+        if let Some(token) = state.tokens.get(&id).cloned() {
+            if !id.starts_with(REUSABLE_PREFIX) {
+                state.tokens.remove(&id);
+            }
             state.tokens.insert(Token {
                 id: spent_token_id,
                 ..token
