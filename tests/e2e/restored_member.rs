@@ -93,7 +93,7 @@ async fn member_restored_from_old_backup_rejoins_without_losing_writes() {
         [("authorization", bearer.as_str())],
     );
     let whoami = request_with_headers("GET", &address, "/api/v1/updates/whoami", None, &headers);
-    assert_eq!(whoami.await.unwrap().status, 401);
+    assert_eq!(whoami.await.unwrap().status, 503);
     cluster.start_daemon(&other_follower).unwrap();
     // Repeating the write with its idempotency key returns the original token, so it was not lost.
     assert_eq!(

@@ -10,6 +10,7 @@ use aegis_updates_core::state_machine::state::State;
 use axum::http::{HeaderMap, header};
 use subtle::ConstantTimeEq as _;
 
+use crate::control::service::Unavailable;
 use crate::http::error::Problem;
 use crate::http::error_kind::Kind;
 use crate::http::routes::session;
@@ -57,8 +58,9 @@ pub fn principal(
         }
     };
     if has_stale_tokens(api) {
-        let message = "this member's copy of the tokens is out of date, so it accepts none";
-        return Err(unauthorized(message).help("use another member, or this host's control socket"));
+        // A 503, so that clients fail over to another member.
+        let remedy = "this member's copy of the tokens is out of date, so it accepts none; use another member, or this host's control socket";
+        return Err(Problem::from(Unavailable::NoLeader).help(remedy));
     }
     // Use the later clock: the replicated clock stops while the log is idle, and the host's clock
     // may have been set back.
