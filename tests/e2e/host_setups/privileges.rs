@@ -20,7 +20,7 @@ int main(int count, char **arguments) {
     if (strcmp(stage, ENDS_IN) != 0) return 0;
     fprintf(stderr, "%s: uid=%d socket=%s key=%s store=%s\n", stage, getuid(),
         yes(connect(socket(AF_UNIX, SOCK_STREAM, 0), (struct sockaddr *)&control, sizeof control)),
-        yes(open("/var/lib/aegis-updates/tls/ca.key", O_RDONLY)), yes(open("/var/lib/aegis-updates/raft/CURRENT", O_RDONLY)));
+        yes(open("/var/lib/aegis-updates/tls/ca.key", O_RDONLY)), yes(open("/var/lib/aegis-updates/raft", O_RDONLY)));
     return 1;
 }
 "#;
