@@ -129,7 +129,7 @@ pub async fn accepts_as_member(
         let connector = Connector::new(None, tls::member_configs(credentials, false).ok()?.client);
         let (stream, _) = connector.connect(address).await.ok()?;
         let mut connection = http_handshake(stream).await.ok()?;
-        // A member is told that the path does not exist. Anyone else is forbidden to ask.
+        // The server returns 403 to a non-member before it routes the request.
         let response = connection
             .send_request(Request::new(Full::default()))
             .await

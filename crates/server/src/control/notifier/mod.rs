@@ -3,7 +3,7 @@
 //!
 //! The events come from the journal, the cluster's audit log. The leader delivers them to each
 //! receiver in order, and independently of the other receivers. It retries a message until it is
-//! accepted, rejected for good, or a day old. Each receiver's position (its cursor) is recorded in
+//! accepted, permanently rejected, or a day old. Each receiver's position (its cursor) is recorded in
 //! the cluster state, so that the next leader resumes there. A message can be delivered more than
 //! once, and then has the same ID.
 
@@ -71,7 +71,7 @@ impl Failures {
 struct Notifier<'a> {
     service: &'a MemberService,
     network: &'a FetchConfig,
-    /// How far this daemon has got for each receiver. Before cluster version 2, the state holds
+    /// The local cursor of each receiver. Before cluster version 2, the state holds
     /// only the lowest cursor.
     cursors: Mutex<BTreeMap<&'static str, JournalCursor>>,
 }

@@ -14,7 +14,7 @@ pub struct RecordNotified {
     /// The log index, and the ordinal of the record within that entry.
     #[serde(rename = "place")]
     pub position: (u64, u32),
-    /// The receiver that has got this far. `None` means all of them.
+    /// The receiver that has reached this position. `None` means all receivers.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<String>,
 }
