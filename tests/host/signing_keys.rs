@@ -88,7 +88,7 @@ async fn rotated_key_is_rejected_after_new_root() {
     assert!(
         rotation_with_stolen_key
             .unwrap_err()
-            .contains("required, 0 given")
+            .contains("1 required, 0 of those given are current")
     );
     editor
         .rotate(&[root], from_ref(&new_key), YEAR)

@@ -39,7 +39,10 @@ impl ScopeSample {
     pub fn capture(state: &State, nodes: &BTreeSet<NodeName>) -> Self {
         let (plan, update) = relevant_plans(state, nodes);
         let update = update.map(|update| update.id);
-        let concerns_update = plan.is_some_and(|plan| plan.rolls_back.or(Some(plan.id)) == update);
+        // A restore that awaits approval has not begun to roll back its update.
+        let concerns_update = plan
+            .filter(|plan| plan.is_update() || plan.status != Status::Pending)
+            .is_some_and(|plan| plan.rolls_back.or(Some(plan.id)) == update);
         let update_plan = plan.filter(|plan| plan.is_update());
         let completed = |plan: &Plan| {
             let mut present_nodes = nodes.iter().filter_map(|name| state.nodes.get(name));
