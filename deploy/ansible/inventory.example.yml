@@ -1,0 +1,16 @@
+aegis:
+  hosts:
+    db1:
+      ansible_host: 10.0.0.1
+    db2:
+      ansible_host: 10.0.0.2
+    db3:
+      ansible_host: 10.0.0.3
+  vars:
+    # Pipelining keeps the join token out of Ansible's temporary files on the hosts.
+    ansible_pipelining: true
+    aegis_updates_package: "{{ inventory_dir }}/aegis-updates_0.1.0_amd64.deb"
+    aegis_updates_tls: true
+    aegis_updates_url_allow:
+      - https://releases.example.com/
+      - upload://

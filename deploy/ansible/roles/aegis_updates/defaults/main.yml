@@ -1,0 +1,25 @@
+# Path of the Debian package on the controller. Required. A host is upgraded if its installed version differs.
+aegis_updates_package: ""
+
+# Inventory group that contains every host of one cluster.
+aegis_updates_group: aegis
+
+# Directory on the controller that receives admin.token and, with TLS, ca.pem. Use one for each cluster.
+aegis_updates_credentials_dir: "{{ inventory_dir }}/credentials"
+
+# Serve the API on each host's member address, with a certificate from the cluster's CA.
+# Setting this back to false does not disable TLS.
+aegis_updates_tls: false
+
+# URL prefixes that releases may come from. Include upload:// to allow `roll --file`.
+# An empty list leaves the cluster's setting unchanged.
+aegis_updates_url_allow: []
+
+# Names of `doctor` checks that may fail on a new host, such as clock.
+aegis_updates_doctor_ignore: []
+
+# Seconds to wait for the cluster to become healthy, before and after each daemon restart.
+aegis_updates_timeout: 120
+
+# Run `cluster finalize` after every host is upgraded. This cannot be undone: older daemons then refuse to start.
+aegis_updates_finalize: false

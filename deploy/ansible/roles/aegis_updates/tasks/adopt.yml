@@ -1,0 +1,53 @@
+- ansible.builtin.import_tasks: require_all_hosts.yml
+
+# Members are skipped, because their database can be stopped for a roll.
+- name: Prepare a new host
+  when: not _aegis_identity.stat.exists
+  block:
+    - name: Adopt the database
+      ansible.builtin.command: "{{ _aegis_cli }} adopt"
+      register: _aegis_adopt
+      changed_when: _aegis_adopt.rc == 0 and (_aegis_adopt.stdout | from_json).changed
+
+    - name: Require one database on the host
+      ansible.builtin.assert:
+        that: (_aegis_adopt.stdout | from_json).configs == [_aegis_config]
+        fail_msg: This role supports one database on each host. See "Several nodes on one host" in install.md.
+        quiet: true
+
+    - name: Run doctor
+      ansible.builtin.command: "{{ _aegis_cli }} doctor"
+      register: _aegis_doctor
+      changed_when: false
+      failed_when: _aegis_doctor.rc not in [0, 78]
+
+    - name: Require doctor's checks to pass
+      ansible.builtin.assert:
+        that: failures | length == 0
+        fail_msg: "doctor failed: {% for check in failures %}{{ check.name }}: {{ check.message }}. {% endfor %}"
+        quiet: true
+      vars:
+        failures: >-
+          {{ (_aegis_doctor.stdout | from_json).checks | selectattr('status', 'eq', 'fail')
+             | rejectattr('name', 'in', aegis_updates_doctor_ignore) | list }}
+
+- ansible.builtin.import_tasks: read_config.yml
+
+- name: Configure TLS
+  when: aegis_updates_tls | bool
+  block:
+    - name: Add the tls table
+      ansible.builtin.lineinfile:
+        path: "{{ _aegis_config }}"
+        regexp: '^\[tls\]'
+        line: "[tls]"
+        validate: aegis-updates config check --config %s
+
+    - name: Move the API from loopback to the member address
+      ansible.builtin.lineinfile:
+        path: "{{ _aegis_config }}"
+        regexp: '^api\s*='
+        insertafter: '^\[listen\]'
+        line: api = "{{ _aegis_member_host }}:{{ _aegis_api.split(':') | last }}"
+        validate: aegis-updates config check --config %s
+      when: _aegis_api.startswith(('127.', '[::1]'))

@@ -1,0 +1,6 @@
+- name: Install or upgrade aegis-updates
+  hosts: aegis
+  become: true
+  gather_facts: false
+  roles:
+    - aegis_updates
