@@ -1,5 +1,5 @@
 //! Measures how the cost of rolling updates grows with cluster size (10 and 1,000 nodes) and with a
-//! long history of update plans. `cargo xtask bench` runs both measurements. A third test runs a
+//! long history of update plans. `cargo xtask bench` runs the first. A third test runs a
 //! slow roll (rolling update) for manual inspection.
 //!
 //! One real, in-process member (`Rig`) runs the real `decide`, the function with which the leader
@@ -109,7 +109,7 @@ async fn an_hour_with_a_thousand_nodes() {
 
 /// Measures the 99th percentile latency of `/summary` and the restart time after 100,000 plans.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "a measurement: `cargo xtask bench`"]
+#[ignore = "a measurement: `cargo xtask measure history`"]
 async fn history() {
     let rig = Rig::with_nodes(3).await;
     // Run the task that approves state snapshots, as a daemon would.

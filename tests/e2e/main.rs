@@ -21,10 +21,12 @@ mod web_page;
 mod outage_clients;
 mod roll_tracker;
 
+mod balancers;
 mod cutover;
 mod data_loss;
 mod data_rollback;
 mod endurance;
+mod etcd;
 mod hard_fork;
 mod host_setups;
 mod inputs;

@@ -236,25 +236,19 @@ async fn http_adapter_calls_configured_endpoints() {
     let release = build_release(directory.path());
     let fixture = NodeSetup::new(directory.path(), "n1");
     let _node = fixture.start_healthy(&release.path).await;
-    let endpoint = |method: &str, path: &str| http::Endpoint {
-        url: format!("http://{}{path}", fixture.port.address()),
-        method: method.to_owned(),
-        statuses: vec![200],
-    };
-    let settings = http::Settings {
-        health: endpoint("GET", "/health"),
-        version_pointer: "/version".to_owned(),
-        drain: Some(endpoint("POST", "/no/such/route")),
-        undrain: None,
-        flush: Some(endpoint("POST", "/api/v1/admin/backup")),
-        safe_to_stop: Some(endpoint("GET", "/api/v1/cluster/info")),
-        delegate: None,
-        probe_arguments: vec!["--help".to_owned()],
+    let url = |path: &str| format!("http://{}{path}", fixture.port.address());
+    let settings: http::Settings = serde_json::from_value(serde_json::json!({
+        "health": { "url": url("/health") },
+        "drain": { "url": url("/no/such/route"), "method": "POST" },
+        "flush": { "url": url("/api/v1/admin/backup"), "method": "POST" },
+        "safe_to_stop": { "url": url("/api/v1/cluster/info") },
+    }))
+    .unwrap();
+    let connection = || http::Connection {
         timeout: Duration::from_secs(2),
-        backup: None,
-        inventory: Default::default(),
+        ..Default::default()
     };
-    let adapter = Adapter::Http(Box::new(Http::new(settings.clone()).unwrap()));
+    let adapter = Adapter::Http(Box::new(Http::new(settings.clone(), connection()).unwrap()));
     let sample = adapter.health().await;
     assert_eq!(
         (sample.healthy, sample.version.as_deref()),
@@ -285,17 +279,19 @@ async fn http_adapter_calls_configured_endpoints() {
     };
     fixture.set_fault("none").await;
     assert!(
-        !Adapter::Http(Box::new(Http::new(unmatched_pointer).unwrap()))
-            .health()
-            .await
-            .healthy
+        !Adapter::Http(Box::new(
+            Http::new(unmatched_pointer, connection()).unwrap()
+        ))
+        .health()
+        .await
+        .healthy
     );
     let malformed_pointer = http::Settings {
         version_pointer: "version".to_owned(),
         ..settings
     };
     assert!(matches!(
-        Http::new(malformed_pointer),
+        Http::new(malformed_pointer, connection()),
         Err(Error::BadSetting { .. })
     ));
 }

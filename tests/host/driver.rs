@@ -211,6 +211,7 @@ impl HostEffects for ModelHost {
                 version: running_binary.map(|running_binary| running_binary.version),
                 drained,
             },
+            waited_ms: 0,
             reports_healthy: inner.passes_health_check,
             process_error: inner
                 .wrong_port
@@ -218,6 +219,7 @@ impl HostEffects for ModelHost {
             process: inner.running.map(|_| inner.process()),
             detail: None,
             serves_alone: false,
+            replication: None,
             manager: Default::default(),
         };
         Box::pin(async { probe })
@@ -238,6 +240,7 @@ impl HostEffects for ModelHost {
                 ready: ledger.ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
+                replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: ledger.newest_generation,
                 step: ledger.step(),

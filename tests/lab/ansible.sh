@@ -55,7 +55,7 @@ prepare_host() { # HOST
     local peers
     peers=$(for peer in $HOSTS; do [ "$peer" = "$1" ] || echo "10.91.0.$peer:9090"; done | paste -sd,)
     on "$1" install -D /dev/stdin /opt/aegis/aegis-server < "$work/1.0.0"
-    on "$1" install -D -m 600 /dev/stdin /root/.ssh/authorized_keys < "$work/ssh_key.pub"
+    on "$1" install -D -m 600 /dev/stdin ~root/.ssh/authorized_keys < "$work/ssh_key.pub"
     on "$1" bash -e << EOF
 useradd --create-home aegis
 printf '%s\n' '[Service]' User=aegis StateDirectory=aegis Restart=always \

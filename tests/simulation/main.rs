@@ -46,6 +46,8 @@ fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
     let mut config = WorldConfig::generate(&mut random.split());
     config.checks_data = seed.is_multiple_of(2);
+    config.replicates = seed.is_multiple_of(3);
+    config.balancer_acknowledges = seed.is_multiple_of(5);
     let mut world = World::new(random.next(), config, keep_trace);
     world.form();
     world.run();

@@ -18,6 +18,7 @@ const EXAMPLES: [&str; 6] = [
     "deploy/prometheus/alerts.yml",
     "deploy/grafana/aegis-updates.json",
 ];
+const EXAMPLE_DIRECTORIES: [&str; 2] = ["deploy/ansible", "deploy/etcd"];
 /// Each shell, and the path of its completion script under `/usr/share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/aegis-updates"),
@@ -96,6 +97,10 @@ impl Package<'_> {
             let destination = root.join("usr/share/doc/aegis-updates/examples");
             self.install_file(&self.workspace.join(example), &destination, 0o644)?;
         }
+        run(Command::new("cp")
+            .arg("-r")
+            .args(EXAMPLE_DIRECTORIES.map(|directory| self.workspace.join(directory)))
+            .arg(root.join("usr/share/doc/aegis-updates/examples")))?;
         self.install_documentation(&program, &root.join("usr/share"))?;
         // Set the modes, which would otherwise depend on the umask.
         run(Command::new("chmod")

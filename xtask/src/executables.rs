@@ -14,8 +14,6 @@ pub enum Build {
     Dev,
     /// Optimized, with assertions enabled. The extra minutes of compilation pay off in a long run.
     Optimized,
-    /// The unmodified release profile, for benchmarks.
-    Release,
 }
 
 /// Packages that keep debug assertions and overflow checks in an optimized build. The rest use the
@@ -40,7 +38,7 @@ impl Build {
     /// Returns the extra `--config` arguments for cargo.
     fn settings(self) -> Vec<String> {
         let packages = match self {
-            Self::Dev | Self::Release => &[][..],
+            Self::Dev => &[][..],
             Self::Optimized => &CHECKED_PACKAGES,
         };
         let arguments = packages.iter().flat_map(|package| {
@@ -63,7 +61,7 @@ pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathB
         .args(["--message-format", "json-render-diagnostics"]);
     match mode {
         Build::Dev => build.arg("--all-targets"),
-        Build::Optimized | Build::Release => {
+        Build::Optimized => {
             build_binaries.arg("--release");
             build.args(["--release", "--test", name])
         }
@@ -71,9 +69,7 @@ pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathB
     for command in [&mut build_binaries, &mut build] {
         command.args(FEATURES).args(mode.settings());
     }
-    if mode != Build::Release {
-        run(&mut build_binaries)?;
-    }
+    run(&mut build_binaries)?;
     build_and_locate(&mut build, name)
 }
 

@@ -26,6 +26,7 @@ mod test;
 
 mod cargo_metadata;
 mod counts;
+mod old_etcd;
 mod packages;
 mod pm2;
 mod python;
@@ -70,7 +71,7 @@ Compatibility:
   upgrade  Build the released commits, and upgrade running clusters of them to this build
 
 Benchmarks:
-  measure failover|handoff|calm|away|idle|sharing|rehearsal|watchers|page|crowd
+  measure failover|handoff|calm|away|idle|sharing|rehearsal|watchers|history|page|crowd
            Run one benchmark
   bench    Compare rolls, failover, writes, downloads, idle cost and growth with etcd, curl
            and target values";

@@ -15,6 +15,7 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   sharing [--megabytes N]
   rehearsal
   watchers
+  history
   page
   crowd [--minutes N]
 Benchmarks that run real daemons accept --program FILE to measure another build.";
@@ -33,7 +34,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         // Duration of a planned leadership transfer.
         "handoff" => &[("e2e", "measure::leadership::handoff")],
         // Time that a node is out of the load balancer's rotation.
-        "away" => &[("e2e", "measure::away::away")],
+        "away" => &[("e2e", "real_aegis::rotation_time::measure")],
         // Unrequested elections under load.
         "calm" => &[("e2e", "measure::leadership::calm")],
         "idle" => &[("e2e", "measure::idle::idle")],
@@ -43,6 +44,8 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         "rehearsal" => &[("e2e", "real_aegis::rehearsal_cost::measure")],
         // Effect on write throughput of clients that watch a plan.
         "watchers" => &[("api", "watchers::watchers")],
+        // Status latency and restart time after many plans.
+        "history" => &[("api", "growth::history")],
         "page" => &[("e2e", "measure::page::page"), ("api", "screenshots::page")],
         "crowd" => &[("api", "growth::an_hour_with_a_thousand_nodes")],
         _ => return Err(usage()),
@@ -77,7 +80,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         rest = others;
     }
     let build_env = setup::build_env()?;
-    if benchmark == "rehearsal" {
+    if matches!(benchmark.as_str(), "rehearsal" | "away") {
         variables.push((
             real_aegis::ENV_VAR,
             real_aegis::ensure_servers(&build_env)?

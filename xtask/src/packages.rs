@@ -25,7 +25,9 @@ const TEST_TOOLS: [(&str, &str); 5] = [
 ];
 
 /// Tools that only `cargo xtask test` installs: the browser is large, and only tests compress.
-pub const FULL_SUITE_TOOLS: [(&str, &str); 5] = [
+pub const FULL_SUITE_TOOLS: [(&str, &str); 7] = [
+    ("etcd", "etcd-server"),
+    ("pgrep", "procps"),
     ("age", "age"),
     ("chromedriver", "chromium-driver"),
     ("bzip2", "bzip2"),

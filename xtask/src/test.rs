@@ -9,7 +9,7 @@ use std::process::Command;
 use crate::executables::{SeedCount, build_replay};
 use crate::setup::{BuildEnv, FEATURES};
 use crate::shell::{Failure, cargo, log, run, succeeds};
-use crate::{counts, packages, real_aegis, setup};
+use crate::{counts, old_etcd, packages, real_aegis, setup};
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if let Some(argument) = arguments.first() {
@@ -27,11 +27,13 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     check_release_build(&build_env)?;
     // Some tests run the real database, `aegis-server`.
     let servers = real_aegis::ensure_servers(&build_env)?;
+    let old_etcd = old_etcd::program().map(|program| (old_etcd::ENV_VAR, program));
     if !ensure_nextest() {
         log("nextest is unavailable, so there are no timeouts, test groups or counts per suite");
         return run(build_env
             .cargo()
             .env(real_aegis::ENV_VAR, servers)
+            .envs(old_etcd)
             .args(["test", "--workspace", "--all-targets"])
             .args(FEATURES));
     }
@@ -45,6 +47,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     let outcome = run(build_env
         .cargo()
         .env(real_aegis::ENV_VAR, servers)
+        .envs(old_etcd)
         .args(["nextest", "run", "--workspace", "--no-fail-fast"])
         .args(FEATURES));
     // Print the counts even if tests failed. The test failure is still the error that is returned.

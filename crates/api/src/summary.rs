@@ -215,6 +215,14 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
     };
     let needs_operator = |wait: &Wait| wait.kind == WaitKind::NeedsPerson && !is_awaited(wait);
     let all_reachable = inputs.hosts.values().all(|host| host.reachable);
+    // Health samples arrive before the report that commits a node's version, which plans need.
+    let all_reported = state.nodes.values().all(|node| {
+        let sample = inputs
+            .hosts
+            .get(&node.name)
+            .and_then(|host| host.sample.as_ref());
+        node.database.version.is_some() || sample.is_none_or(|sample| sample.version.is_none())
+    });
     match state.active_plan() {
         _ if !inputs.has_leader => Verdict::NoQuorum,
         _ if inputs.waits.iter().any(needs_operator) => Verdict::Attention,
@@ -225,7 +233,7 @@ fn verdict(state: &State, inputs: &SummaryInputs) -> Verdict {
             Kind::Drain => Verdict::Maintenance,
             Kind::Rollback => Verdict::GoingBack,
         },
-        None if all_reachable && !state.is_membership_settling() => Verdict::Ok,
+        None if all_reachable && all_reported && !state.is_membership_settling() => Verdict::Ok,
         None => Verdict::Starting,
     }
 }

@@ -94,6 +94,8 @@ struct SampleKey {
     healthy: bool,
     drained: bool,
     ready: bool,
+    /// Whether the database leads, and whether it is caught up.
+    replication: Option<(bool, bool)>,
 }
 
 impl Driver {
@@ -135,6 +137,7 @@ impl Driver {
             tokio::select! {
                 _ = stop.changed() => break Ok(()),
                 _ = ticks.tick(), if self.is_updating() => {}
+                () = self.readiness.polled(), if self.is_updating() => {}
                 () = at(self.next_deadline(&background)) => {}
                 _ = changes.changed() => {}
                 Some(events) = event_receiver.recv() => {
@@ -167,6 +170,11 @@ impl Driver {
             self.step(background, Input::AppliedState(applied)).await?;
         }
         self.step(background, Input::Contact { at_ms }).await?;
+        if self.is_updating() {
+            let acknowledgement = self.readiness.acknowledgement();
+            self.step(background, Input::Balancers(acknowledgement))
+                .await?;
+        }
         self.step(background, Input::Tick).await?;
         if !background.probing && is_due(background.probed_at, self.probe_interval()) {
             self.start_probe(background);
@@ -347,6 +355,10 @@ impl Driver {
             healthy: probe.database.healthy,
             drained: probe.database.drained,
             ready: self.readiness.current().state == State::Ready,
+            replication: probe
+                .replication
+                .as_ref()
+                .map(|it| (it.is_leader, it.caught_up.is_ok())),
         };
         let recent = background
             .last_sample

@@ -29,6 +29,7 @@
 //! See `docs/internals/host-agent.md` for the design.
 
 pub mod adapter;
+mod balancers;
 pub mod binary;
 pub mod checks;
 pub mod data;

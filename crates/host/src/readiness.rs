@@ -1,19 +1,23 @@
 //! The node's readiness, which tells load balancers whether to send clients to its database, and
 //! the HAProxy agent-check server that exposes it. The host's event loop (`driver`) sets the value.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
-use aegis_updates_core::base::duration::{Millis, format_duration};
-use tokio::io::AsyncWriteExt;
+use aegis_updates_core::base::duration::format_duration;
+use aegis_updates_core::host_machine::Acknowledgement;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
+use crate::balancers::{Balancers, POLL_TIMEOUT};
 use crate::boot_clock;
 
-/// How long a load balancer may go without polling. They poll every few seconds, but may be
-/// restarted.
-const POLL_TIMEOUT: Millis = Millis::seconds(60);
+/// Limits the time and the bytes that one poll may use.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
+const NAME_LEN_MAX: u64 = 256;
 /// Limits concurrent connections. Each poll is brief, so load balancers never need more.
 const MAX_CONNECTIONS: usize = 64;
 
@@ -39,6 +43,7 @@ pub struct ReadinessSwitch {
     withheld: Arc<watch::Sender<Option<&'static str>>>,
     /// The time of the last agent check on the boot-time clock, or 0 if there has been none.
     last_poll_ms: Arc<AtomicU64>,
+    balancers: Arc<watch::Sender<Balancers>>,
 }
 
 impl ReadinessSwitch {
@@ -53,6 +58,7 @@ impl ReadinessSwitch {
             current: Arc::new(sender),
             withheld: Arc::default(),
             last_poll_ms: Arc::default(),
+            balancers: Arc::new(watch::Sender::new(Balancers::new(boot_clock::now_ms()))),
         }
     }
 
@@ -93,15 +99,23 @@ impl ReadinessSwitch {
         }
     }
 
-    /// Returns the one-line response of HAProxy's agent-check protocol.
-    ///
-    /// It sets the server's weight, because `ready` and `drain` would override a state that an
-    /// operator set manually in HAProxy.
-    pub fn agent_check_response(&self) -> &'static str {
-        match self.current().state {
-            State::Ready => "up 100%\n",
-            State::Drained => "up 0%\n",
-        }
+    /// Returns the readiness that every load balancer has acknowledged, if there is one.
+    pub fn acknowledgement(&self) -> Option<Acknowledgement> {
+        self.balancers
+            .borrow()
+            .acknowledgement(boot_clock::now_ms())
+    }
+
+    /// Waits until a load balancer next polls.
+    pub async fn polled(&self) {
+        // This fails only if the sender is gone, and `self` holds it.
+        let _ = self.balancers.subscribe().changed().await;
+    }
+
+    /// Records a poll that acknowledges nothing, such as a request for `/ready`.
+    pub fn record_unnamed_poll(&self) {
+        self.balancers
+            .send_modify(|balancers| balancers.record_unnamed(boot_clock::now_ms()));
     }
 }
 
@@ -113,13 +127,13 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
             return;
         };
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, client)) => {
                 switch
                     .last_poll_ms
                     .store(boot_clock::now_ms(), Ordering::Relaxed);
-                let response = switch.agent_check_response();
+                let switch = switch.clone();
                 tokio::spawn(async move {
-                    write_response(stream, response).await;
+                    answer_poll(stream, client.ip(), &switch).await;
                     drop(permit);
                 });
             }
@@ -127,26 +141,46 @@ pub async fn serve_agent_check(listener: TcpListener, switch: ReadinessSwitch) {
                 tracing::warn!(%error, "failed to accept a connection on the agent-check port");
                 // The process is probably out of file descriptors, so an immediate retry would
                 // spin.
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                tokio::time::sleep(Duration::from_millis(100)).await;
             }
         }
     }
 }
 
-async fn write_response(mut stream: TcpStream, response: &'static str) {
-    const WRITE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
-    let write = async {
-        stream.write_all(response.as_bytes()).await?;
-        stream.shutdown().await
-    };
-    // A load balancer that disconnects early will poll again soon.
-    let _ = tokio::time::timeout(WRITE_TIMEOUT, write).await;
+/// Responds to one agent check, and records what the balancer has acknowledged.
+///
+/// The response sets the server's weight, because `ready` and `drain` would override a state that
+/// an operator set manually in HAProxy. HAProxy closes the connection after it has applied it.
+async fn answer_poll(mut stream: TcpStream, client: IpAddr, switch: &ReadinessSwitch) {
+    let since_ms = boot_clock::now_ms();
+    let ready = switch.current().state == State::Ready;
+    let response = if ready { "up 100%\n" } else { "up 0%\n" };
+    // HAProxy resets a check that has timed out. It will poll again soon.
+    if stream.write_all(response.as_bytes()).await.is_err() {
+        return;
+    }
+    let _ = stream.shutdown().await;
+    let (mut name, mut stream) = (Vec::new(), stream.take(NAME_LEN_MAX));
+    // A reset also counts as closed.
+    let is_closed = tokio::time::timeout(EXCHANGE_TIMEOUT, stream.read_to_end(&mut name))
+        .await
+        .is_ok();
+    let name = String::from_utf8_lossy(&name).trim().to_owned();
+    if name.is_empty() || stream.limit() == 0 {
+        tracing::debug!(%client, "received an agent check without a name");
+        switch
+            .balancers
+            .send_modify(|balancers| balancers.record_nameless_check(client, since_ms));
+    } else if is_closed {
+        let poll = Acknowledgement { ready, since_ms };
+        switch
+            .balancers
+            .send_modify(|balancers| balancers.record_named((client, name), poll));
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use tokio::io::AsyncReadExt;
-
     use super::*;
 
     async fn poll(address: std::net::SocketAddr) -> String {

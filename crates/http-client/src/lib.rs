@@ -7,7 +7,8 @@ use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::crypto::{CryptoProvider, aws_lc_rs, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
@@ -27,7 +28,11 @@ pub enum TlsTrust {
 
 /// Trusted certificates loaded from a PEM file.
 #[derive(Debug, Clone)]
-pub struct TrustedCertificates(Arc<PinnedVerifier>);
+pub struct TrustedCertificates {
+    verifier: Arc<PinnedVerifier>,
+    /// The client certificate and key to present, if any.
+    identity: Option<Arc<CertifiedKey>>,
+}
 
 /// Accepts a server certificate that is either one of the configured certificates or signed by one.
 ///
@@ -51,6 +56,10 @@ pub enum TrustError {
     Malformed(#[from] rustls::pki_types::pem::Error),
     #[error("no PEM certificate found")]
     Empty,
+    #[error("no PEM private key found")]
+    NoKey,
+    #[error(transparent)]
+    Identity(#[from] Error),
     #[error(transparent)]
     ServerName(#[from] rustls::pki_types::InvalidDnsNameError),
 }
@@ -84,22 +93,43 @@ impl TrustedCertificates {
             WebPkiServerVerifier::builder_with_provider(roots.into(), provider.clone());
         let name = name.map(|name| ServerName::try_from(name.to_owned()));
         let name = name.transpose()?;
-        Ok(Self(Arc::new(PinnedVerifier {
+        let verifier = Arc::new(PinnedVerifier {
             certificates,
             // Without a usable root certificate, only exact matches are accepted.
             chain_verifier: verifier_builder.build().ok(),
             name,
             provider,
-        })))
+        });
+        Ok(Self {
+            verifier,
+            identity: None,
+        })
+    }
+
+    /// Presents a client certificate to servers that request one. `pem` has the certificate chain
+    /// and its private key.
+    pub fn with_client_certificate(self, pem: &[u8]) -> Result<Self, TrustError> {
+        let chain = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>()?;
+        let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| TrustError::NoKey)?;
+        let identity = CertifiedKey::from_der(chain, key, &self.verifier.provider)?;
+        Ok(Self {
+            identity: Some(Arc::new(identity)),
+            ..self
+        })
     }
 
     fn configuration(self) -> Result<ClientConfig, Error> {
-        let provider = self.0.provider.clone();
+        let provider = self.verifier.provider.clone();
         let client = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()?
             .dangerous()
-            .with_custom_certificate_verifier(self.0);
-        Ok(client.with_no_client_auth())
+            .with_custom_certificate_verifier(self.verifier);
+        Ok(match self.identity {
+            Some(identity) => {
+                client.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
+            }
+            None => client.with_no_client_auth(),
+        })
     }
 }
 

@@ -7,7 +7,8 @@
 //! - **An adaptive election timeout.** openraft's timeout is fixed, so late heartbeats on a busy
 //!   host would cause repeated elections. A follower enables the timer only after
 //!   `LeaderContact::election_timeout`, which grows with the recent gaps between the leader's
-//!   messages. This relies on `tick(false)` also suspending elections.
+//!   messages. This relies on `tick(false)` also suspending elections. When that timeout expires, the
+//!   followers campaign in turn at once, and openraft's random timeout is only the fallback.
 //! - **Fast failover when the leader's process exits.** The leader's connections close and its host
 //!   refuses new ones. The followers then drop their leader leases and campaign in turn, without
 //!   waiting for the timeout. One follower that wrongly suspects the leader cannot depose it,
@@ -75,7 +76,14 @@ impl ElectionDriver {
 
     async fn run(self) {
         let mut role = self.raft.server_metrics();
+        let mut was_overdue = false;
         loop {
+            let is_overdue = self.is_leader_overdue();
+            if !std::mem::replace(&mut was_overdue, is_overdue)
+                && let Some(leader) = self.leader_contact.leader().filter(|_| is_overdue)
+            {
+                self.campaign(leader).await;
+            }
             let delay = self.tick().await;
             tokio::select! {
                 () = self.leader_contact.disconnected() => self.check_leader_exit().await,
@@ -126,7 +134,7 @@ impl ElectionDriver {
         let candidates = voters.iter().cycle().take(voters.len() * SLOTS_PER_VOTER);
         let mut pause = FIRST_CAMPAIGN_DELAY;
         for candidate in candidates {
-            if self.wait_for_new_term(old_leader, pause).await {
+            if self.wait_for_new_term(old_leader, pause).await || !self.is_leader_overdue() {
                 return;
             }
             // A member does not campaign until its store is confirmed to be up to date.
@@ -137,6 +145,20 @@ impl ElectionDriver {
             }
             pause = Duration::from_millis(self.timing.heartbeat_ms / SLOTS_PER_HEARTBEAT);
         }
+    }
+
+    /// Returns whether the last known leader has sent nothing for the election timeout.
+    fn is_leader_overdue(&self) -> bool {
+        self.time_until_election()
+            .is_some_and(|remaining| remaining.is_zero())
+    }
+
+    /// Returns the rest of the election timeout, or `None` if no leader has sent a message yet.
+    fn time_until_election(&self) -> Option<Duration> {
+        // Voters reject a candidate until their lease has expired, so the timeout is at least that long.
+        let lease = Duration::from_millis(self.timing.election_max_ms);
+        let election_timeout = self.leader_contact.election_timeout(lease);
+        Some(election_timeout.saturating_sub(self.leader_contact.age()?))
     }
 
     /// Returns whether a term newer than that of `old_leader` starts before `within` elapses.
@@ -162,15 +184,10 @@ impl ElectionDriver {
             let _ = self.raft.trigger().heartbeat().await;
             return heartbeat;
         }
-        // openraft never starts an election before the lease expires, so the timer is not needed until then.
-        let lease = Duration::from_millis(self.timing.election_max_ms);
-        let election_timeout = self.leader_contact.election_timeout(lease);
-        let remaining = self
-            .leader_contact
-            .age()
-            .and_then(|age| election_timeout.checked_sub(age));
         // Treat zero as expired. Sleeping for zero would loop without letting a simulated clock advance.
-        let remaining = remaining.filter(|remaining| !remaining.is_zero());
+        let remaining = self
+            .time_until_election()
+            .filter(|remaining| !remaining.is_zero());
         runtime_config.tick(remaining.is_none());
         remaining.unwrap_or(heartbeat)
     }

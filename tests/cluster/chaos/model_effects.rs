@@ -98,12 +98,14 @@ impl HostEffects for ModelEffects {
             self.sleep_random(1, 10).await;
             HealthProbe {
                 at_ms,
+                waited_ms: 0,
                 reports_healthy: database.healthy,
                 process_error: None,
                 database,
                 process,
                 detail: None,
                 serves_alone: false,
+                replication: None,
                 manager: Default::default(),
             }
         })
@@ -124,6 +126,7 @@ impl HostEffects for ModelEffects {
                 ready: switch.current().state == State::Ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
+                replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: ledger.newest_generation,
                 step: ledger.step(),

@@ -9,9 +9,9 @@ fn lose_host_during_roll(size: usize) -> Vec<Host> {
     let mut hosts = Host::cluster(size);
     // The leader, db1, is updated last, so db2 and db3 come first.
     hosts[0].run(
-        "aegis-updates --yes roll 1.1.0 --file /releases/1.1.0 --soak 8s --drain-grace 0s --ready-settle 0s --detach
-        within 90 status_has 'db3 1.1.0 soaking'",
+        "aegis-updates --yes roll 1.1.0 --file /releases/1.1.0 --soak 8s --drain-grace 0s --ready-settle 0s --detach",
     );
+    hosts[2].run("within 90 serves 1.1.0; within 20 agent_check 100%; sleep 2");
     let lost = hosts.remove(2);
     lost.cut_power();
     hosts[0].run("within 45 status_has ^ATTENTION; aegis-updates status");

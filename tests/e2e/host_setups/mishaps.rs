@@ -73,11 +73,14 @@ fn supervisor_holds_the_start_while_the_data_disk_is_missing() {
 fn daemon_that_is_shutting_down_starts_no_database() {
     Host::boot().run(&format!(
         "{UNMANAGED}; form; roll 1.1.0
+        # As at shutdown, systemd does not start the daemon again.
+        mkdir -p /etc/systemd/system/aegis-updates.service.d
+        printf '[Service]\\nRestart=no\\n' > /etc/systemd/system/aegis-updates.service.d/shutdown.conf; systemctl daemon-reload
         for delay in 0.1 0.3 0.5 0.7 0.9 0; do
             # An unfinished request keeps the daemon in its shutdown for a few seconds.
             exec 3<> /dev/tcp/127.0.0.1/7460; printf 'POST /api/v1/updates/holds HTTP/1.1\\r\\nHost: localhost\\r\\nAuthorization: Bearer %s\\r\\nContent-Length: 9\\r\\n\\r\\n' $(cat admin.token) >&3
             sleep $delay; pkill -f '^[^ ]*/aegis-(updates|server) '; sleep 6
-            if pgrep -x aegis-server && ! systemctl is-active aegis-updates; then exit 1; fi
+            if pgrep -x aegis-server; then exit 1; fi
             systemctl stop aegis-updates; systemctl reset-failed; systemctl start aegis-updates; within 30 serves 1.1.0
         done"
     ));

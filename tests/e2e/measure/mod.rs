@@ -3,12 +3,13 @@
 //! They use the product's own election timeouts. The leadership benchmarks run under write traffic
 //! and with constant fsync load on the disk.
 
-mod away;
+mod etcd_roll;
 mod failover;
 mod idle;
 mod leadership;
 mod page;
 mod sharing;
+mod write_outage;
 mod writers;
 
 use std::fs::File;
@@ -94,11 +95,16 @@ impl Drop for CpuLoad {
 }
 
 /// Reads a number from an environment variable.
-fn env_number(variable: &str, default: u64) -> u64 {
+pub fn env_number(variable: &str, default: u64) -> u64 {
     match std::env::var(variable) {
         Ok(text) => text.parse().unwrap(),
         Err(_) => default,
     }
+}
+
+pub fn median(mut values: Vec<u64>) -> u64 {
+    values.sort_unstable();
+    percentile(&values, 0.5)
 }
 
 /// Returns the nearest-rank percentile of the sorted values. `fraction` is between 0 and 1.

@@ -8,6 +8,7 @@ mod one_host;
 mod packaged;
 mod rehearsal_cost;
 mod rolls;
+mod rotation_time;
 mod sessions;
 mod traffic;
 

@@ -84,11 +84,13 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
             healthy,
             drained: ledger.drained,
         },
+        waited_ms: 0,
         reports_healthy: healthy,
         process_error: None,
         process: ledger.expected.process,
         detail: None,
         serves_alone: healthy,
+        replication: None,
         manager: Default::default(),
     };
     let applied = |generation| AppliedState {

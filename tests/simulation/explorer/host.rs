@@ -43,11 +43,13 @@ impl Model {
         let probe = HealthProbe {
             at_ms,
             database: self.database(index),
+            waited_ms: 0,
             reports_healthy: true,
             process_error: None,
             process: self.hosts[index].running.map(|_| self.process(index)),
             detail: None,
             serves_alone: index == 0,
+            replication: None,
             manager: Default::default(),
         };
         self.send_input(index, Input::HealthProbe(probe));

@@ -1,59 +1,77 @@
 //! The aegis-updates side of `cargo xtask bench`: builds and runs the ignored tests that take the
 //! measurements.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::Instant;
 
-use crate::dist;
 use crate::executables::{Build, build_test};
-use crate::setup::BuildEnv;
-use crate::shell::{Failure, capture_stdout, cargo, error_at, log, run};
+use crate::setup::{BuildEnv, FEATURES};
+use crate::shell::{Failure, capture_stdout, log, run};
+use crate::{dist, old_etcd, real_aegis};
 
 /// The benchmark binaries. All are built up front, so that no compilation overlaps a measurement.
 pub struct Benchmarks {
-    /// The daemon as packaged for hosts. The benchmarks in `e2e_tests` start it.
-    daemon_binary: PathBuf,
+    /// The paths to the packaged daemon and to the databases, for the benchmarks in `e2e_tests`.
+    programs: [(&'static str, PathBuf); 3],
     e2e_tests: PathBuf,
-    /// This binary and the next run members in-process, so they use the release profile.
+    /// This binary and the next run members in-process.
     cluster_tests: PathBuf,
     api_tests: PathBuf,
 }
 
 impl Benchmarks {
     pub fn build(build_env: &BuildEnv) -> Result<Self, Failure> {
+        let old_etcd =
+            old_etcd::program().ok_or_else(|| Failure("an older etcd is required".to_owned()))?;
+        run(build_env
+            .cargo()
+            .args(["build", "--workspace", "--examples"])
+            .args(FEATURES))?;
         Ok(Self {
-            daemon_binary: dist::program(build_env, dist::DIST_PROFILE)?,
+            programs: [
+                ("UPDATER", dist::program(build_env, dist::DIST_PROFILE)?),
+                (real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?),
+                (old_etcd::ENV_VAR, old_etcd),
+            ],
             e2e_tests: build_test(build_env, "e2e", Build::Dev)?,
-            cluster_tests: build_test(build_env, "cluster", Build::Release)?,
-            api_tests: build_test(build_env, "api", Build::Release)?,
+            cluster_tests: build_test(build_env, "cluster", Build::Dev)?,
+            api_tests: build_test(build_env, "api", Build::Dev)?,
         })
     }
 
-    /// Runs the benchmark `name` on real daemons with one extra environment variable, and returns
-    /// its output. `UPDATER` tells it which daemon binary to start.
+    /// Runs the benchmark `name` on real daemons with these environment variables, and returns its
+    /// output.
     pub fn run_daemon_benchmark(
         &self,
         name: &str,
-        (variable, value): (&str, &str),
+        variables: &[(&str, &str)],
     ) -> Result<String, Failure> {
-        capture_stdout(
+        measure(
             test_command(&self.e2e_tests, name)
-                .env(variable, value)
-                .env("UPDATER", &self.daemon_binary),
+                .envs(self.programs.clone())
+                .envs(variables.iter().copied()),
         )
     }
 
     /// Measures committed writes for aegis-updates and for the etcd leader at the given address.
     pub fn run_commits(&self, etcd: &str) -> Result<String, Failure> {
-        capture_stdout(test_command(&self.cluster_tests, "measure::commits").env("ETCD", etcd))
+        measure(test_command(&self.cluster_tests, "measure::commits").env("ETCD", etcd))
     }
 
-    /// Runs a benchmark of how cost grows with the number of nodes or plans.
-    pub fn run_growth(&self, name: &str) -> Result<String, Failure> {
-        capture_stdout(&mut test_command(&self.api_tests, name))
+    /// Measures how cost grows with the number of nodes.
+    pub fn run_growth(&self) -> Result<String, Failure> {
+        measure(&mut test_command(&self.api_tests, "growth::nodes"))
     }
+}
+
+/// Runs a benchmark and returns its output. Logs the lines that have samples and profiles.
+fn measure(command: &mut Command) -> Result<String, Failure> {
+    let output = capture_stdout(command)?;
+    output
+        .lines()
+        .filter(|line| line.contains("measure ") || line.contains("samples: "))
+        .for_each(log);
+    Ok(output)
 }
 
 /// Returns the command that runs one ignored test.
@@ -62,28 +80,4 @@ fn test_command(executable: &Path, name: &str) -> Command {
     let mut command = Command::new(executable);
     command.args(["--ignored", "--exact", name, "--nocapture"]);
     command
-}
-
-/// Returns the seconds that `cargo xtask demo` takes in a fresh clone of `HEAD`. Only RocksDB is
-/// already built.
-pub fn time_demo(build_env: &BuildEnv) -> Result<f64, Failure> {
-    let clone = std::env::temp_dir().join(format!("aegis-updates-bench-{}", std::process::id()));
-    run(Command::new("git")
-        .args(["clone", "--quiet"])
-        .arg(build_env.workspace())
-        .arg(&clone))?;
-    #[expect(
-        clippy::disallowed_methods,
-        reason = "the benchmark measures real time"
-    )]
-    let started = Instant::now();
-    let result = capture_stdout(
-        cargo()
-            .args(["xtask", "demo"])
-            .current_dir(&clone)
-            .env_remove("CARGO_TARGET_DIR"),
-    );
-    let elapsed = started.elapsed();
-    fs::remove_dir_all(&clone).map_err(error_at(clone.display()))?;
-    result.map(|_| elapsed.as_secs_f64())
 }

@@ -1,4 +1,5 @@
-//! A local three-member etcd cluster with default settings, the baseline for `cargo xtask bench`.
+//! A local three-member etcd cluster with default settings, the baseline for idle cost and
+//! write throughput.
 
 use std::fs;
 use std::net::TcpListener;
@@ -28,10 +29,6 @@ struct Member {
 
 impl Etcd {
     pub fn start() -> Result<Self, Failure> {
-        if !succeeds(Command::new("etcdctl").arg("version")) {
-            let message = "etcd is missing: run `apt-get install etcd-server etcd-client`, or put etcd and etcdctl on PATH";
-            return Err(Failure(message.to_owned()));
-        }
         let new_member = |number| {
             Ok(Member {
                 name: format!("e{number}"),
@@ -87,14 +84,14 @@ impl Etcd {
         etcdctl
     }
 
-    /// Retries a write until it succeeds, and returns how long that took.
-    fn wait_for_write(&self) -> Result<Duration, Failure> {
+    /// Retries a write until it succeeds.
+    fn wait_for_write(&self) -> Result<(), Failure> {
         let started = now();
         while started.elapsed() < TIMEOUT {
             let mut put = self.etcdctl();
             put.args(["--command-timeout", "300ms", "--dial-timeout", "300ms"]);
             if succeeds(put.args(["put", "key", "value"])) {
-                return Ok(started.elapsed());
+                return Ok(());
             }
         }
         Err(Failure(
@@ -129,29 +126,6 @@ impl Etcd {
         let leader = self.members.get(self.leader()?);
         let leader = leader.map(|leader| leader.client_address.clone());
         leader.ok_or_else(|| Failure("etcd has no leader".to_owned()))
-    }
-
-    /// Kills the leader `count` times. Returns the median time from the kill to the next successful
-    /// write, in milliseconds, minus the time of a normal write.
-    pub fn measure_failover(&mut self, count: usize) -> Result<f64, Failure> {
-        let mut samples = Vec::new();
-        for _ in 0..count {
-            let normal_write = self.wait_for_write()?;
-            let leader = self.leader()?;
-            let process = self
-                .members
-                .get_mut(leader)
-                .and_then(|entry| entry.process.take());
-            if let Some(mut process) = process {
-                process.kill().map_err(error_at("etcd"))?;
-                samples.push(self.wait_for_write()?.saturating_sub(normal_write));
-                process.wait().map_err(error_at("etcd"))?;
-            }
-            self.start_member(leader)?;
-        }
-        samples.sort_unstable();
-        let median = samples.get(samples.len() / 2).copied().unwrap_or_default();
-        Ok(median.as_secs_f64() * 1_000.0)
     }
 
     /// Measures the idle followers. Returns their highest CPU use, as a percentage of one core, and

@@ -1,9 +1,9 @@
-//! `cargo xtask bench`: compares aegis-updates with etcd, `curl`, a manual update and fixed
-//! targets, and prints a Markdown table.
+//! `cargo xtask bench`: compares aegis-updates with etcd and with scripted runbooks, and prints the
+//! table in `docs/benchmarks.md`.
 //!
 //! Each benchmark is an ignored test that prints `name=value` fields, which this module parses. All
 //! figures come from one run on one machine. Absolute times depend on the machine, so each row is
-//! judged by its ratio. The prefixes `P0` to `P7` group and sort the rows.
+//! judged by its ratio.
 
 mod benchmarks;
 mod etcd;
@@ -12,15 +12,11 @@ use std::time::Duration;
 
 use etcd::Etcd;
 
-use self::benchmarks::{Benchmarks, time_demo};
-use crate::setup;
+use self::benchmarks::Benchmarks;
 use crate::shell::{Failure, log};
+use crate::{packages, setup};
 
-/// Number of leader kills measured, for each of etcd and aegis-updates.
-const KILLS: usize = 20;
 const IDLE_S: u64 = 30;
-/// How much longer than in a manual update a node may be out of the load balancer's rotation.
-const OUT_OF_ROTATION_MARGIN_MS: f64 = 50.0;
 
 /// One row of the table: a measurement and its baseline. Lower is better.
 struct Row {
@@ -29,239 +25,131 @@ struct Row {
     baseline: f64,
     baseline_name: &'static str,
     unit: &'static str,
-    /// The highest acceptable ratio of `ours` to `baseline`.
-    max_ratio: f64,
-}
-
-impl Row {
-    /// Creates a row that shows a baseline but is judged against the absolute `target`.
-    fn with_baseline(
-        label: &'static str,
-        ours: f64,
-        (baseline, baseline_name): (f64, &'static str),
-        target: f64,
-        unit: &'static str,
-    ) -> Self {
-        Self {
-            label,
-            ours,
-            baseline,
-            baseline_name,
-            unit,
-            max_ratio: target / baseline,
-        }
-    }
-
-    /// Creates a row that has no baseline and is compared with `target` only.
-    fn with_target(label: &'static str, ours: f64, target: f64, unit: &'static str) -> Self {
-        Self::with_baseline(label, ours, (target, "target"), target, unit)
-    }
+    /// The highest acceptable ratio of `ours` to `baseline`, if there is a target.
+    max_ratio: Option<f64>,
 }
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("bench takes no arguments".to_owned()));
     }
-    let build_env = setup::build_env()?;
-    let suite = Benchmarks::build(&build_env)?;
+    packages::install_missing(&[("etcd", "etcd-server"), ("etcdctl", "etcd-client")])?;
+    let suite = Benchmarks::build(&setup::build_env()?)?;
     let mut rows = roll_rows(&suite)?;
-    rows.extend(etcd_rows(&suite)?);
-    rows.extend(growth_rows(&suite)?);
-    rows.push(Row::with_target(
-        "P7 demo from a fresh clone",
-        time_demo(&build_env)?,
-        120.0,
-        "s",
-    ));
-    rows.sort_by_key(|row| row.label.get(..2));
+    rows.extend(failover_rows(&suite)?);
+    rows.extend(cost_rows(&suite)?);
     print!("{}", format_table(&rows));
+    // This fails if there is an election.
+    suite.run_daemon_benchmark(
+        "measure::leadership::calm",
+        &[("MINUTES", "2"), ("BUSY", "8")],
+    )?;
+    println!("\nNo election in 2 minutes with 8 busy threads and constant disk syncs.");
     Ok(())
 }
 
-/// Measures a rolling update: each node's time out of rotation (`away`), and the release download
-/// that hosts share with each other (`sharing`).
 fn roll_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let rotation_output = suite.run_daemon_benchmark("measure::away::away", ("N", "5"))?;
-    let download_output =
-        suite.run_daemon_benchmark("measure::sharing::sharing", ("MEGABYTES", "200"))?;
-    let (manual, curl) = (
-        find_value(&rotation_output, "by_hand_ms")?,
-        find_value(&download_output, "plain_ms")?,
-    );
+    let aegis = suite.run_daemon_benchmark("real_aegis::rotation_time::measure", &[])?;
+    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[])?;
     Ok(vec![
-        Row::with_baseline(
-            "P0 time out of rotation per node (median)",
-            find_value(&rotation_output, "rolled_ms")?,
-            (manual, "manual update"),
-            manual + OUT_OF_ROTATION_MARGIN_MS,
-            "ms",
-        ),
-        Row::with_target(
-            "P1 overhead per node (median)",
-            find_value(&rotation_output, "own_ms")?,
-            50.0,
-            "ms",
-        ),
-        Row::with_baseline(
-            "P4 download of 200 MB to three hosts",
-            find_value(&download_output, "shared_ms")?,
-            (curl, "curl and sha256sum on three hosts"),
-            // The target is 90% of curl's throughput.
-            curl / 0.9,
-            "ms",
-        ),
-        Row::with_target(
-            "P4 share of the file read from the origin",
-            100.0 * find_value(&download_output, "origin_sent")?,
-            110.0,
-            "%",
-        ),
+        Row {
+            label: "Time out of rotation per Aegis node",
+            ours: find_value(&aegis, "rolled_ms")?,
+            baseline: find_value(&aegis, "scripted_ms")?,
+            baseline_name: "script",
+            unit: "ms",
+            max_ratio: Some(2.0),
+        },
+        Row {
+            label: "Longest write pause in an etcd roll",
+            ours: find_value(&etcd, "rolled_us")? / 1_000.0,
+            baseline: find_value(&etcd, "scripted_us")? / 1_000.0,
+            baseline_name: "script",
+            unit: "ms",
+            max_ratio: Some(1.2),
+        },
     ])
 }
 
-/// Measures writes, leader changes and idle cost, for both etcd and aegis-updates.
-fn etcd_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let mut etcd = Etcd::start()?;
-    log("etcd: measuring idle cost, then failover");
-    let (cpu, memory) = etcd.measure_idle(Duration::from_secs(IDLE_S))?;
-    let failover = etcd.measure_failover(KILLS)?;
-    let mut rows = commit_rows(&suite.run_commits(&etcd.leader_address()?)?)?;
+fn failover_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let ours = suite.run_daemon_benchmark("measure::write_outage::ours", &[])?;
+    let etcd = suite.run_daemon_benchmark("measure::write_outage::etcd", &[])?;
+    let rows = [
+        ("Leader frozen, until the next write", "frozen_ms", 0.8),
+        ("Leader killed, until the next write", "killed_ms", 0.03),
+    ];
+    let row = |(label, name, max_ratio)| {
+        let values = (find_value(&ours, name)?, find_value(&etcd, name)?);
+        Ok(Row::against_etcd(label, values, "ms", Some(max_ratio)))
+    };
+    rows.into_iter().map(row).collect()
+}
+
+/// Measures idle cost, growth with the number of nodes, and write throughput.
+fn cost_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let etcd = Etcd::start()?;
+    log("etcd: measuring idle cost");
+    let (etcd_cpu, etcd_kib) = etcd.measure_idle(Duration::from_secs(IDLE_S))?;
+    let commits = suite.run_commits(&etcd.leader_address()?)?;
     drop(etcd);
-    let (kills, seconds) = (KILLS.to_string(), IDLE_S.to_string());
-    let failover_output =
-        suite.run_daemon_benchmark("measure::failover::failover", ("N", &kills))?;
-    log(format!(
-        "the `members` check blocked progress after {} of {KILLS} kills; P2 covers the others",
-        find_value(&failover_output, "gated")?
-    ));
-    let handoff = suite.run_daemon_benchmark("measure::leadership::handoff", ("N", &kills))?;
-    let idle = suite.run_daemon_benchmark("measure::idle::idle", ("SECONDS", &seconds))?;
+    let idle =
+        suite.run_daemon_benchmark("measure::idle::idle", &[("SECONDS", &IDLE_S.to_string())])?;
     let follower_max = |name| {
         let followers = idle.lines().filter(|line| line.contains("leads=false"));
         followers
             .filter_map(|line| parse_field(line, name))
             .fold(f64::NAN, f64::max)
     };
-    rows.extend([
-        Row::with_baseline(
-            "P2 leader kill to next entry (median)",
-            find_value(&failover_output, "median_ms")?,
-            (failover, "etcd"),
-            700.0,
-            "ms",
-        ),
-        Row::with_target(
-            "P2 leader kill to next entry (maximum)",
-            find_value(&failover_output, "max_ms")?,
-            1_500.0,
-            "ms",
-        ),
-        Row::with_target(
-            "P2 planned handoff (median)",
-            find_value(&handoff, "median_ms")?,
-            50.0,
-            "ms",
-        ),
-        Row::with_baseline(
-            "P5 idle follower, share of one core",
-            follower_max("core"),
-            (cpu, "etcd"),
-            0.5,
+    let memory = (follower_max("resident") / 1024.0, etcd_kib / 1024.0);
+    let growth = suite.run_growth()?;
+    let growth_row = |label, name: &str, unit| {
+        Ok::<_, Failure>(Row {
+            label,
+            ours: find_value(&growth, &format!("{name}_1000"))?,
+            baseline: find_value(&growth, &format!("{name}_10"))?,
+            baseline_name: "10 nodes",
+            unit,
+            max_ratio: Some(1.2),
+        })
+    };
+    // A rate becomes the time per write, so that lower is better in every row.
+    let write_us = |system: &str| {
+        let prefix = format!("who={system} ");
+        let mut lines = commits.lines();
+        let line = lines.find(|line| line.contains(&prefix) && line.contains("writers=64 "));
+        find_value(line.unwrap_or_default(), "rate").map(|rate| 1_000_000.0 / rate)
+    };
+    let writes = (write_us("ours")?, write_us("etcd")?);
+    Ok(vec![
+        Row::against_etcd(
+            "Idle follower, share of one core",
+            (follower_max("core"), etcd_cpu),
             "%",
+            Some(0.3),
         ),
-        Row::with_baseline(
-            "P5 idle follower, memory",
-            follower_max("resident") / 1024.0,
-            (memory / 1024.0, "etcd"),
-            24.0,
-            "MiB",
-        ),
-    ]);
-    Ok(rows)
-}
-
-/// Measures how cost grows with the number of nodes and of past plans.
-fn growth_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let (nodes, history) = (
-        suite.run_growth("growth::nodes")?,
-        suite.run_growth("growth::history")?,
-    );
-    let per_node_row = |label, name: &str, unit| {
-        let (few, many) = (
-            find_value(&nodes, &format!("{name}_10"))?,
-            find_value(&nodes, &format!("{name}_1000"))?,
-        );
-        Ok::<_, Failure>(Row::with_baseline(
-            label,
-            many,
-            (few, "10 nodes"),
-            // The cost per node may grow by 20% from 10 to 1,000 nodes.
-            few * 1.2,
-            unit,
-        ))
-    };
-    Ok(vec![
-        per_node_row("P6 1,000 nodes, log size per node", "bytes", "B")?,
-        per_node_row("P6 1,000 nodes, CPU per node", "cpu_ms", "ms")?,
-        Row::with_target(
-            "P6 100,000 plans, status (p99)",
-            find_value(&history, "status_ms")?,
-            5.0,
-            "ms",
-        ),
-        Row::with_target(
-            "P6 100,000 plans, restart",
-            find_value(&history, "restart_ms")?,
-            2_000.0,
-            "ms",
-        ),
+        Row::against_etcd("Idle follower, resident memory", memory, "MiB", Some(0.8)),
+        growth_row("CPU per node in a roll of 1,000 nodes", "cpu_ms", "ms")?,
+        growth_row("Log size per node in a roll of 1,000 nodes", "bytes", "B")?,
+        Row::against_etcd("Time per Raft write, 64 writers", writes, "µs", None),
     ])
 }
 
-/// Builds the write throughput and latency rows from the output of `measure::commits`. Each writer
-/// waits for one write to commit before it sends the next.
-fn commit_rows(output: &str) -> Result<Vec<Row>, Failure> {
-    let read_metric = |system: &str, writers: &str, name: &str| {
-        let (system, writers) = (format!("who={system} "), format!("writers={writers} "));
-        let mut lines = output.lines();
-        let line = lines.find(|line| line.contains(&system) && line.contains(&writers));
-        let missing = || {
-            Failure(format!(
-                "{name} is missing from the benchmark output:\n{output}"
-            ))
-        };
-        line.and_then(|line| parse_field(line, name))
-            .ok_or_else(missing)
-    };
-    let row = |label, writers, name, unit, max| {
-        Ok::<_, Failure>(Row {
+impl Row {
+    const fn against_etcd(
+        label: &'static str,
+        (ours, baseline): (f64, f64),
+        unit: &'static str,
+        max_ratio: Option<f64>,
+    ) -> Self {
+        Self {
             label,
-            ours: read_metric("ours", writers, name)?,
-            baseline: read_metric("etcd", writers, name)?,
+            ours,
+            baseline,
             baseline_name: "etcd",
             unit,
-            max_ratio: max,
-        })
-    };
-    // Convert a rate to time per write, so that lower is better in every row.
-    let rate = |label, writers, min_speedup: f64| {
-        let Row { ours, baseline, .. } = row(label, writers, "rate", "", 0.0)?;
-        Ok::<_, Failure>(Row {
-            label,
-            ours: 1_000_000.0 / ours,
-            baseline: 1_000_000.0 / baseline,
-            baseline_name: "etcd",
-            unit: "µs",
-            max_ratio: 1.0 / min_speedup,
-        })
-    };
-    Ok(vec![
-        row("P3 one writer, latency (median)", "1", "p50_ms", "ms", 0.6)?,
-        rate("P3 64 writers, time per write", "64", 3.0)?,
-        row("P3 64 writers, latency (p99)", "64", "p99_ms", "ms", 1.0)?,
-        rate("P3 256 writers, time per write", "256", 2.0)?,
-        row("P3 256 writers, latency (p99)", "256", "p99_ms", "ms", 1.0)?,
-    ])
+            max_ratio,
+        }
+    }
 }
 
 fn find_value(text: &str, name: &str) -> Result<f64, Failure> {
@@ -282,7 +170,7 @@ fn parse_field(line: &str, name: &str) -> Option<f64> {
 
 fn format_table(rows: &[Row]) -> String {
     let mut text =
-        "| Measurement | aegis-updates | Baseline | Ratio | Maximum ratio |\n|---|---|---|---|---|\n"
+        "| Measurement | aegis-updates | Baseline | Ratio | Target |\n|---|---|---|---|---|\n"
             .to_owned();
     for row in rows {
         let Row {
@@ -294,9 +182,13 @@ fn format_table(rows: &[Row]) -> String {
             max_ratio: max,
         } = row;
         let ratio = ours / baseline;
-        let missed = if ratio > *max { ", missed" } else { "" };
+        let target = match max {
+            Some(max) if ratio <= *max => format!("{max:.2}"),
+            Some(max) => format!("{max:.2}, missed"),
+            None => "none".to_owned(),
+        };
         text += &format!(
-            "| {label} | {ours:.1} {unit} | {baseline:.1} {unit} ({baseline_name}) | {ratio:.2} | {max:.2}{missed} |\n"
+            "| {label} | {ours:.1} {unit} | {baseline:.1} {unit} ({baseline_name}) | {ratio:.2} | {target} |\n"
         );
     }
     text
@@ -318,7 +210,7 @@ mod tests {
             baseline: 2.0,
             baseline_name: "that",
             unit: "ms",
-            max_ratio: 1.0,
+            max_ratio: Some(1.0),
         };
         let text = format_table(&[row(1.0), row(3.0)]);
         assert!(text.contains("| 0.50 | 1.00 |") && text.contains("| 1.50 | 1.00, missed |"));

@@ -98,7 +98,9 @@ fn print_preview(session: &Session, response: &Preview) {
         note!("{release}");
     }
     if let Some(new_leader) = &response.handoff_to {
-        note!("leadership will be transferred to {new_leader} before the leader's node is updated");
+        note!(
+            "the leadership of aegis-updates will be transferred to {new_leader} before that leader's node is updated"
+        );
     }
     for caution in &response.cautions {
         note!("warning: {caution}");

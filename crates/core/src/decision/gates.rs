@@ -8,7 +8,7 @@
 use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
 use crate::base::quorum_math::majority;
-use crate::decision::{order, quorum};
+use crate::decision::{order, quorum, replication};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
@@ -30,6 +30,11 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked.extend(membership(state, view, plan, node).err());
     blocked.extend(quorum::check_database_quorum(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());
+    blocked.extend(replication::check_candidate(view, node).err());
+    // The checks above already name a member that is down.
+    if blocked.is_empty() {
+        blocked.extend(replication::check_others(state, view, plan, node).err());
+    }
     blocked
 }
 
@@ -52,6 +57,9 @@ pub fn for_rollback(
         node,
         is_unhealthy,
     ));
+    if blocked.is_empty() {
+        blocked.extend(replication::check_others(state, view, plan, node).err());
+    }
     blocked
 }
 

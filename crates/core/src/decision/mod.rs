@@ -25,6 +25,7 @@ mod outage;
 pub mod paused;
 pub mod permit;
 pub mod quorum;
+mod replication;
 pub mod rollback;
 pub mod rollout;
 pub mod wait;

@@ -1,11 +1,12 @@
 //! The order in which nodes are updated or rolled back: unhealthy nodes first, then followers, and
-//! the leader's node last. With `Order::Zone`, updates also go zone by zone. The order is
-//! recomputed for every decision, because leadership can move.
+//! the leader's node last. If the database has a leader of its own, that one follows the Raft
+//! leader's node. With `Order::Zone`, updates also go zone by zone. The order is recomputed for
+//! every decision, because leadership can move.
 
 use crate::base::ids::NodeName;
 use crate::base::shared::sorted_lookup;
 use crate::fleet::node::Node;
-use crate::fleet::view::ClusterView;
+use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::Plan;
 use crate::plans::strategy::Order;
 use crate::state_machine::state::State;
@@ -21,7 +22,7 @@ pub fn update_order<'a>(
         .iter()
         .filter_map(|name| state.nodes.get(*name))
         .collect();
-    nodes.sort_by_cached_key(|node| rank(view, order, node, is_unhealthy(view, node)));
+    nodes.sort_by_cached_key(|node| rank(view, order, node, view.hosts.get(&node.name)));
     nodes
 }
 
@@ -32,10 +33,7 @@ pub fn first_to_update<'a>(
     nodes: impl Iterator<Item = &'a Node>,
 ) -> Option<&'a Node> {
     let mut host = sorted_lookup(&view.hosts);
-    nodes.min_by_key(|node| {
-        let health = host(&node.name).and_then(|host| host.fresh_health());
-        rank(view, order, node, health == Some(false))
-    })
+    nodes.min_by_key(|node| rank(view, order, node, host(&node.name)))
 }
 
 /// Returns the sort key for update order. `false` sorts before `true`, so unhealthy nodes come
@@ -44,12 +42,16 @@ fn rank<'a>(
     view: &ClusterView,
     order: Order,
     node: &'a Node,
-    is_unhealthy: bool,
+    host: Option<&Host>,
 ) -> impl Ord + use<'a> {
+    let is_unhealthy = host.and_then(Host::fresh_health) == Some(false);
     let zone = node.zone.as_ref().filter(|_| order == Order::Zone);
     // The leader's node is last only within its zone, because the next zone cannot start until this
     // zone is finished.
-    let is_leader = is_leader_node(view, node);
+    let is_leader = (
+        host.is_some_and(Host::leads_database),
+        is_leader_node(view, node),
+    );
     // A node that is marked down is already out of rotation, so updating it costs no capacity.
     let is_in_service = node.marked_down.is_none();
     (!is_unhealthy, zone, is_in_service, is_leader, &node.name)
@@ -74,6 +76,7 @@ pub fn rollback_order<'a>(
             .map_or(0, |progress| progress.since_run_ms);
         (
             !is_unhealthy(view, node),
+            view.hosts.get(&node.name).is_some_and(Host::leads_database),
             is_leader_node(view, node),
             std::cmp::Reverse(changed_at_ms),
             node.name.clone(),
@@ -92,4 +95,10 @@ pub fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
 
 pub fn is_leader_node(view: &ClusterView, node: &Node) -> bool {
     view.is_leader && view.local_member == Some(node.member)
+}
+
+/// Returns the node whose database leads its own replication group, if any reports that.
+pub fn database_leader(view: &ClusterView) -> Option<&NodeName> {
+    let mut hosts = view.hosts.iter();
+    hosts.find_map(|(name, host)| host.leads_database().then_some(name))
 }

@@ -7,7 +7,7 @@
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;
-use crate::decision::{gates, order};
+use crate::decision::{gates, order, replication};
 use crate::fleet::intent::{Goal, Permit};
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
@@ -48,7 +48,8 @@ pub fn check_permit(
         _ if order::is_unhealthy(view, node) => return Ok(()),
         _ => {}
     }
-    check_min_available(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)
+    check_min_available(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)?;
+    replication::check_others(state, view, plan, node).map_err(to_refusal)
 }
 
 /// Delays a database's stop until the other members have applied the cache invalidations up to log

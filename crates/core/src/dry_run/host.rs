@@ -131,12 +131,14 @@ impl Simulation {
         let is_healthy = database.healthy;
         let probe = HealthProbe {
             at_ms: self.now_ms,
+            waited_ms: 0,
             reports_healthy: is_healthy,
             process_error: None,
             process: host.running.map(|_| host.process()),
             database,
             detail: None,
             serves_alone: false,
+            replication: None,
             manager: Default::default(),
         };
         let now_ms = self.now_ms;

@@ -36,6 +36,18 @@ pub struct Sample {
     pub step: Option<Step>,
     #[serde(default)]
     pub remarks: Remarks,
+    /// `None` if the database adapter has no replication probes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
+}
+
+/// The state of a database within its own replication group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replication {
+    /// Whether the database reports that it is the group's leader.
+    pub is_leader: bool,
+    /// `Err` has the reason if the database lags, or if a probe gave no result.
+    pub caught_up: Result<(), String>,
 }
 
 /// Diagnostic details that a host reports about its database. They are informational and do not
@@ -54,6 +66,8 @@ pub struct Remarks {
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
+    /// The result of the last rehearsal since the daemon started.
+    pub rehearsal: Option<String>,
     /// The version of the aegis-updates daemon.
     #[serde(rename = "updater")]
     pub daemon_version: Option<String>,
@@ -118,6 +132,13 @@ impl Host {
     /// callers must treat as unsafe.
     pub fn fresh_health(&self) -> Option<bool> {
         self.fresh_sample().map(|sample| sample.healthy)
+    }
+
+    /// Returns whether a recent sample shows the database as the leader of its replication group.
+    pub fn leads_database(&self) -> bool {
+        let sample = self.fresh_sample();
+        let replication = sample.and_then(|sample| sample.replication.as_ref());
+        replication.is_some_and(|replication| replication.is_leader)
     }
 
     /// Returns the last sample if it is recent enough to act on.

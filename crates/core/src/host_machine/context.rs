@@ -14,6 +14,7 @@ use super::input::{EffectDone, HealthProbe, Input, Now};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
 use super::{data_loss, isolation, permits, probes, reports, restore, revert, work};
+use crate::base::duration::Millis;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
 
@@ -105,6 +106,7 @@ impl StepContext<'_> {
             Input::Repaired { detail } => {
                 reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
+            Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::Contact { at_ms } => {
                 self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));
             }
@@ -229,6 +231,15 @@ impl StepContext<'_> {
 
     pub const fn elapsed(&self, since_ms: u64) -> u64 {
         self.now.ms.saturating_sub(since_ms)
+    }
+
+    /// Whether the load balancers can be assumed to follow the node's readiness, which has not
+    /// changed since `since_ms`. That is so once all have acknowledged it, or after `max_wait`.
+    pub fn balancers_follow(&self, since_ms: u64, max_wait: Millis) -> bool {
+        let is_acknowledged = self.memory.balancers.is_some_and(|acknowledgement| {
+            acknowledgement.ready == self.ledger.ready && acknowledgement.since_ms >= since_ms
+        });
+        is_acknowledged || self.elapsed(since_ms) >= max_wait.0
     }
 
     /// Puts the node in or out of rotation. A node with missing data always stays out, so that

@@ -20,8 +20,8 @@ use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::InFlight;
 use crate::plans::progress::Step;
 
-/// Takes the node out of rotation. The parts are: 0, fail readiness, wait `drain_grace` for
-/// load balancers to notice, and drain; 1, wait for client connections to close.
+/// Takes the node out of rotation. The parts are: 0, fail readiness, wait up to `drain_grace`
+/// for load balancers to notice, and drain; 1, wait for client connections to close.
 pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     let next_step = match work.intent.goal {
@@ -42,7 +42,7 @@ pub(super) fn drive_draining(context: &mut StepContext, work: &Work, probe: &Hea
                 return flow;
             }
             context.set_ready(false);
-            if context.elapsed(context.ledger.unready_since_ms) < deadlines.drain_grace.0 {
+            if !context.balancers_follow(context.ledger.unready_since_ms, deadlines.drain_grace) {
                 return Flow::Wait;
             }
             context.ledger.drained = true;

@@ -18,6 +18,7 @@ use crate::base::ids::Generation;
 use crate::fleet::intent::{Intent, Permit};
 use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
+use crate::fleet::view::Replication;
 use crate::plans::plan::Plan;
 
 /// A reading of the boot-time clock, which keeps counting while the host is suspended.
@@ -64,6 +65,17 @@ pub enum Input {
     Contact {
         at_ms: u64,
     },
+    /// What the load balancers have acknowledged, or `None` if that is not known of all of them.
+    /// Sent about once per tick during an update.
+    Balancers(Option<Acknowledgement>),
+}
+
+/// A readiness value that every load balancer has received.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Acknowledgement {
+    pub ready: bool,
+    /// Each balancer received the value at or after this time, on the boot-time clock.
+    pub since_ms: u64,
 }
 
 /// The part of the replicated state that concerns this node, as the local member has applied it.
@@ -102,6 +114,9 @@ pub struct AppliedState {
 pub struct HealthProbe {
     /// When the probe started, on the boot-time clock.
     pub at_ms: u64,
+    /// How long the probe waited for the database's response, up to its timeout.
+    #[serde(default)]
+    pub waited_ms: u64,
     pub database: Database,
     /// The database reports itself healthy, whether or not its process was found. Readiness follows
     /// this field.
@@ -120,6 +135,9 @@ pub struct HealthProbe {
     /// The database can serve clients before its peers have seen it rejoin.
     #[serde(default)]
     pub serves_alone: bool,
+    /// `None` if the database adapter has no replication probes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<Replication>,
     #[serde(default)]
     #[serde(rename = "managed")]
     pub manager: ManagerStatus,

@@ -8,7 +8,7 @@
 //! A *generation* numbers the work that the leader assigns to the node. An *effect* is one
 //! operation on the host, such as a download or a stop.
 
-use super::input::{AppliedState, HealthProbe};
+use super::input::{Acknowledgement, AppliedState, HealthProbe};
 use super::ledger::{Ledger, Phase};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -76,6 +76,8 @@ pub struct Memory {
     pub restarted_for: Option<Generation>,
     /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
+    /// What the load balancers have acknowledged, as last received.
+    pub balancers: Option<Acknowledgement>,
 }
 
 impl Memory {

@@ -88,8 +88,8 @@ mod data_checks;
 pub use action::{Action, BinarySource, DataCopy, Effect, LaunchConfig, Restore};
 pub use data_checks::{DataEffect, DataOutcome, DataTask, Protection};
 pub use input::{
-    AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Input,
-    ManagerStatus, Now, Process,
+    Acknowledgement, AppliedState, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe,
+    Input, ManagerStatus, Now, Process,
 };
 pub use ledger::Ledger;
 #[cfg(feature = "testing")]

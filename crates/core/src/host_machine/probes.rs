@@ -267,7 +267,7 @@ pub(super) fn recent_probe(context: &mut StepContext) -> Option<HealthProbe> {
     let now_ms = context.now.ms;
     let recent = context
         .fresh_probe()
-        .filter(|probe| now_ms.saturating_sub(probe.at_ms) <= PROBE_AGE_MAX.0);
+        .filter(|probe| probe.age_ms(now_ms) <= PROBE_AGE_MAX.0);
     if recent.is_none() {
         context.request_probe();
     }
@@ -291,6 +291,12 @@ impl HealthProbe {
     /// Whether the database is healthy and runs `wanted`, by both digest and version.
     pub fn serves(&self, binary: &Binary) -> bool {
         self.database.serves(binary)
+    }
+
+    /// Returns the age of the result. The wait for the response does not count, or every probe of a
+    /// database that hangs would be too old to act on.
+    pub const fn age_ms(&self, now_ms: u64) -> u64 {
+        now_ms.saturating_sub(self.at_ms.saturating_add(self.waited_ms))
     }
 
     pub const fn is_down(&self) -> bool {

@@ -67,11 +67,11 @@ pub(super) fn drive_swapping(context: &mut StepContext, work: &Work, probe: &Hea
         context.update_work(|work| work.permit_attempt = None);
         return drain::prepare(context, work, target_digest);
     }
-    // Part 1. Wait out the drain grace period, or the stop could fail client requests. A
+    // Part 1. Wait for the load balancers, or the stop could fail client requests. A
     // previous daemon may have crashed before load balancers noticed the drain, or the database
     // may be up again.
-    let unready_ms = context.elapsed(context.ledger.unready_since_ms);
-    if !probe.is_down() && unready_ms < work.intent.deadlines.drain_grace.0 {
+    let grace = work.intent.deadlines.drain_grace;
+    if !probe.is_down() && !context.balancers_follow(context.ledger.unready_since_ms, grace) {
         return Flow::Wait;
     }
     match permits::poll_permit(context, PermitKind::Restart) {

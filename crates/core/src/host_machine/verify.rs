@@ -111,8 +111,8 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
     (probed_restarts as u64).max(count.saturating_sub(baseline))
 }
 
-/// Returns the node to rotation. The parts are: 0, wait until a peer sees the node; 1, undrain;
-/// 2, become ready and wait for `ready_settle`.
+/// Returns the node to rotation. The parts are: 0, wait until it has rejoined; 1, undrain;
+/// 2, become ready and wait up to `ready_settle` for load balancers to notice.
 pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &HealthProbe) -> Flow {
     let deadlines = &work.intent.deadlines;
     if let Some(flow) = fail_if_unhealthy(context, work, probe) {
@@ -120,8 +120,10 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
     }
     let timed_out = context.elapsed(work.since_ms) >= deadlines.rejoin.0;
     match work.part {
-        // Part 0: wait until a peer sees the node. A rollback does not wait.
         0 if work.rejoin.is_some() => context.next_part(),
+        // Part 0, if the adapter reports on replication: wait until the database has caught up.
+        0 if probe.replication.is_some() => await_catch_up(context, work, probe, timed_out),
+        // Otherwise wait until a peer sees the node. A rollback does not wait.
         0 if matches!(work.intent.goal, Goal::Rollback { .. }) => accept_own_health(context),
         // If no peer lists this node at all, stop waiting and rely on the node's own health.
         0 if !is_listed_by_any_peer(work.peer_baselines.as_ref())
@@ -161,8 +163,32 @@ pub(super) fn drive_rejoining(context: &mut StepContext, work: &Work, probe: &He
         },
         // Part 2: become ready, and give load balancers time to notice.
         _ if !context.ledger.ready => return_to_rotation(context),
-        _ if context.elapsed(work.since_ms) < deadlines.ready_settle.0 => Flow::Wait,
+        _ if !context.balancers_follow(work.since_ms, deadlines.ready_settle) => Flow::Wait,
         _ => work::enter(context, Step::Soaking),
+    }
+}
+
+/// Waits until the database has caught up with its replication group. At the timeout an update
+/// fails, but a rollback continues, because there is no older binary to return to.
+fn await_catch_up(
+    context: &mut StepContext,
+    work: &Work,
+    probe: &HealthProbe,
+    timed_out: bool,
+) -> Flow {
+    let replication = probe.replication.as_ref();
+    match replication.and_then(|replication| replication.caught_up.as_ref().err()) {
+        None => {
+            context.update_work(|work| work.rejoin = Some(Rejoin::Peers));
+            context.next_part()
+        }
+        Some(_) if !timed_out => Flow::Wait,
+        Some(_) if matches!(work.intent.goal, Goal::Rollback { .. }) => accept_own_health(context),
+        Some(why) => {
+            let timeout = work.intent.deadlines.rejoin;
+            let detail = format!("the database did not catch up within {timeout}: {why}");
+            work::fail(context, Step::Rejoining, Class::RejoinFailed, detail)
+        }
     }
 }
 
@@ -256,7 +282,7 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
         }
         return Flow::Wait;
     }
-    if context.elapsed(probe.at_ms) > HEALTH_AGE_MAX.0 {
+    if probe.age_ms(context.now.ms) > HEALTH_AGE_MAX.0 {
         // The probe is stale, so the host may have been suspended. Do not report success on old
         // data.
         context.request_probe();
@@ -317,7 +343,7 @@ fn fail_if_unhealthy(context: &mut StepContext, work: &Work, probe: &HealthProbe
     let grace = work.intent.deadlines.health_grace;
     let since = context.memory.unhealthy_since_ms?;
     let unhealthy =
-        context.elapsed(since) > grace.0 && context.elapsed(probe.at_ms) <= HEALTH_AGE_MAX.0;
+        context.elapsed(since) > grace.0 && probe.age_ms(context.now.ms) <= HEALTH_AGE_MAX.0;
     let detail = format!(
         "health checks failed for longer than {grace}: {}",
         probe.describe()

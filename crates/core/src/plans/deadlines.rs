@@ -18,7 +18,7 @@ use crate::base::duration::Millis;
 #[serde(default, deny_unknown_fields)]
 pub struct Deadlines {
     pub staging: Millis,
-    // The time for load balancers to notice that the node is not ready, before the drain starts.
+    // The longest wait for load balancers to notice that the node is not ready, before the drain starts.
     pub drain_grace: Millis,
     pub drain: Millis,
     /// How in-flight client work is handled during a drain.
@@ -29,7 +29,7 @@ pub struct Deadlines {
     pub start: Millis,
     pub verify: Millis,
     pub rejoin: Millis,
-    // The time for load balancers to notice that the node is ready again.
+    // The longest wait for load balancers to notice that the node is ready again.
     pub ready_settle: Millis,
     // How long the new binary must stay healthy.
     pub soak: Millis,

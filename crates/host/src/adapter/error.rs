@@ -14,6 +14,11 @@ pub enum Error {
     UnexpectedStatus { url: String, status: u16 },
     #[error("invalid response from {url}: {why}")]
     InvalidResponse { url: String, why: String },
+    /// The response is valid, but does not meet the endpoint's condition.
+    #[error("{url} reports {found}")]
+    ConditionNotMet { url: String, found: String },
+    #[error("failed to transfer the database's leadership: {why}")]
+    TransferFailed { why: String },
     /// The response body reports a failure, even if the status is 200.
     #[error("{url} rejected the request: {message}")]
     Rejected { url: String, message: String },

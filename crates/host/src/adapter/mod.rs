@@ -16,6 +16,7 @@ mod json_summary;
 mod request;
 
 pub use aegis::Aegis;
+use aegis_updates_core::fleet::view::Replication;
 use aegis_updates_core::plans::version;
 pub use data::REPLICATED_MODEL;
 pub use error::Error;
@@ -128,6 +129,34 @@ impl Adapter {
             // Aegis has no such check.
             Self::Aegis(_) => Ok(()),
             Self::Http(http) => http.safe_to_stop().await,
+        }
+    }
+
+    /// Probes the database's role and progress in its own replication group, if the adapter can.
+    pub async fn replication(&self) -> Option<Replication> {
+        match self {
+            // Every Aegis node reports itself as leader, and none catches up after a restart.
+            Self::Aegis(_) => None,
+            Self::Http(http) => http.replication().await,
+        }
+    }
+
+    /// If the database leads its replication group, moves that role to one of `peers`.
+    pub async fn transfer_leadership(&self, peers: &[Peer]) -> Result<(), Error> {
+        match self {
+            Self::Aegis(_) => Ok(()),
+            Self::Http(http) => http.transfer_leadership(peers).await,
+        }
+    }
+
+    /// Returns why only the database's health is checked after a restart, if that is so.
+    pub fn rejoin_limitation(&self) -> Option<&'static str> {
+        match self {
+            Self::Aegis(aegis) => (aegis.rejoin_evidence() == RejoinEvidence::LocalHealth)
+                .then_some("`database.rejoin_evidence` is `self`"),
+            Self::Http(http) => {
+                (!http.checks_rejoin()).then_some("`database.http.caught_up` is not configured")
+            }
         }
     }
 

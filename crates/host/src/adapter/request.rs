@@ -1,10 +1,11 @@
 //! Sends HTTP requests to a database, with a timeout and a limit on the response size. Redirects
 //! are not followed.
 
+use std::path::Path;
 use std::time::Duration;
 
 use aegis_updates_http_client as http_client;
-use aegis_updates_http_client::TlsTrust;
+use aegis_updates_http_client::{TlsTrust, TrustError, TrustedCertificates};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder, StatusCode};
 use serde_json::Value;
@@ -77,4 +78,28 @@ pub async fn send(request: RequestBuilder, url: &str) -> Result<BufferedResponse
         status,
         body,
     })
+}
+
+/// Loads the certificates to trust for a database that serves HTTPS. Blocking.
+pub fn trusted_certificates(
+    ca_file: &Path,
+    tls_name: Option<&str>,
+) -> Result<TrustedCertificates, Error> {
+    load_pem("ca_file", ca_file, |pem| {
+        TrustedCertificates::from_pem(pem, tls_name)
+    })
+}
+
+/// Reads and parses the PEM file that `setting` names. Blocking.
+pub fn load_pem<T>(
+    setting: &'static str,
+    path: &Path,
+    parse: impl FnOnce(&[u8]) -> Result<T, TrustError>,
+) -> Result<T, Error> {
+    let invalid = |why: String| Error::BadSetting {
+        setting,
+        why: format!("points to an unusable file, {}: {why}", path.display()),
+    };
+    let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
+    parse(&pem).map_err(|error| invalid(error.to_string()))
 }

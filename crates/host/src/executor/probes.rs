@@ -4,7 +4,7 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::fleet::view::{Remarks, Sample};
+use aegis_updates_core::fleet::view::{Remarks, Replication, Sample};
 use aegis_updates_core::host_machine::{HealthProbe, Ledger};
 use tokio::time::timeout;
 
@@ -33,7 +33,12 @@ impl Executor {
         // Identify the process first, so that a response from a previous process is never
         // attributed to this one.
         let inspected = self.inspect_process().await;
-        let health = self.health(response_timeout).await;
+        let asked_ms = boot_clock::now_ms();
+        let (health, replication) = tokio::join!(
+            self.health(response_timeout),
+            self.replication(response_timeout)
+        );
+        let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
         // Report an error if the process and the health response contradict each other.
         let (running, installed, process_error) = match inspected {
             Ok((None, installed)) if health.healthy => {
@@ -58,6 +63,7 @@ impl Executor {
         }
         HealthProbe {
             at_ms,
+            waited_ms,
             database: Database {
                 digest: running.as_ref().map(|running| running.digest),
                 installed,
@@ -76,6 +82,7 @@ impl Executor {
                 (false, false) => Some("no database process found".to_owned()),
             },
             serves_alone: self.adapter.serves_without_peers(),
+            replication,
             manager: manager_state,
         }
     }
@@ -120,6 +127,17 @@ impl Executor {
         })
     }
 
+    async fn replication(&self, response_timeout: Millis) -> Option<Replication> {
+        let response = timeout(response_timeout.as_duration(), self.adapter.replication()).await;
+        response.unwrap_or_else(|_| {
+            let caught_up = Err(format!("no response within {response_timeout}"));
+            Some(Replication {
+                is_leader: false,
+                caught_up,
+            })
+        })
+    }
+
     /// Returns the installed binary's digest, or `None` if the file is missing.
     pub(super) async fn installed(&self) -> Result<Option<Digest>, Error> {
         let (digests, path) = (
@@ -157,7 +175,10 @@ impl Executor {
             .filter(|_| probe.reports_healthy);
         let artifacts = self.paths.artifacts.clone();
         let space = run_blocking(move || free_space(&artifacts)).await;
+        let replication = probe.replication.as_ref().filter(|_| healthy);
+        let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         Sample {
+            replication: probe.replication.clone(),
             healthy: healthy || error_while_healthy.is_some(),
             version,
             digest,
@@ -182,10 +203,15 @@ impl Executor {
                         .as_ref()
                         .map(|missing| ledger.missing_data_advice(missing)))
                     .or(probe.process_error.clone())
+                    .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.drift.clone())
                     .or(probe.manager.problem.clone())
                     .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| switch.stale_poll_warning()),
+                rehearsal: self
+                    .protector
+                    .as_ref()
+                    .and_then(|it| it.last_rehearsal.borrow().clone()),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             },
         }

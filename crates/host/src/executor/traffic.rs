@@ -21,14 +21,19 @@ use crate::process::count_active_connections;
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl Executor {
-    /// Drains the database, and then runs the `after_drain` hook and the plan's `before` hooks.
+    /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
+    /// plan's `before` hooks.
     pub(super) async fn drain(
         &self,
         hooks: &[NodeName],
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         let peers = self.link.peers();
-        timeout(time_limit.as_duration(), self.adapter.drain(&peers))
+        let drained = async {
+            self.adapter.transfer_leadership(&peers).await?;
+            self.adapter.drain(&peers).await
+        };
+        timeout(time_limit.as_duration(), drained)
             .await
             .map_err(|_| timed_out("draining", time_limit))?
             .map_err(adapter_failure)?;
@@ -69,6 +74,8 @@ impl Executor {
         hands_over_work: bool,
     ) -> Result<EffectOutput, Failure> {
         let flushed = async {
+            // The database may have been elected while its connections closed.
+            self.adapter.transfer_leadership(&self.link.peers()).await?;
             if hands_over_work {
                 self.adapter.delegate().await?;
             }

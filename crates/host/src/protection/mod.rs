@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, FailureKind};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::helper::Helper;
@@ -60,6 +61,8 @@ pub struct Protector {
     pub configured_launch: ConfiguredLaunch,
     /// Cleared once this daemon knows that no replicated writes are stored.
     pub may_hold_writes: AtomicBool,
+    /// The result of the last rehearsal, for display.
+    pub last_rehearsal: watch::Sender<Option<String>>,
 }
 
 impl Protector {

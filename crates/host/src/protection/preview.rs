@@ -41,7 +41,12 @@ impl DataPreview {
         {
             return warnings.clone();
         }
-        let warnings = self.collect_warnings().await;
+        let mut warnings = self.collect_warnings().await;
+        warnings.extend(self.adapter.rejoin_limitation().map(|why| {
+            format!(
+                "the plan cannot check that a restarted database has rejoined its cluster: {why}"
+            )
+        }));
         *cache = Some((Instant::now(), warnings.clone()));
         warnings
     }

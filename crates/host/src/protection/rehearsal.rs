@@ -31,6 +31,11 @@ impl Protector {
     ///
     /// `live` is the baseline of the running database: its binary, launch settings and inventory.
     pub(super) async fn rehearse(&self, task: &DataTask) -> Result<Vec<String>, String> {
+        let record = |result: &str| {
+            let text = format!("{result} for binary {}", task.target.short());
+            self.last_rehearsal.send_replace(Some(text));
+        };
+        record("not run");
         let Some(live) = self.take_baseline().await? else {
             let is_unhealthy = self.load_state().await?.last_known.is_some();
             let note = "not rehearsed, because the database is unhealthy or cannot be counted";
@@ -72,6 +77,14 @@ impl Protector {
         } else {
             self.rehearse_upgrade(task, &live).await
         };
+        let has_data = self.data_dir_of(&live.launch).is_some();
+        if has_data && !task.policy.skip_rehearsal && !task.policy.recovery {
+            record(if rehearsed.is_ok() {
+                "passed"
+            } else {
+                "failed"
+            });
+        }
         match (rehearsed, listener_check) {
             (Ok(rehearsed), Ok(())) => notes.extend(rehearsed),
             (Err(first), Err(second)) => return Err(format!("{first}. Also, {second}")),

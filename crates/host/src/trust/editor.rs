@@ -6,7 +6,7 @@
 //! keys of each role (root, targets, snapshot and timestamp). A target is a signed release file,
 //! and its custom metadata holds the release's manifest.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::ErrorKind;
 use std::num::NonZeroU64;
@@ -15,23 +15,17 @@ use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::releases::manifest::Manifest;
-use aws_lc_rs::rand::SystemRandom;
 use jiff::Timestamp;
 use semver::Version;
 use serde_json::Value;
 use tough::editor::RepositoryEditor;
-use tough::editor::signed::SignedRole;
 use tough::key_source::KeySource;
-use tough::schema::decoded::{Decoded, Hex};
-use tough::schema::key::Key;
-use tough::schema::{KeyHolder, RoleKeys, RoleType, Root, Target};
+use tough::schema::Target;
 use tough::{ExpirationEnforcement, RepositoryLoader, TargetName};
 use url::Url;
 
 use super::keys::KeyFile;
 use super::verify::format_chain;
-
-const TUF_SPEC_VERSION: &str = "1.0.0";
 
 /// A result whose error is a message for the user who ran the command.
 pub type CommandResult<T> = Result<T, String>;
@@ -41,7 +35,7 @@ pub type CommandResult<T> = Result<T, String>;
 /// Methods that sign metadata take the signing key files (`keys`) and how long the new metadata
 /// stays valid.
 pub struct LocalRepository {
-    directory: PathBuf,
+    pub(super) directory: PathBuf,
     /// The time from which expiries count. `None` means the system clock.
     now: Option<Timestamp>,
 }
@@ -64,7 +58,7 @@ impl LocalRepository {
         }
     }
 
-    fn now(&self) -> Timestamp {
+    pub(super) fn now(&self) -> Timestamp {
         self.now.unwrap_or_else(Timestamp::now)
     }
 
@@ -75,7 +69,7 @@ impl LocalRepository {
         Ok(left.try_into().unwrap_or_default())
     }
 
-    fn metadata_dir(&self) -> PathBuf {
+    pub(super) fn metadata_dir(&self) -> PathBuf {
         self.directory.join("metadata")
     }
 
@@ -112,111 +106,6 @@ impl LocalRepository {
             Ok((name, text))
         };
         newest(names).into_iter().map(read).collect()
-    }
-
-    /// Creates an empty repository and returns the path of its root. Each later root must be signed
-    /// by `threshold` of the `root_keys`.
-    pub async fn init(
-        &self,
-        root_keys: &[PathBuf],
-        threshold: u64,
-        keys: &[PathBuf],
-        validity: Duration,
-    ) -> CommandResult<PathBuf> {
-        if self.metadata_dir().exists() {
-            return Err(format!(
-                "{} already contains a release repository",
-                self.directory.display()
-            ));
-        }
-        let threshold = NonZeroU64::new(threshold).ok_or("the threshold must be at least 1")?;
-        let mut root = Root {
-            spec_version: TUF_SPEC_VERSION.to_owned(),
-            consistent_snapshot: true,
-            version: NonZeroU64::MIN,
-            expires: expiry_after(self.now(), validity)?,
-            keys: HashMap::new(),
-            roles: HashMap::new(),
-            _extra: HashMap::new(),
-        };
-        // The three release roles share `keys`, and each needs one signature (`NonZeroU64::MIN`).
-        let role_keys = [
-            (RoleType::Root, root_keys, threshold),
-            (RoleType::Snapshot, keys, NonZeroU64::MIN),
-            (RoleType::Targets, keys, NonZeroU64::MIN),
-            (RoleType::Timestamp, keys, NonZeroU64::MIN),
-        ];
-        for (role, files, threshold) in role_keys {
-            assign_keys(&mut root, role, files, threshold).await?;
-        }
-        let signed = sign_root(root.clone(), &root, root_keys).await?;
-        self.write_root(signed).await?;
-        let root = self.root_path()?;
-        let editor = RepositoryEditor::new(&root)
-            .await
-            .map_err(|error| format_chain(&error))?;
-        self.sign(editor, NonZeroU64::MIN, keys, validity).await?;
-        Ok(root)
-    }
-
-    async fn write_root(&self, root: SignedRole<Root>) -> CommandResult<()> {
-        // `true` selects consistent snapshots, so the file is named `N.root.json`.
-        let written = root.write(self.metadata_dir(), true).await;
-        written.map_err(|error| format_chain(&error))
-    }
-
-    /// Renews the root, and replaces the release signing keys with `keys`. Clients learn of them by
-    /// following the new root.
-    pub async fn rotate(
-        &self,
-        root_keys: &[PathBuf],
-        keys: &[PathBuf],
-        validity: Duration,
-    ) -> CommandResult<()> {
-        self.rotate_root(root_keys, &[], keys, validity).await
-    }
-
-    /// Like `rotate`, but also replaces the root keys with `new_root_keys`, if there are any. The
-    /// threshold stays the same.
-    pub async fn rotate_root(
-        &self,
-        root_keys: &[PathBuf],
-        new_root_keys: &[PathBuf],
-        keys: &[PathBuf],
-        validity: Duration,
-    ) -> CommandResult<()> {
-        let (repository, _) = self.load().await?;
-        let version = next_version(&repository);
-        let mut root = repository.root().signed.clone();
-        root.version = root.version.saturating_add(1);
-        root.expires = expiry_after(self.now(), validity)?;
-        for role in [RoleType::Snapshot, RoleType::Targets, RoleType::Timestamp] {
-            assign_keys(&mut root, role, keys, NonZeroU64::MIN).await?;
-        }
-        if !new_root_keys.is_empty() {
-            let threshold = root_threshold(&root);
-            assign_keys(&mut root, RoleType::Root, new_root_keys, threshold).await?;
-        }
-        // Drop the keys that no role uses any more.
-        let used: Vec<_> = root
-            .roles
-            .values()
-            .flat_map(|role| role.keyids.clone())
-            .collect();
-        root.keys.retain(|id, _| used.contains(id));
-        // A client accepts a root that both the previous root's keys and its own have signed.
-        let mut signed = sign_root(root.clone(), &repository.root().signed, root_keys).await?;
-        if !new_root_keys.is_empty() {
-            let by_new_keys = sign_root(root.clone(), &root, new_root_keys).await;
-            let by_new_keys =
-                by_new_keys.map_err(|why| why.replace("--root-key", "--new-root-key"))?;
-            let by_both = by_new_keys.add_old_signatures(signed.signed().signatures.clone());
-            signed = by_both.map_err(|error| format_chain(&error))?;
-        }
-        self.write_root(signed).await?;
-        let editor = RepositoryEditor::from_repo(self.root_path()?, repository).await;
-        let editor = editor.map_err(|error| format_chain(&error))?;
-        self.sign(editor, version, keys, validity).await
     }
 
     /// Copies `file` into the repository and signs it as the release that `manifest` describes.
@@ -466,7 +355,7 @@ impl LocalRepository {
     }
 
     /// Signs and writes the targets, snapshot and timestamp metadata with this version.
-    async fn sign(
+    pub(super) async fn sign(
         &self,
         mut editor: RepositoryEditor,
         version: NonZeroU64,
@@ -497,37 +386,6 @@ impl LocalRepository {
             .await
             .map_err(|error| format_chain(&error))
     }
-}
-
-fn root_threshold(root: &Root) -> NonZeroU64 {
-    root.roles
-        .get(&RoleType::Root)
-        .map_or(NonZeroU64::MIN, |role| role.threshold)
-}
-
-/// Signs `root`. Fails unless `keys` meet the threshold of the root role in `authority`.
-async fn sign_root(
-    root: Root,
-    authority: &Root,
-    keys: &[PathBuf],
-) -> CommandResult<SignedRole<Root>> {
-    let mut authorized_key_ids = BTreeSet::new();
-    for file in keys {
-        let id = load_key_id(file).await?.0;
-        let role = authority.roles.get(&RoleType::Root);
-        if role.is_some_and(|role| role.keyids.contains(&id)) {
-            authorized_key_ids.insert(id.to_vec());
-        }
-    }
-    let (needed, given) = (root_threshold(authority).get(), authorized_key_ids.len());
-    if (given as u64) < needed {
-        return Err(format!(
-            "not enough root keys: {needed} required, {given} of those given are current; pass the repository's root keys with `--root-key`"
-        ));
-    }
-    let (holder, signers) = (KeyHolder::Root(authority.clone()), key_sources(keys));
-    let signed = SignedRole::new(root, &holder, &signers, &SystemRandom::new()).await;
-    signed.map_err(|error| format_chain(&error))
 }
 
 /// Selects the newest file of each role, and every root. A client that trusts an old root needs the
@@ -581,7 +439,7 @@ impl ExistingRelease {
 
 /// Returns the next metadata version, which is higher than the current targets, snapshot and
 /// timestamp versions.
-fn next_version(repository: &tough::Repository) -> NonZeroU64 {
+pub(super) fn next_version(repository: &tough::Repository) -> NonZeroU64 {
     let newest = [
         repository.targets().signed.version,
         repository.snapshot().signed.version,
@@ -591,51 +449,13 @@ fn next_version(repository: &tough::Repository) -> NonZeroU64 {
     newest.saturating_add(1)
 }
 
-async fn load_key_id(file: &Path) -> CommandResult<(Decoded<Hex>, Key)> {
-    let key = KeyFile(file.to_owned()).as_sign().await;
-    let key = key.map_err(|error| error.to_string())?.tuf_key();
-    let id = key.key_id().map_err(|error| format_chain(&error))?;
-    Ok((id, key))
-}
-
-/// Assigns these keys and this signature threshold to `role`.
-async fn assign_keys(
-    root: &mut Root,
-    role: RoleType,
-    files: &[PathBuf],
-    threshold: NonZeroU64,
-) -> CommandResult<()> {
-    let mut keyids = Vec::new();
-    for file in files {
-        let (id, key) = load_key_id(file).await?;
-        root.keys.insert(id.clone(), key);
-        // A duplicate key counts only once toward the threshold.
-        if !keyids.contains(&id) {
-            keyids.push(id);
-        }
-    }
-    if (keyids.len() as u64) < threshold.get() {
-        let key_count = keyids.len();
-        return Err(format!(
-            "the {role} role needs {threshold} distinct keys, but has {key_count}"
-        ));
-    }
-    let keys = RoleKeys {
-        keyids,
-        threshold,
-        _extra: HashMap::new(),
-    };
-    root.roles.insert(role, keys);
-    Ok(())
-}
-
-fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
+pub(super) fn key_sources(keys: &[PathBuf]) -> Vec<Box<dyn KeySource>> {
     let source = |key: &PathBuf| Box::new(KeyFile(key.clone())) as Box<dyn KeySource>;
     keys.iter().map(source).collect()
 }
 
 /// Returns the expiry time for this validity period, in whole seconds as TUF requires.
-fn expiry_after(now: Timestamp, validity: Duration) -> CommandResult<Timestamp> {
+pub(super) fn expiry_after(now: Timestamp, validity: Duration) -> CommandResult<Timestamp> {
     let expiry = now.as_second().checked_add_unsigned(validity.as_secs());
     let expiry = expiry.and_then(|expiry| Timestamp::from_second(expiry).ok());
     expiry.ok_or_else(|| "the expiry time is too far in the future".to_owned())

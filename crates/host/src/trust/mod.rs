@@ -14,6 +14,7 @@ mod error;
 pub mod keys;
 pub mod offline;
 pub mod publish;
+mod root;
 pub mod transport;
 pub mod verify;
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
-pub use aegis_updates_host::adapter::http::Counter;
+pub use aegis_updates_host::adapter::http::{Condition, Counter, Endpoint, Settings as Http};
 use aegis_updates_host::files;
 use aegis_updates_host::install::Install;
 pub use aegis_updates_host::process::launch::argument;
@@ -124,45 +124,6 @@ pub enum RejoinEvidence {
     Own,
 }
 
-/// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Http {
-    pub health: Endpoint,
-    /// A JSON Pointer (RFC 6901) to the version in the health response.
-    #[serde(default = "default_pointer")]
-    pub version_pointer: String,
-    pub drain: Option<Endpoint>,
-    pub undrain: Option<Endpoint>,
-    /// If unset, the database is expected to flush when it stops.
-    pub flush: Option<Endpoint>,
-    pub safe_to_stop: Option<Endpoint>,
-    /// Asks the database to preserve client sessions for its next process. Used by `--in-flight
-    /// delegate`.
-    pub delegate: Option<Endpoint>,
-    /// Asks the database to make a backup, for `--snapshot`. It must respond only when the backup
-    /// is complete.
-    pub backup: Option<Endpoint>,
-    /// The arguments used to test that a new binary can run on this host.
-    #[serde(default = "default_probe")]
-    pub probe_arguments: Vec<String>,
-    /// How to count each data model. Without it, data is not checked.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub inventory: BTreeMap<String, Counter>,
-}
-
-/// An HTTP request and the status codes that mean success. `Debug` redacts the URL, which can
-/// contain a password.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Endpoint {
-    pub url: String,
-    #[serde(default = "default_method")]
-    pub method: String,
-    #[serde(default = "default_statuses")]
-    pub statuses: Vec<u16>,
-}
-
 impl Database {
     /// Returns the URL that other hosts use to reach the database.
     pub fn told_address(&self) -> &str {
@@ -188,7 +149,7 @@ impl Database {
         self.working_dir.clone().unwrap_or_else(install_parent)
     }
 
-    /// Redacts environment values and the secrets in URLs. Variable names stay visible.
+    /// Redacts environment values, request bodies and the secrets in URLs. Variable names stay visible.
     pub fn hide_secrets(&mut self) {
         for value in self.environment.values_mut() {
             HIDDEN.clone_into(value);
@@ -199,16 +160,9 @@ impl Database {
         for counter in http.inventory.values_mut() {
             counter.url = redact_url(&counter.url);
         }
-        let optional = [
-            &mut http.drain,
-            &mut http.undrain,
-            &mut http.flush,
-            &mut http.safe_to_stop,
-            &mut http.delegate,
-            &mut http.backup,
-        ];
-        for endpoint in optional.into_iter().flatten().chain([&mut http.health]) {
+        for endpoint in http.endpoints_mut() {
             endpoint.url = redact_url(&endpoint.url);
+            endpoint.body = endpoint.body.take().map(|_| HIDDEN.to_owned());
         }
     }
 }
@@ -221,32 +175,10 @@ impl fmt::Debug for Database {
     }
 }
 
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&redact_url(&self.url))
-    }
-}
-
 fn default_log() -> PathBuf {
     PathBuf::from("/var/log/aegis-updates/database.log")
 }
 
 const fn default_timeout() -> Millis {
     Millis::seconds(2)
-}
-
-fn default_pointer() -> String {
-    "/version".to_owned()
-}
-
-fn default_probe() -> Vec<String> {
-    vec!["--help".to_owned()]
-}
-
-fn default_method() -> String {
-    "GET".to_owned()
-}
-
-fn default_statuses() -> Vec<u16> {
-    vec![200]
 }

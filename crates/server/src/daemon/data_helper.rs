@@ -68,6 +68,7 @@ pub fn protector(
         // The checks can save database writes on disk. Assume that some exist until the protector
         // has looked.
         may_hold_writes: true.into(),
+        last_rehearsal: Default::default(),
     }
 }
 

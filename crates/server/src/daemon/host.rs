@@ -56,13 +56,13 @@ pub enum Error {
 /// Builds the adapter through which the daemon talks to the database.
 pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
     let database = &config.database;
+    let credentials = database.credentials_file.as_deref();
+    let credentials = credentials
+        .map(aegis::Credentials::from_file)
+        .transpose()
+        .map_err(Error::Adapter)?;
     let adapter = match database.adapter {
         database::Adapter::Aegis => {
-            let credentials = database.credentials_file.as_deref();
-            let credentials = credentials
-                .map(aegis::Credentials::from_file)
-                .transpose()
-                .map_err(Error::Adapter)?;
             let settings = aegis::Settings {
                 address: database_endpoint(&database.address)?.to_owned(),
                 advertised: database
@@ -90,31 +90,18 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                     address: "[database.http] is missing".to_owned(),
                 });
             };
-            let settings = http::Settings {
-                health: endpoint(&configured.health),
-                version_pointer: configured.version_pointer.clone(),
-                drain: configured.drain.as_ref().map(endpoint),
-                undrain: configured.undrain.as_ref().map(endpoint),
-                flush: configured.flush.as_ref().map(endpoint),
-                safe_to_stop: configured.safe_to_stop.as_ref().map(endpoint),
-                delegate: configured.delegate.as_ref().map(endpoint),
-                backup: configured.backup.as_ref().map(endpoint),
-                probe_arguments: configured.probe_arguments.clone(),
-                inventory: configured.inventory.clone(),
+            let connection = http::Connection {
                 timeout: database.timeout.as_duration(),
+                ca_file: database.ca_file.clone(),
+                tls_name: database.tls_name.clone(),
+                credentials,
             };
-            Adapter::Http(Box::new(Http::new(settings).map_err(Error::Adapter)?))
+            Adapter::Http(Box::new(
+                Http::new(configured.clone(), connection).map_err(Error::Adapter)?,
+            ))
         }
     };
     Ok(Arc::new(adapter))
-}
-
-fn endpoint(configured: &database::Endpoint) -> http::Endpoint {
-    http::Endpoint {
-        url: configured.url.clone(),
-        method: configured.method.clone(),
-        statuses: configured.statuses.clone(),
-    }
 }
 
 /// Builds the configured process manager, or detects one if none is configured. Blocking.

@@ -154,7 +154,14 @@ pub fn serve(
     tasks.spawn(listen::serve_unix(control, routes, stop.clone()));
     let probe_ip = probes.local_addr().map(|address| address.ip());
     let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    let probe_routes = probes::router(api_state, tls.clone(), probe_ip);
+    let switch = readiness_switch.clone();
+    let record_poll = axum::middleware::map_request(move |request: axum::extract::Request| {
+        if request.uri().path() == "/ready" {
+            switch.record_unnamed_poll();
+        }
+        std::future::ready(request)
+    });
+    let probe_routes = probes::router(api_state, tls.clone(), probe_ip).layer(record_poll);
     tasks.spawn(listen::serve_tcp(probes, None, probe_routes, stop.clone()));
     let (check, stop) = (
         serve_agent_check(agent_check, readiness_switch.clone()),

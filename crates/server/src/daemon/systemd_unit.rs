@@ -195,6 +195,12 @@ fn required_settings(config: &Config, instance: Option<&str>) -> Vec<String> {
             .chain(&database.pm2_home)
             .chain(&database.ca_file)
             .chain(&database.credentials_file)
+            .chain(
+                database
+                    .http
+                    .iter()
+                    .flat_map(|http| &http.client_certificate),
+            )
     };
     if accessed().any(|path| is_under(path, &HOMES)) {
         settings.push("ProtectHome=read-only".to_owned());

@@ -122,7 +122,7 @@ function timeline(plan, records) {
     return element("li", {}, link(node.node, `#node/${node.node}`),
       span(isUntouched ? "not changed" : formatNodeStatus(node.status), "faint"), track(stepsOf(node), from, until));
   });
-  const keys = [["out", "out of rotation"], ["in", "soaking"], ["failed", "failed"]]
+  const keys = [["out", "updating"], ["in", "soaking"], ["failed", "failed"]]
     .map(([className, label]) => element("span", {}, element("i", { className }), ` ${label}`));
   return [
     element("h3", {}, steps.length ? `Timeline (${formatDuration(until - from)})` : "Timeline"),
@@ -175,15 +175,15 @@ async function planView(id) {
 }
 
 /**
- * Describes a node's rehearsal. The API reports only findings, so a rehearsal that passed cannot be
- * distinguished from one that did not run. The text must therefore never claim a pass.
+ * Describes a node's rehearsal: the result that its host reports, and the findings that the plan recorded.
  * @param {Plan} plan
  * @param {PlanNode} node
+ * @param {?string} reported Null if the host has rehearsed nothing since its daemon started.
  * @returns {string}
  */
-function rehearsalResult(plan, node) {
+function rehearsalResult(plan, node, reported) {
   const failure = node.detail?.includes("rehears") ? [node.detail] : [];
-  const findings = [...failure, ...node.data_notes];
+  const findings = [...(reported ? [reported] : []), ...failure, ...node.data_notes];
   if (findings.length) return findings.map(capital).join("\n");
   if (plan.data_policy?.skip_rehearsal) return "Skipped";
   const isStaged = !["Pending", "Staging", "Failed", "Skipped"].includes(node.status);
@@ -232,7 +232,7 @@ async function nodeView(name) {
     ["Drift", node.drifted],
     ["Problem", node.remarks.trouble],
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
-    ["Rehearsal", plan ? rehearsalResult(plan, progress) : "No recent update"],
+    ["Rehearsal", plan ? rehearsalResult(plan, progress, node.remarks.rehearsal) : "No recent update"],
   ]);
   const log = canOperate() ? [element("h3", {}, "Last log lines"), await nodeLog(name)] : [];
   return [element("h2", {}, `Node ${name}`), details, ...log];

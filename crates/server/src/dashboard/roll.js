@@ -51,7 +51,9 @@ function findBlockers({ refused, waves, blocked }) {
  */
 function notice(title, tone, messages) {
   if (!messages.length) return [];
-  const list = element("ul", {}, ...messages.map((message) => element("li", {}, message)));
+  // Messages mark commands and settings with backticks.
+  const withCode = (message) => message.split("`").map((part, index) => (index % 2 ? element("code", {}, part) : part));
+  const list = element("ul", {}, ...messages.map((message) => element("li", {}, ...withCode(message))));
   return [element("div", { className: `notice ${tone}` }, element("b", {}, title), list)];
 }
 

@@ -60,8 +60,24 @@ impl Cluster {
 
     /// Like `form`, but installs an existing database binary.
     pub async fn form_with_release(tools: Tools, installed: &Release) -> Result<Self, Error> {
-        let origin = Ipv4Addr::LOCALHOST;
-        Self::form_in(WorkDir::new()?, origin, tools, installed, |_| Ok(())).await
+        Self::form_with_release_customized(tools, installed, |_| Ok(())).await
+    }
+
+    /// Like `form_with_release`, but calls `customize` on each host before writing its
+    /// configuration.
+    pub async fn form_with_release_customized(
+        tools: Tools,
+        installed: &Release,
+        customize: impl FnMut(&mut Host) -> Result<(), Error>,
+    ) -> Result<Self, Error> {
+        Self::form_in(
+            WorkDir::new()?,
+            Ipv4Addr::LOCALHOST,
+            tools,
+            installed,
+            customize,
+        )
+        .await
     }
 
     /// Configures the hosts, installs the database binary on each and forms the cluster.

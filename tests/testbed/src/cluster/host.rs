@@ -49,6 +49,8 @@ pub struct Host {
     pub advertised: Option<String>,
     /// The symlink to the current release directory, for a database that consists of several files.
     pub release_link: Option<PathBuf>,
+    /// The `[database]` table, if the database is not Aegis or its stand-in.
+    pub database: Option<config::Database>,
     /// A command prefix for the host's processes, for example to enter a network namespace. May be
     /// empty.
     wrapper: Vec<String>,
@@ -75,6 +77,7 @@ impl Host {
             directory,
             advertised: None,
             release_link: None,
+            database: None,
             wrapper: Vec::new(),
             daemon: None,
             daemon_starts: 0,
@@ -194,7 +197,10 @@ impl Host {
                 ..config::Raft::default()
             },
             timeouts: config::Timeouts::default(),
-            database: self.database(timings, peers),
+            database: self
+                .database
+                .clone()
+                .unwrap_or_else(|| self.aegis_database(timings, peers)),
             origins: FetchConfig {
                 // How often the leader polls the release repository.
                 look_every: Some(timings.release_poll_interval),
@@ -209,7 +215,7 @@ impl Host {
 
     /// Returns the `database` section of the configuration, for the reference node (the stand-in
     /// database that tests use).
-    fn database(&self, timings: &Timings, peers: &[String]) -> config::Database {
+    fn aegis_database(&self, timings: &Timings, peers: &[String]) -> config::Database {
         let heartbeat_ms = timings.database_heartbeat.0.to_string();
         config::Database {
             adapter: config::database::Adapter::Aegis,

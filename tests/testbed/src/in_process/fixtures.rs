@@ -335,6 +335,7 @@ impl Rig {
                 ready: !node.database.drained,
                 drained: node.database.drained,
                 safe_to_stop: Ok(()),
+                replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: node.generation,
                 step: None,

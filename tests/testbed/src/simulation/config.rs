@@ -46,6 +46,10 @@ pub struct WorldConfig {
     /// Whether the cluster is at version 2, which lets plans compare a node's data before and after
     /// its update.
     pub checks_data: bool,
+    /// Whether the database has a leader of its own, and needs time to catch up after a start.
+    pub replicates: bool,
+    /// Whether the load balancer acknowledges readiness, so that the waits for it can end early.
+    pub balancer_acknowledges: bool,
     pub colleagues: Vec<Colleague>,
     /// A lasting failure of the checks that one host runs at the end of an update: host index,
     /// verdict and end time.
@@ -117,6 +121,8 @@ impl WorldConfig {
             operator_intervenes: random.percent(50),
             serves_alone: random.percent(50),
             checks_data: false,
+            replicates: false,
+            balancer_acknowledges: false,
             colleagues: Vec::new(),
             failing_check: None,
         };
@@ -208,6 +214,8 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         colleagues: Vec::new(),
         failing_check: None,
         checks_data: false,
+        replicates: false,
+        balancer_acknowledges: false,
     }
 }
 

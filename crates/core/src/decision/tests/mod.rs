@@ -16,6 +16,7 @@ mod order;
 mod revert;
 
 mod quorum;
+mod replication;
 
 mod waits;
 

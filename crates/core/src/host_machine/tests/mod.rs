@@ -29,6 +29,7 @@ mod data_checks;
 mod data_loss;
 
 mod drain;
+mod evidence;
 
 mod random_faults;
 

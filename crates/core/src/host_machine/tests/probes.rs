@@ -8,7 +8,7 @@
 //! A *permit* is a short lease that a host needs from the leader before it drains or restarts its
 //! database. A probe is outdated if it started before the last change on the host (`changed_ms`).
 
-use super::harness::{CrashPoint, Harness, new, old, update};
+use super::harness::{CrashPoint, Harness, new, old, rollback, update};
 use crate::base::digest::Digest;
 use crate::base::limits::PROBE_AGE_MAX;
 use crate::fleet::intent::{Goal, PermitKind};
@@ -195,4 +195,16 @@ fn describe_summarizes_probe() {
     probe.process = None;
     let down = "the database is not running (connection refused)";
     assert_eq!(probe.describe(), down);
+}
+
+#[test]
+fn database_whose_probes_time_out_is_rolled_back() {
+    let mut harness = Harness::new();
+    harness.unhealthy.insert(new().digest);
+    harness.apply_intent(update());
+    assert!(matches!(harness.finish(), IntentResult::Failed { .. }));
+    harness.response_ms = 2_000;
+    harness.run_for(5_000);
+    harness.apply_intent(rollback(true));
+    assert!(matches!(harness.finish(), IntentResult::RolledBack { .. }));
 }

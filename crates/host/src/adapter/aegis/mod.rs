@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use aegis_updates_core::access::secret::Secret;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
-use aegis_updates_http_client::{TlsTrust, TrustedCertificates};
+use aegis_updates_http_client::TlsTrust;
 use futures_util::future::join_all;
 use reqwest::{Client, Method, RequestBuilder, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -97,16 +97,10 @@ pub struct Aegis {
 impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
         let trust = match &settings.ca_file {
-            Some(path) => {
-                let invalid = |why: String| Error::BadSetting {
-                    setting: "ca_file",
-                    why: format!("points to an unusable file, {}: {why}", path.display()),
-                };
-                let pem = std::fs::read(path).map_err(|error| invalid(error.to_string()))?;
-                let certificates =
-                    TrustedCertificates::from_pem(&pem, settings.tls_name.as_deref());
-                TlsTrust::Custom(certificates.map_err(|error| invalid(error.to_string()))?)
-            }
+            Some(path) => TlsTrust::Custom(request::trusted_certificates(
+                path,
+                settings.tls_name.as_deref(),
+            )?),
             None => TlsTrust::NoCertificates,
         };
         if !is_path_segment(&settings.node_id) {

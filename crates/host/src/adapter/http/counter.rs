@@ -9,7 +9,7 @@ use aegis_updates_core::plans::data_policy::is_model_name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::{Endpoint, Error, get, ok};
+use super::{Endpoint, Error};
 use crate::inventory::Count;
 
 /// How to count one data model.
@@ -26,15 +26,6 @@ pub struct Counter {
 }
 
 impl Counter {
-    /// Returns the request for the count: a GET that must return 200.
-    pub(super) fn endpoint(&self) -> Endpoint {
-        Endpoint {
-            url: self.url.clone(),
-            method: get(),
-            statuses: ok(),
-        }
-    }
-
     /// Validates the model's name, the file paths and the URL.
     pub(super) fn validate(&self, model: &str) -> Result<(), Error> {
         let is_inside =
@@ -44,7 +35,7 @@ impl Counter {
         } else if !self.files.iter().all(is_inside) {
             "needs `files` that are relative paths inside the data directory"
         } else {
-            return self.endpoint().validate();
+            return Endpoint::get(self.url.clone()).validate();
         };
         Err(Error::BadSetting {
             setting: "inventory",

@@ -1,111 +1,83 @@
 //! The generic adapter for any database with an HTTP API. Each operation calls a URL from the
 //! host's configuration. Optional steps without a URL are skipped.
 
+mod condition;
 mod counter;
+mod endpoint;
+mod replication;
+mod settings;
 
 use std::collections::BTreeMap;
-use std::fmt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
 use aegis_updates_http_client::TlsTrust;
-use reqwest::{Client, Method};
-use serde::{Deserialize, Serialize};
+use reqwest::Client;
+use reqwest::header::CONTENT_TYPE;
 use serde_json::Value;
 
+pub use self::condition::Condition;
 pub use self::counter::Counter;
+pub use self::endpoint::Endpoint;
+pub use self::settings::Settings;
+use super::aegis::Credentials;
 use super::request::BufferedResponse;
 use super::{Error, Flush, HealthSample, request};
 use crate::inventory::{Count, Inventory};
 
-/// A URL to call, and the status codes that indicate success.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Endpoint {
-    pub url: String,
-    #[serde(default = "get")]
-    pub method: String,
-    #[serde(default = "ok")]
-    pub statuses: Vec<u16>,
-}
-
-/// The default `method`.
-fn get() -> String {
-    "GET".to_owned()
-}
-
-/// The default `statuses`.
-fn ok() -> Vec<u16> {
-    vec![200]
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Settings {
-    pub health: Endpoint,
-    /// A JSON pointer (RFC 6901) to the version in the health response, such as `/version`.
-    pub version_pointer: String,
-    pub drain: Option<Endpoint>,
-    pub undrain: Option<Endpoint>,
-    /// If unset, the database is assumed to flush when it stops.
-    pub flush: Option<Endpoint>,
-    /// Must succeed before the database is stopped.
-    pub safe_to_stop: Option<Endpoint>,
-    /// Tells the database to hand over its sessions to the next process.
-    pub delegate: Option<Endpoint>,
-    /// Creates a backup. Must respond only when the backup is complete, with its name, if any, in
-    /// `id` or `backup.id`.
-    pub backup: Option<Endpoint>,
-    /// The arguments for the test run of a new binary.
-    pub probe_arguments: Vec<String>,
-    /// How to count the records of each data model, by model name.
-    pub inventory: BTreeMap<String, Counter>,
+/// The settings from the `[database]` table that apply to every request.
+#[derive(Debug, Clone, Default)]
+pub struct Connection {
     pub timeout: Duration,
+    /// The certificate to trust for HTTPS: the database's own or its CA's.
+    pub ca_file: Option<PathBuf>,
+    /// The name in the certificate, if it differs from the host in the URLs.
+    pub tls_name: Option<String>,
+    /// Sent with HTTP Basic authentication.
+    pub credentials: Option<Credentials>,
 }
 
 #[derive(Debug)]
 pub struct Http {
     settings: Settings,
+    connection: Connection,
     client: Client,
 }
 
 impl Http {
-    pub fn new(settings: Settings) -> Result<Self, Error> {
-        if !settings.version_pointer.starts_with('/') {
-            return Err(Error::BadSetting {
-                setting: "version_pointer",
-                why: "must start with a slash, such as `/version`".to_owned(),
-            });
-        }
-        let optional = [
-            &settings.drain,
-            &settings.undrain,
-            &settings.flush,
-            &settings.safe_to_stop,
-            &settings.delegate,
-            &settings.backup,
-        ];
-        for endpoint in optional.into_iter().flatten().chain([&settings.health]) {
-            endpoint.validate()?;
-        }
-        for (model, counter) in &settings.inventory {
-            counter.validate(model)?;
-        }
-        let client = request::client(settings.timeout, TlsTrust::NoCertificates)?;
-        Ok(Self { settings, client })
+    /// Validates the settings and reads the certificates. Blocking.
+    pub fn new(settings: Settings, connection: Connection) -> Result<Self, Error> {
+        settings.validate()?;
+        let client = request::client(connection.timeout, tls_trust(&settings, &connection)?)?;
+        Ok(Self {
+            settings,
+            connection,
+            client,
+        })
     }
 
     pub fn probe_arguments(&self) -> &[String] {
         &self.settings.probe_arguments
     }
 
-    /// Checks the database's health. A healthy response has an expected status and a JSON body with
-    /// a version.
+    /// Checks the database's health. It is healthy if `health` succeeds and its version can be read.
     pub async fn health(&self) -> HealthSample {
-        match self.call(&self.settings.health).await {
-            Ok(response) => self.read_version(&response),
-            Err(error) => HealthSample::unhealthy(error.to_string()),
+        let health = self.call(&self.settings.health);
+        let (health, version) = match &self.settings.version {
+            Some(endpoint) => {
+                let (health, version) = tokio::join!(health, self.call(endpoint));
+                (health.map(drop), version)
+            }
+            None => (Ok(()), health.await),
+        };
+        let version = version.and_then(|response| self.read_version(response));
+        let error = health.as_ref().err().or(version.as_ref().err());
+        HealthSample {
+            healthy: error.is_none(),
+            detail: error.map_or_else(|| "healthy".to_owned(), Error::to_string),
+            version: version.ok(),
         }
     }
 
@@ -117,7 +89,7 @@ impl Http {
     pub async fn inventory(&self) -> Inventory {
         let mut inventory = Inventory::default();
         for (model, counter) in self.counters() {
-            let response = self.call(&counter.endpoint()).await;
+            let response = self.call(&Endpoint::get(counter.url.clone())).await;
             let count = match response.and_then(|response| response.json()) {
                 Ok(body) => counter.extract_count(model, &body),
                 Err(error) => Some(Count::Unknown(error.to_string())),
@@ -180,22 +152,15 @@ impl Http {
         }
     }
 
-    fn read_version(&self, response: &BufferedResponse) -> HealthSample {
-        let body = match response.json() {
-            Ok(body) => body,
-            Err(error) => return HealthSample::unhealthy(error.to_string()),
-        };
-        let pointer = &self.settings.version_pointer;
-        match body.pointer(pointer).and_then(Value::as_str) {
-            Some(version) => HealthSample {
-                healthy: true,
-                version: Some(version.to_owned()),
-                detail: "healthy".to_owned(),
-            },
-            None => {
-                HealthSample::unhealthy(format!("the response has no version string at {pointer}"))
-            }
-        }
+    fn read_version(&self, response: BufferedResponse) -> Result<String, Error> {
+        let (body, pointer) = (response.json()?, &self.settings.version_pointer);
+        let version = body.pointer(pointer).and_then(Value::as_str);
+        version
+            .map(str::to_owned)
+            .ok_or_else(|| Error::InvalidResponse {
+                url: response.url,
+                why: format!("there is no version string at {pointer}"),
+            })
     }
 
     async fn call_if_configured(&self, endpoint: &Option<Endpoint>) -> Result<(), Error> {
@@ -205,9 +170,9 @@ impl Http {
         }
     }
 
-    /// Calls `endpoint`, and fails unless it returns one of its expected statuses.
+    /// Calls `endpoint`, and fails unless the response means success.
     async fn call(&self, endpoint: &Endpoint) -> Result<BufferedResponse, Error> {
-        self.call_with_timeout(endpoint, self.settings.timeout)
+        self.call_with_timeout(endpoint, self.connection.timeout)
             .await
     }
 
@@ -216,45 +181,41 @@ impl Http {
         endpoint: &Endpoint,
         timeout: Duration,
     ) -> Result<BufferedResponse, Error> {
-        let request = self.client.request(endpoint.method()?, &endpoint.url);
-        let url = redact_url(&endpoint.url);
-        let response = request::send(request.timeout(timeout), &url).await?;
-        if endpoint.statuses.contains(&response.status.as_u16()) {
-            return Ok(response);
+        let mut request = self.client.request(endpoint.method()?, &endpoint.url);
+        if let Some(Credentials { username, password }) = &self.connection.credentials {
+            request = request.basic_auth(username, Some(password));
         }
-        Err(Error::UnexpectedStatus {
-            url,
-            status: response.status.as_u16(),
-        })
+        if let Some(body) = &endpoint.body {
+            request = request
+                .header(CONTENT_TYPE, "application/json")
+                .body(body.clone());
+        }
+        let response = request::send(request.timeout(timeout), &redact_url(&endpoint.url)).await?;
+        endpoint.check(&response).map(|()| response)
     }
 }
 
-impl fmt::Debug for Endpoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&redact_url(&self.url))
-    }
-}
-
-impl Endpoint {
-    fn method(&self) -> Result<Method, Error> {
-        self.method.parse().map_err(|_| Error::BadSetting {
-            setting: "method",
-            why: format!("is not a valid HTTP method: {}", self.method),
-        })
-    }
-
-    fn validate(&self) -> Result<(), Error> {
-        self.method()?;
-        let url = url::Url::parse(&self.url).ok();
-        let is_http = url.is_some_and(|url| matches!(url.scheme(), "http" | "https"));
-        if !is_http || self.statuses.is_empty() {
-            return Err(Error::BadSetting {
-                setting: "url",
-                why: format!(
-                    "must be an HTTP or HTTPS URL with at least one expected status (found {self:?})"
-                ),
-            });
-        }
-        Ok(())
-    }
+/// Loads the trusted certificates and the client certificate. Blocking.
+fn tls_trust(settings: &Settings, connection: &Connection) -> Result<TlsTrust, Error> {
+    let Some(ca_file) = &connection.ca_file else {
+        let uses_https = settings
+            .clone()
+            .endpoints_mut()
+            .any(|it| it.url.starts_with("https:"));
+        return match &settings.client_certificate {
+            Some(_) => Err(Error::BadSetting {
+                setting: "client_certificate",
+                why: "needs `database.ca_file` to be set too".to_owned(),
+            }),
+            None if uses_https => Ok(TlsTrust::System),
+            None => Ok(TlsTrust::NoCertificates),
+        };
+    };
+    let trusted = request::trusted_certificates(ca_file, connection.tls_name.as_deref())?;
+    Ok(TlsTrust::Custom(match &settings.client_certificate {
+        Some(path) => request::load_pem("client_certificate", path, |pem| {
+            trusted.with_client_certificate(pem)
+        })?,
+        None => trusted,
+    }))
 }

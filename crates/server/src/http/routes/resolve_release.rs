@@ -366,6 +366,7 @@ async fn release_from_url(
             published.map_err(|why| Kind::NoDigest.problem(why))?
         }
     };
+    let is_given_upload = url_origin == GIVEN_URL && url.starts_with("upload:");
     let mut url = url;
     // The digest may be that of an archive. The client has already resolved that of an upload.
     let is_resolved =
@@ -389,7 +390,11 @@ async fn release_from_url(
         explicit_digest.map_or("the checksum file next to it", |_| "the given digest");
     Ok(Resolved::new(
         Release::plain(version, url, sha256),
-        format!("{url_origin} and {digest_origin}"),
+        if is_given_upload {
+            "the uploaded file".to_owned()
+        } else {
+            format!("{url_origin} and {digest_origin}")
+        },
     ))
 }
 

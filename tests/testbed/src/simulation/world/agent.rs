@@ -194,6 +194,7 @@ impl World {
         let member = self.member(id);
         let health_probe = HealthProbe {
             at_ms: member.boot_ms(now),
+            waited_ms: 0,
             reports_healthy: database.healthy,
             process_error: None,
             database,
@@ -203,12 +204,20 @@ impl World {
                 supervised: true,
             }),
             detail: None,
-            serves_alone: self.config.serves_alone,
+            serves_alone: self.config.serves_alone && !self.config.replicates,
+            replication: self.replication(id),
             manager: Default::default(),
         };
         if member.agent.machine.is_some() {
             let serves = health_probe.database.healthy && !member.host.is_crash_looping(now);
             self.truth.record_probe(id, serves);
+        }
+        if health_probe
+            .replication
+            .as_ref()
+            .is_some_and(|it| it.caught_up.is_ok())
+        {
+            self.truth.host(id).caught_up_ms = now;
         }
         self.send_input(id, Input::HealthProbe(health_probe));
     }
@@ -291,6 +300,7 @@ impl World {
                 self.schedule(at, Event::HealthProbe(id));
             }
             Action::Propose(observation) => {
+                self.check_caught_up(id, &observation);
                 let agent = &mut self.member_mut(id).agent;
                 if agent.traced_sequence < observation.sequence {
                     agent.traced_sequence = observation.sequence;
@@ -477,6 +487,7 @@ impl World {
             ready: member.host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
+            replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,
             generation: machine.ledger.newest_generation,

@@ -8,6 +8,7 @@
 
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::base::limits::ISOLATED_AFTER;
+use aegis_updates_core::host_machine::{Acknowledgement, Input};
 use aegis_updates_core::plans::plan::{Plan, Status};
 use aegis_updates_core::plans::spec::Kind;
 
@@ -27,12 +28,31 @@ impl World {
         self.check_drains();
     }
 
+    /// Has a load balancer that acknowledges readiness poll the host. It stalls for three seconds in
+    /// every seven.
+    pub fn poll_readiness(&mut self, id: MemberId) {
+        let member = self.member(id);
+        let is_listening = member.is_awake() && member.agent.machine.is_some();
+        if !self.config.balancer_acknowledges || !is_listening || self.now % 7_000 < 3_000 {
+            return;
+        }
+        let (ready, since_ms) = (member.host.ready, member.boot_ms(self.now));
+        if !ready {
+            self.truth.host(id).drain_acknowledged_ms = Some(self.now);
+        }
+        self.send_input(
+            id,
+            Input::Balancers(Some(Acknowledgement { ready, since_ms })),
+        );
+    }
+
     /// Called when a daemon drains or stops its database. If the database is healthy and the daemon
     /// knew it, checks that the balancer has had time to stop sending requests.
     pub fn check_clients_drained(&mut self, id: MemberId) {
         let is_healthy = self.member(id).host.is_healthy(self.now);
         let history = self.truth.host(id);
-        if is_healthy && history.healthy_at_effect_start {
+        let is_acknowledged = history.drain_acknowledged_ms >= Some(history.served_ms);
+        if is_healthy && history.healthy_at_effect_start && !is_acknowledged {
             let grace = self.config.strategy.deadlines.drain_grace;
             let result = client_safety::check_drain_grace(self.now - history.served_ms, grace);
             self.truth.record_check("I18", id, result);

@@ -36,6 +36,10 @@ pub struct HostHistory {
     pub seen_by_peers_ms: u64,
     /// When the database last served clients.
     pub served_ms: u64,
+    /// When the load balancer last learned that the node is drained.
+    pub drain_acknowledged_ms: Option<u64>,
+    /// When a probe last found the database caught up with its replication group.
+    pub caught_up_ms: u64,
     /// Since when the host could have known that its drain expired.
     pub overdue_since_ms: Option<u64>,
     /// The generation and verdict of the last post-soak checks.

@@ -36,6 +36,7 @@ mod hooks;
 mod intruder;
 mod leader;
 mod operator;
+mod replication;
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
@@ -289,6 +290,7 @@ impl World {
                 self.schedule(self.now + gap, Event::DaemonStep(id));
             }
             Event::Sample(id) => {
+                self.poll_readiness(id);
                 self.send_input(id, Input::Tick);
                 self.send_sample(id);
                 self.schedule(self.now + 1_000, Event::Sample(id));

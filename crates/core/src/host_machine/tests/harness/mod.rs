@@ -18,6 +18,7 @@ use crate::base::ids::{Generation, PlanId};
 use crate::fleet::intent::{Goal, Intent, Permit, PermitKind};
 use crate::fleet::node::ReportedResult;
 use crate::fleet::observation::{Database, IntentResult, Notice, Observation, Report};
+use crate::fleet::view::Replication;
 use crate::host_machine::ledger::EffectOwner;
 use crate::host_machine::{
     Action, AppliedState, Effect, EffectDone, EffectOutput, Failure, HealthProbe, Host, Input,
@@ -101,6 +102,9 @@ pub struct Harness {
     pub running: Option<Digest>,
     /// The database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
+    pub replication: Option<Replication>,
+    /// How long each probe waits for the database.
+    pub response_ms: u64,
     pub manager: ManagerStatus,
     /// The binary at the install path.
     pub installed: Digest,
@@ -186,6 +190,8 @@ impl Harness {
             ignored_permit: None,
             running: Some(old().digest),
             serves_alone: false,
+            replication: None,
+            response_ms: 0,
             manager: ManagerStatus::default(),
             installed: old().digest,
             prepared: None,
@@ -270,7 +276,7 @@ impl Harness {
             .find(|binary| Some(binary.digest) == digest)
             .map(|binary| binary.version);
         HealthProbe {
-            at_ms: self.now.ms,
+            at_ms: self.now.ms - self.response_ms,
             database: Database {
                 digest,
                 installed: Some(self.installed),
@@ -278,6 +284,7 @@ impl Harness {
                 healthy,
                 drained: self.drained,
             },
+            waited_ms: self.response_ms,
             reports_healthy: healthy,
             process_error: None,
             process: digest.map(|_| Process {
@@ -287,6 +294,7 @@ impl Harness {
             }),
             detail: None,
             serves_alone: self.serves_alone,
+            replication: self.replication.clone(),
             manager: self.manager.clone(),
         }
     }
@@ -359,7 +367,7 @@ impl Harness {
                 Action::Persist => self.disk = self.host.ledger.clone(),
                 Action::SetReady(ready) => self.ready = ready,
                 Action::HealthProbe => {
-                    self.now.ms += 1;
+                    self.now.ms += 1 + self.response_ms;
                     self.send(Input::HealthProbe(self.probe()));
                 }
                 Action::Propose(observation) => self.apply_report(observation),

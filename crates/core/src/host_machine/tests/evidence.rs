@@ -1,0 +1,84 @@
+//! Tests the waits that end on evidence: a database that has caught up, and load balancers that
+//! have acknowledged the node's readiness.
+
+use super::harness::{Harness, rollback, update};
+use crate::base::duration::Millis;
+use crate::base::failure::Class;
+use crate::fleet::observation::{IntentResult, Rejoin};
+use crate::fleet::view::Replication;
+use crate::host_machine::{Acknowledgement, Input};
+use crate::plans::progress::Step;
+
+fn replica(caught_up: Result<(), String>) -> Option<Replication> {
+    Some(Replication {
+        is_leader: false,
+        caught_up,
+    })
+}
+
+/// Returns a host whose database has restarted and lags.
+fn lagging_after_restart() -> Harness {
+    let mut harness = Harness::new();
+    harness.replication = replica(Err("500 entries behind".to_owned()));
+    harness.apply_intent(update());
+    harness.run_for(8_000);
+    assert_eq!(harness.entered_steps().last(), Some(&Step::Rejoining));
+    assert!(!harness.ready);
+    harness
+}
+
+#[test]
+fn node_returns_to_rotation_once_it_has_caught_up() {
+    let mut harness = lagging_after_restart();
+    harness.replication = replica(Ok(()));
+    assert_eq!(
+        harness.finish(),
+        IntentResult::Updated {
+            rejoin: Rejoin::Peers
+        }
+    );
+}
+
+#[test]
+fn update_fails_and_rollback_continues_if_the_node_never_catches_up() {
+    let mut harness = lagging_after_restart();
+    let result = harness.finish();
+    assert!(
+        matches!(&result, IntentResult::Failed { class: Class::RejoinFailed, detail, .. } if detail.contains("500 entries")),
+        "{result:?}"
+    );
+    harness.apply_intent(rollback(false));
+    assert_eq!(
+        harness.finish(),
+        IntentResult::RolledBack {
+            rejoin: Rejoin::SelfCheck
+        }
+    );
+}
+
+fn acknowledge(harness: &mut Harness, ready: bool, since_ms: u64) {
+    harness.send(Input::Balancers(Some(Acknowledgement { ready, since_ms })));
+    harness.run_for(5_000);
+}
+
+#[test]
+fn only_a_new_acknowledgement_of_the_current_readiness_ends_a_wait() {
+    let mut harness = Harness::new();
+    harness.commit_intent(update());
+    let deadlines = &mut harness.applied.intent.as_mut().unwrap().deadlines;
+    (deadlines.drain_grace, deadlines.ready_settle) =
+        (Millis::seconds(3_600), Millis::seconds(3_600));
+    for (ready, step, next) in [
+        (false, Step::Draining, Step::Rejoining),
+        (true, Step::Rejoining, Step::Soaking),
+    ] {
+        let before_ms = harness.now.ms - 5_001;
+        harness.run_for(5_000);
+        acknowledge(&mut harness, ready, before_ms);
+        let now_ms = harness.now.ms;
+        acknowledge(&mut harness, !ready, now_ms);
+        assert_eq!(harness.entered_steps().last(), Some(&step));
+        acknowledge(&mut harness, ready, now_ms);
+        assert_eq!(harness.entered_steps().last(), Some(&next));
+    }
+}

@@ -1,0 +1,120 @@
+//! The `http` adapter's probes of a database that replicates, and the transfer of its leadership.
+
+use std::time::Duration;
+
+use aegis_updates_core::fleet::view::Replication;
+use tokio::time::{Instant, sleep};
+
+use super::condition::text_at;
+use super::{Endpoint, Http};
+use crate::adapter::{Error, Peer};
+
+/// Stands for the next leader in the URL and body of `transfer_leadership`.
+const SUCCESSOR: &str = "{successor}";
+/// How long a transfer may take. It allows for an election.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(10);
+const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl Http {
+    pub const fn checks_rejoin(&self) -> bool {
+        self.settings.caught_up.is_some()
+    }
+
+    /// Probes the database's role and progress. Returns `None` if `caught_up` is not configured.
+    pub async fn replication(&self) -> Option<Replication> {
+        let caught_up = self.settings.caught_up.as_ref()?;
+        let (caught_up, is_leader) = tokio::join!(self.call(caught_up), self.is_leader());
+        Some(Replication {
+            is_leader: matches!(is_leader, Ok(true)),
+            caught_up: caught_up
+                .and(is_leader)
+                .map(drop)
+                .map_err(|error| error.to_string()),
+        })
+    }
+
+    async fn is_leader(&self) -> Result<bool, Error> {
+        let Some(endpoint) = &self.settings.leader else {
+            return Ok(false);
+        };
+        match self.call(endpoint).await {
+            Ok(_) => Ok(true),
+            Err(Error::ConditionNotMet { .. }) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// If the database leads, transfers its leadership and waits until it no longer leads. Does
+    /// nothing if there are no peers.
+    pub async fn transfer_leadership(&self, peers: &[Peer]) -> Result<(), Error> {
+        let Some(transfer) = &self.settings.transfer_leadership else {
+            return Ok(());
+        };
+        if peers.is_empty() || !self.is_leader().await? {
+            return Ok(());
+        }
+        let mut transfer = transfer.clone();
+        let mut texts: Vec<&mut String> = [&mut transfer.url]
+            .into_iter()
+            .chain(&mut transfer.body)
+            .collect();
+        if texts.iter().any(|text| text.contains(SUCCESSOR)) {
+            let successor = self.choose_successor(peers).await?;
+            for text in &mut texts {
+                **text = text.replace(SUCCESSOR, &successor);
+            }
+        }
+        let deadline = Instant::now() + TRANSFER_TIMEOUT;
+        let requested = self.call_with_timeout(&transfer, TRANSFER_TIMEOUT).await;
+        // The request also fails if leadership has just moved, so the probe decides.
+        while !matches!(self.is_leader().await, Ok(false)) {
+            let why = match &requested {
+                Err(error) => error.to_string(),
+                Ok(_) if Instant::now() >= deadline => {
+                    format!("no other member took over within {TRANSFER_TIMEOUT:?}")
+                }
+                Ok(_) => {
+                    sleep(TRANSFER_POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            return Err(Error::TransferFailed { why });
+        }
+        Ok(())
+    }
+
+    /// Returns the identifier of the first peer that is caught up.
+    async fn choose_successor(&self, peers: &[Peer]) -> Result<String, Error> {
+        let mut reasons = Vec::new();
+        for peer in peers {
+            match self.identify_if_caught_up(peer).await {
+                Ok(successor) => return Ok(successor),
+                Err(error) => reasons.push(error.to_string()),
+            }
+        }
+        let why = format!(
+            "no other member is known to be caught up: {}",
+            reasons.join("; ")
+        );
+        Err(Error::TransferFailed { why })
+    }
+
+    async fn identify_if_caught_up(&self, peer: &Peer) -> Result<String, Error> {
+        let settings = &self.settings;
+        if let Some(caught_up) = &settings.caught_up {
+            self.call(&caught_up.at(&peer.address)).await?;
+        }
+        let (Some(pointer), Some(leader)) = (&settings.member_id_pointer, &settings.leader) else {
+            return Ok(peer.name.clone());
+        };
+        let status = Endpoint {
+            condition: None,
+            ..leader.at(&peer.address)
+        };
+        let response = self.call(&status).await?;
+        text_at(&response.json()?, pointer).map_err(|why| Error::InvalidResponse {
+            url: response.url,
+            why,
+        })
+    }
+}

@@ -1,0 +1,150 @@
+//! Tracks which load balancers poll this host, and which readiness each has acknowledged. A wait
+//! for the balancers can end early once all have acknowledged the current readiness.
+//!
+//! Only a balancer that sends its name in the agent check can acknowledge. Without names, two
+//! balancers behind one address look like one, and a monitoring probe looks like a balancer. A
+//! client of `/ready` cannot acknowledge either, because it may need several failed checks to react.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::host_machine::Acknowledgement;
+
+/// How long a balancer is remembered after its last poll. One that stalls or restarts is still
+/// awaited during this time.
+pub const POLL_TIMEOUT: Millis = Millis::seconds(60);
+/// How long a new daemon listens before it assumes that it has seen every balancer.
+const DISCOVERY_TIME: Millis = Millis::seconds(5);
+/// Bounds the memory that clients of the port can use. Further balancers count as unnamed.
+const NAMED_MAX: usize = 64;
+
+/// The recent polls. Times are on the boot-time clock.
+#[derive(Debug)]
+pub struct Balancers {
+    started_ms: u64,
+    /// The last poll of each named balancer.
+    named: BTreeMap<(IpAddr, String), Acknowledgement>,
+    /// The time of the last poll that acknowledged nothing.
+    unnamed_ms: Option<u64>,
+    /// The time of the last agent check without a name.
+    nameless_check_ms: Option<u64>,
+}
+
+impl Balancers {
+    pub const fn new(now_ms: u64) -> Self {
+        Self {
+            started_ms: now_ms,
+            named: BTreeMap::new(),
+            unnamed_ms: None,
+            nameless_check_ms: None,
+        }
+    }
+
+    /// Records that the balancer with this address and name has received a response.
+    pub fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
+        self.named
+            .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
+        if self.named.len() >= NAMED_MAX && !self.named.contains_key(&balancer) {
+            return self.record_unnamed(poll.since_ms);
+        }
+        let last = self.named.entry(balancer).or_insert(poll);
+        if last.since_ms <= poll.since_ms {
+            *last = poll;
+        }
+    }
+
+    /// Records an agent check without a name. A single one from the address of a named balancer is
+    /// ignored, because HAProxy abandons a check before it sends its name if it has stalled.
+    pub fn record_nameless_check(&mut self, client: IpAddr, now_ms: u64) {
+        let previous_ms = self.nameless_check_ms.replace(now_ms);
+        let is_repeated = previous_ms.is_some_and(|at_ms| is_recent(at_ms, now_ms));
+        if is_repeated || !self.named.keys().any(|(address, _)| *address == client) {
+            self.record_unnamed(now_ms);
+        }
+    }
+
+    /// Records a poll that proves nothing about where its sender routes clients.
+    pub const fn record_unnamed(&mut self, now_ms: u64) {
+        self.unnamed_ms = Some(now_ms);
+    }
+
+    /// Returns the readiness that every balancer has acknowledged, if there is one.
+    pub fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
+        let is_discovering = now_ms.saturating_sub(self.started_ms) < DISCOVERY_TIME.0;
+        if is_discovering
+            || self
+                .unnamed_ms
+                .is_some_and(|at_ms| is_recent(at_ms, now_ms))
+        {
+            return None;
+        }
+        let mut polls = self
+            .named
+            .values()
+            .filter(|poll| is_recent(poll.since_ms, now_ms));
+        let oldest = *polls.clone().min_by_key(|poll| poll.since_ms)?;
+        polls
+            .all(|poll| poll.ready == oldest.ready)
+            .then_some(oldest)
+    }
+}
+
+const fn is_recent(at_ms: u64, now_ms: u64) -> bool {
+    now_ms.saturating_sub(at_ms) <= POLL_TIMEOUT.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn poll(
+        balancers: &mut Balancers,
+        name: &str,
+        ready: bool,
+        since_ms: u64,
+    ) -> Option<(bool, u64)> {
+        let balancer = (IpAddr::from([192, 0, 2, 1]), name.to_owned());
+        balancers.record_named(balancer, Acknowledgement { ready, since_ms });
+        balancers
+            .acknowledgement(since_ms)
+            .map(|all| (all.ready, all.since_ms))
+    }
+
+    #[test]
+    fn every_balancer_is_awaited_until_it_is_forgotten() {
+        let balancers = &mut Balancers::new(0);
+        assert_eq!(balancers.acknowledgement(9_000), None, "nothing polls");
+        assert_eq!(poll(balancers, "a", true, 1_000), None, "still discovering");
+        assert_eq!(poll(balancers, "b", true, 6_000), Some((true, 1_000)));
+        assert_eq!(poll(balancers, "a", false, 7_000), None);
+        assert_eq!(poll(balancers, "b", false, 8_000), Some((false, 7_000)));
+        // `b` stalls.
+        assert_eq!(poll(balancers, "a", true, 60_000), None);
+        assert_eq!(poll(balancers, "a", true, 69_000), Some((true, 69_000)));
+    }
+
+    #[test]
+    fn only_one_nameless_check_from_a_known_address_is_ignored() {
+        for (hosts, is_ignored) in [(&[1][..], true), (&[1, 1], false), (&[2], false)] {
+            let balancers = &mut Balancers::new(0);
+            poll(balancers, "a", true, 6_000);
+            for host in hosts {
+                balancers.record_nameless_check(IpAddr::from([192, 0, 2, *host]), 7_000);
+            }
+            assert_eq!(balancers.acknowledgement(8_000).is_some(), is_ignored);
+        }
+    }
+
+    #[test]
+    fn unnamed_or_too_many_balancers_prevent_acknowledgement() {
+        let balancers = &mut Balancers::new(0);
+        balancers.record_unnamed(5_000);
+        assert_eq!(poll(balancers, "a", true, 65_000), None);
+        assert!(poll(balancers, "a", true, 66_000).is_some());
+        for number in 0..NAMED_MAX {
+            poll(balancers, &number.to_string(), true, 66_000);
+        }
+        assert_eq!(poll(balancers, "a", true, 67_000), None);
+    }
+}

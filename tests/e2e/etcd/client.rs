@@ -1,0 +1,152 @@
+//! A client for etcd's JSON gateway, and a background writer that uses it.
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use aegis_updates_http_client::{TlsTrust, builder};
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+/// The writer tries the next member after this long. etcd can drop a proposal during a leadership
+/// transfer, and then does not respond for seconds.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(250);
+/// A write fails after this long, which is `etcdctl`'s default timeout.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
+    builder(TlsTrust::NoCertificates)
+        .pool_max_idle_per_host(0)
+        .build()
+        .unwrap()
+});
+
+/// Posts to a path below `/v3`. Returns `None` unless the request succeeds in time.
+pub async fn call(address: &str, path: &str, body: Value, timeout: Duration) -> Option<Value> {
+    let request = CLIENT
+        .post(format!("http://{address}/v3/{path}"))
+        .json(&body)
+        .timeout(timeout);
+    request
+        .send()
+        .await
+        .ok()?
+        .error_for_status()
+        .ok()?
+        .json()
+        .await
+        .ok()
+}
+
+pub async fn put(address: &str, key: u64, timeout: Duration) -> bool {
+    let text = STANDARD.encode(format!("key-{key}"));
+    call(
+        address,
+        "kv/put",
+        json!({ "key": text, "value": text }),
+        timeout,
+    )
+    .await
+    .is_some()
+}
+
+pub async fn status(address: &str) -> Option<Value> {
+    call(address, "maintenance/status", json!({}), WRITE_TIMEOUT).await
+}
+
+/// Waits until all members agree on a leader, and returns its index and the Raft term.
+pub async fn leader(addresses: &[String]) -> (usize, u64) {
+    wait_for(WAIT_TIMEOUT, "etcd has a leader", async || {
+        let mut statuses = Vec::new();
+        for address in addresses {
+            statuses.push(status(address).await?);
+        }
+        let leader = &statuses[0]["leader"];
+        let index = statuses
+            .iter()
+            .position(|it| it["header"]["member_id"] == *leader)?;
+        let term = statuses[index]["raftTerm"].as_str()?.parse().ok()?;
+        statuses
+            .iter()
+            .all(|it| it["leader"] == *leader)
+            .then_some((index, term))
+    })
+    .await
+}
+
+#[derive(Debug, Default)]
+pub struct Writes {
+    pub acknowledged: u64,
+    /// Attempts that a member refused or did not respond to in time.
+    pub retries: u64,
+    /// The longest time from a write's first attempt to its acknowledgement.
+    pub longest: Duration,
+}
+
+/// Writes one key at a time. Like etcd's own client, it moves to the next member after an error.
+pub struct Writer {
+    addresses: Vec<String>,
+    stop: CancellationToken,
+    task: JoinHandle<Writes>,
+}
+
+impl Writer {
+    pub fn start(addresses: &[String]) -> Self {
+        let stop = CancellationToken::new();
+        let task = tokio::spawn(write_until(addresses.to_vec(), stop.clone()));
+        Self {
+            addresses: addresses.to_vec(),
+            stop,
+            task,
+        }
+    }
+
+    /// Stops writing. Panics if a write failed, or if a member lacks an acknowledged key.
+    pub async fn finish(self) -> Writes {
+        self.stop.cancel();
+        let writes = self.task.await.unwrap();
+        assert!(writes.acknowledged > 0);
+        let range = json!({ "key": STANDARD.encode("key-"), "range_end": STANDARD.encode("key.") });
+        for address in &self.addresses {
+            let response = call(address, "kv/range", range.clone(), WAIT_TIMEOUT)
+                .await
+                .unwrap();
+            let pairs = response["kvs"].as_array().unwrap().iter();
+            let values: BTreeSet<&str> =
+                pairs.map(|pair| pair["value"].as_str().unwrap()).collect();
+            for key in 0..writes.acknowledged {
+                assert!(
+                    values.contains(&*STANDARD.encode(format!("key-{key}"))),
+                    "{address} lacks key {key}"
+                );
+            }
+        }
+        writes
+    }
+}
+
+async fn write_until(addresses: Vec<String>, stop: CancellationToken) -> Writes {
+    let mut writes = Writes::default();
+    while !stop.is_cancelled() {
+        let started = Instant::now();
+        let member = |writes: &Writes| &addresses[writes.retries as usize % addresses.len()];
+        while !put(member(&writes), writes.acknowledged, ATTEMPT_TIMEOUT).await {
+            assert!(
+                started.elapsed() < WRITE_TIMEOUT,
+                "a write failed: {writes:?}"
+            );
+            writes.retries += 1;
+        }
+        writes.acknowledged += 1;
+        writes.longest = writes.longest.max(started.elapsed());
+        sleep(WRITE_INTERVAL).await;
+    }
+    writes
+}

@@ -1,0 +1,81 @@
+//! Tests the etcd profile against a member that requires TLS and a client certificate.
+
+use std::fs;
+use std::process::Stdio;
+use std::time::Duration;
+
+use aegis_updates_core::fleet::view::Replication;
+use aegis_updates_host::adapter::Http;
+use aegis_updates_host::adapter::http::Connection;
+use aegis_updates_server::config::Config;
+use aegis_updates_testbed::ports::Port;
+use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::support::wait::wait_for;
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
+
+use super::{PROFILE, releases};
+
+#[tokio::test]
+async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
+    let Some([_, new]) = releases() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let [ca_file, identity] = ["ca.pem", "identity.pem"].map(|name| directory.path().join(name));
+    let mut authority = CertificateParams::default();
+    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    authority
+        .distinguished_name
+        .push(DnType::CommonName, "authority");
+    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+    let key = KeyPair::generate().unwrap();
+    let certificate = CertificateParams::new(["127.0.0.1".to_owned()])
+        .unwrap()
+        .signed_by(&key, &authority)
+        .unwrap();
+    fs::write(&ca_file, authority.pem()).unwrap();
+    fs::write(&identity, certificate.pem() + &key.serialize_pem()).unwrap();
+
+    let [client, peer] = [(); 2].map(|()| Port::lease().unwrap());
+    let url = format!("https://{}", client.address());
+    let arguments = format!(
+        "--listen-client-urls {url} --advertise-client-urls {url} --listen-peer-urls http://{} --client-cert-auth \
+         --trusted-ca-file ca.pem --cert-file identity.pem --key-file identity.pem",
+        peer.address()
+    );
+    let mut command = tokio::process::Command::new(&new.path);
+    command
+        .args(arguments.split(' '))
+        .current_dir(&directory)
+        .stderr(Stdio::null());
+    let _etcd = command.kill_on_drop(true).spawn().unwrap();
+
+    let config: Config = toml::from_str(&PROFILE.replace("http://192.0.2.1:2379", &url)).unwrap();
+    let adapter = |ca_file, client_certificate| {
+        let mut settings = config.database.http.clone().unwrap();
+        settings.client_certificate = client_certificate;
+        Http::new(
+            settings,
+            Connection {
+                timeout: Duration::from_secs(5),
+                ca_file,
+                ..Default::default()
+            },
+        )
+    };
+    let trusted = adapter(Some(ca_file.clone()), Some(identity.clone())).unwrap();
+    let expected = Some(Replication {
+        is_leader: true,
+        caught_up: Ok(()),
+    });
+    wait_for(WAIT_TIMEOUT, "the member leads", async || {
+        (trusted.replication().await == expected).then_some(())
+    })
+    .await;
+    let health = trusted.health().await;
+    assert_eq!((health.healthy, health.version), (true, Some(new.version)));
+
+    let anonymous = adapter(Some(ca_file.clone()), None).unwrap();
+    assert!(!anonymous.health().await.healthy);
+    assert!(anonymous.replication().await.unwrap().caught_up.is_err());
+    let error = adapter(Some(ca_file.clone()), Some(ca_file)).unwrap_err();
+    assert!(error.to_string().contains("no PEM private key"), "{error}");
+}

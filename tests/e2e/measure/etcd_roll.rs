@@ -1,0 +1,33 @@
+//! Measures the longest write pause in a roll of etcd, and in a scripted runbook that moves the
+//! leader before it stops it. `N` sets the number of rolls of each, which alternate.
+
+use super::{env_number, median};
+use crate::data_loss::assert_output;
+use crate::etcd::client::Writer;
+use crate::etcd::unmanaged::UnmanagedEtcd;
+use crate::etcd::{EtcdCluster, releases};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a measurement: `cargo xtask bench`"]
+async fn etcd_roll() {
+    let [old, new] = releases().unwrap();
+    let (mut rolled_us, mut scripted_us) = (Vec::new(), Vec::new());
+    for _ in 0..env_number("N", 5) {
+        let etcd = EtcdCluster::start(&old).await;
+        let writer = Writer::start(&etcd.addresses);
+        assert_output(&etcd.roll(&new, &[]).await, 0, &[]);
+        rolled_us.push(writer.finish().await.longest.as_micros() as u64);
+        drop(etcd);
+
+        let mut etcd = UnmanagedEtcd::start(&old).await;
+        let writer = Writer::start(&etcd.addresses);
+        etcd.run_runbook(&new).await;
+        scripted_us.push(writer.finish().await.longest.as_micros() as u64);
+    }
+    println!("samples: roll {rolled_us:?} µs, runbook {scripted_us:?} µs");
+    println!(
+        "measure etcd_roll: rolled_us={} scripted_us={}",
+        median(rolled_us),
+        median(scripted_us)
+    );
+}

@@ -1,0 +1,43 @@
+//! Installs an older etcd from conda-forge into the user's cache directory. Tests update it to
+//! Debian's. If the installation fails, those tests are skipped.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::shell::{log, run};
+
+const VERSION: &str = "3.4.16";
+
+/// Environment variable that gives tests the path to the binary. It must not start with `ETCD`,
+/// because etcd itself reads such variables.
+pub const ENV_VAR: &str = "TESTED_OLD_ETCD";
+
+/// Returns the path to the binary, installing it if necessary. If that fails, prints the reason and
+/// returns `None`.
+pub fn program() -> Option<PathBuf> {
+    let cache = crate::rocksdb::cache_home().ok()?;
+    let directory = cache.join(format!("aegis-updates/etcd-{VERSION}"));
+    let program = directory.join("bin/etcd");
+    if program.is_file() {
+        return Some(program);
+    }
+    let mut micromamba = Command::new("micromamba");
+    micromamba.args([
+        "create",
+        "--yes",
+        "--quiet",
+        "--channel",
+        "conda-forge",
+        "--prefix",
+    ]);
+    micromamba.arg(&directory).arg(format!("etcd={VERSION}"));
+    match run(micromamba.stdout(std::io::stderr())) {
+        Ok(()) => Some(program),
+        Err(failure) => {
+            log(format!(
+                "cannot install etcd {VERSION}, which needs micromamba, so its tests will be skipped: {failure}"
+            ));
+            None
+        }
+    }
+}
