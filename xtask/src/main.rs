@@ -73,8 +73,8 @@ Compatibility:
 Benchmarks:
   measure failover|handoff|calm|away|idle|sharing|rehearsal|watchers|history|page|crowd
            Run one benchmark
-  bench    Compare rolls, failover, writes, downloads, idle cost and growth with etcd, curl
-           and target values";
+  bench    Compare rolls, failover, writes, idle cost and growth with etcd and with
+           scripted runbooks";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

@@ -45,7 +45,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For one rack or zone. A leader that freezes or loses power is replaced in about a second. A
+    /// For one rack or zone. A leader that freezes or loses power is replaced after `election_max_ms` or more. A
     /// leader whose process exits is replaced within about 100 ms, regardless of these values.
     pub const LAN: Timing = Timing {
         heartbeat_ms: 200,

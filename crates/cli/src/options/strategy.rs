@@ -119,7 +119,7 @@ pub struct DeadlineArgs {
     /// Require a node to stay healthy this long before moving on
     #[arg(long, value_name = "DURATION")]
     soak: Option<Millis>,
-    /// Wait this long for load balancers to notice that a node is drained
+    /// Wait at most this long for load balancers to notice that a node is drained
     #[arg(long, value_name = "DURATION")]
     drain_grace: Option<Millis>,
     /// Wait at most this long for client connections to close
@@ -140,7 +140,7 @@ pub struct DeadlineArgs {
     /// Wait at most this long for a restarted node's peers to see it
     #[arg(long = "rejoin-deadline", value_name = "DURATION", hide = true)]
     rejoin: Option<Millis>,
-    /// Wait this long for load balancers to return a node to rotation
+    /// Wait at most this long for load balancers to return a node to rotation
     #[arg(long, value_name = "DURATION")]
     ready_settle: Option<Millis>,
     /// Fail an updated node if it stays unhealthy for this long

@@ -96,9 +96,3 @@ pub fn is_unhealthy(view: &ClusterView, node: &Node) -> bool {
 pub fn is_leader_node(view: &ClusterView, node: &Node) -> bool {
     view.is_leader && view.local_member == Some(node.member)
 }
-
-/// Returns the node whose database leads its own replication group, if any reports that.
-pub fn database_leader(view: &ClusterView) -> Option<&NodeName> {
-    let mut hosts = view.hosts.iter();
-    hosts.find_map(|(name, host)| host.leads_database().then_some(name))
-}

@@ -66,7 +66,7 @@ pub struct Remarks {
     /// A problem that needs an operator, even if the database appears healthy.
     #[serde(rename = "trouble")]
     pub problem: Option<String>,
-    /// The result of the last rehearsal since the daemon started.
+    /// The result of the last update's rehearsal. Null after a rollback plan or a daemon restart.
     pub rehearsal: Option<String>,
     /// The version of the aegis-updates daemon.
     #[serde(rename = "updater")]

@@ -78,7 +78,10 @@ impl Protector {
             self.rehearse_upgrade(task, &live).await
         };
         let has_data = self.data_dir_of(&live.launch).is_some();
-        if has_data && !task.policy.skip_rehearsal && !task.policy.recovery {
+        // A rollback is decided without a trial in some cases, so it cannot be reported as passed.
+        if task.is_rollback {
+            self.last_rehearsal.send_replace(None);
+        } else if has_data && !task.policy.skip_rehearsal && !task.policy.recovery {
             record(if rehearsed.is_ok() {
                 "passed"
             } else {

@@ -178,7 +178,7 @@ async function planView(id) {
  * Describes a node's rehearsal: the result that its host reports, and the findings that the plan recorded.
  * @param {Plan} plan
  * @param {PlanNode} node
- * @param {?string} reported Null if the host has rehearsed nothing since its daemon started.
+ * @param {?string} reported Null after a rollback plan or a daemon restart.
  * @returns {string}
  */
 function rehearsalResult(plan, node, reported) {

@@ -312,13 +312,9 @@ fn waves(
 ) -> Vec<Vec<PreviewNode>> {
     let wave_size = usize::try_from(strategy.max_unavailable).unwrap_or(usize::MAX);
     let release_digest = spec.release.as_ref().map(|release| release.sha256);
-    let database_leader = order::database_leader(view);
     let to_preview_node = |node: &&Node| PreviewNode {
         node: node.name.clone(),
-        leads: database_leader.map_or_else(
-            || order::is_leader_node(view, node),
-            |name| *name == node.name,
-        ),
+        leads: order::is_leader_node(view, node),
         running: node.database.version.clone(),
         already_there: release_digest.is_some() && node.database.digest == release_digest,
         disk_free_bytes: None,
