@@ -53,6 +53,31 @@ async fn output_is_complete_and_safe() {
             done"#,
         ),
         (
+            "socket path that is too long",
+            r#"for key in data_dir control_socket; do
+                sed "s|^$key = .*|$key = \"$PWD/$(printf 'd%.0s' {1..100})\"|" $CONFIG > long.toml
+                says "node.$key: .*Shorten this key" au config check --config long.toml
+            done"#,
+        ),
+        (
+            "OpenAPI patterns allow valid values",
+            r#"curl -sf $API/openapi.json > openapi.json; python3 - <<'END'
+import json, re
+schemas = json.load(open("openapi.json"))["components"]["schemas"]
+for name, value in [("Window", "fri-mon 22:00-02:00 Europe/Berlin"), ("Version", "1.3.0-rc.1+fips")]:
+    assert re.search(schemas[name].get("pattern", ""), value), (name, value)
+END"#,
+        ),
+        (
+            "second daemon on the same control socket",
+            r#"printf '[node]\nname = "other"\ndata_dir = "%s"\ncontrol_socket = "%s"\n' $PWD/other $AEGIS_UPDATES_CONTROL_SOCKET > other.toml
+            printf '[listen]\napi = "127.0.0.1:0"\nprobes = "127.0.0.2:0"\nagent_check = "127.0.0.3:0"\nmembers = "127.0.0.4:%s"\n' ${API##*:} >> other.toml
+            printf '[database]\naddress = "%s"\ninstall_path = "%s"\n' $WEB $PWD/other-db >> other.toml; mint 1.0.0 other-db
+            says 'any https:// URL' au cluster init --config other.toml
+            says 'another daemon is listening on.*node.control_socket' timeout 10 $UPDATER serve --config other.toml
+            says ' n3 ' au status"#,
+        ),
+        (
             "comment that continues on the next line",
             r#"umask 077; printf '# C:\\aegis\\\nPASSWORD=horse\n' > db.env
             sed "s|^\[database\]|&\nenvironment_file = \"$PWD/db.env\"|" $CONFIG > env.toml

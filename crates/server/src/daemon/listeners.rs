@@ -14,7 +14,7 @@ use std::{fs, io};
 use aegis_updates_host::files;
 use aegis_updates_host::files::io_context;
 use aegis_updates_host::readiness::{ReadinessSwitch, serve_agent_check};
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -66,7 +66,7 @@ impl Listeners {
             host_allowlist: host_allowlist(config),
             probes: bind(listen.probes).await?,
             agent_check: bind(listen.agent_check).await?,
-            control: bind_control(&config.node.control_socket).map_err(Error::Files)?,
+            control: bind_control(&config.node.control_socket).await?,
         })
     }
 }
@@ -104,9 +104,17 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
     }
 }
 
-/// Binds the control socket, replacing any socket file that an earlier daemon left. This does not
-/// check whether that daemon is still running; the executor lock file does that separately.
-fn bind_control(path: &Path) -> Result<UnixListener, files::Error> {
+/// Binds the control socket, unless another daemon is listening on it. Replacing that socket would
+/// send the other daemon's commands to this one.
+async fn bind_control(path: &Path) -> Result<UnixListener, Error> {
+    if UnixStream::connect(path).await.is_ok() {
+        return Err(Error::ControlSocketInUse(path.to_owned()));
+    }
+    replace_socket(path).map_err(Error::Files)
+}
+
+/// Listens on `path`, replacing any socket file that an earlier daemon left.
+fn replace_socket(path: &Path) -> Result<UnixListener, files::Error> {
     let directory = files::parent(path);
     fs::create_dir_all(directory).map_err(io_context("create the directory", directory))?;
     match fs::remove_file(path) {
