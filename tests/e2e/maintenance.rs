@@ -18,6 +18,8 @@ use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::Child;
 use tokio::time::timeout;
 
+use crate::data_loss::assert_output;
+
 /// Returns the PID of a host's database, and its command line and environment as one string.
 pub fn database_process(cluster: &Cluster, node: &str) -> Option<(u32, String)> {
     let host = cluster.host(node).unwrap();
@@ -70,6 +72,23 @@ async fn drained_node_stays_out_of_rotation_across_reboot() {
     // The drained node can be stopped. A second node cannot, until n2 is back in rotation.
     run_cli_ok(&cluster, "n1", &["cluster", "can-stop", "n2"]).await;
     let can_stop_process = spawn_blocked_can_stop(&cluster, "n3").await;
+    let second_drain = [
+        "--yes",
+        "node",
+        "drain",
+        "n3",
+        "--reason",
+        "x",
+        "--wait",
+        "--timeout",
+        "2s",
+    ];
+    let second_drain = timeout(WAIT_TIMEOUT, run_cli(&cluster, "n1", &second_drain)).await;
+    assert_output(
+        &second_drain.expect("--timeout ends the wait"),
+        3,
+        &["n3 was not drained within 2"],
+    );
     run_cli_ok(&cluster, "n1", &["node", "undrain", "n2"]).await;
     assert!(is_ready(&cluster, "n2").await);
     assert_can_stop_succeeds(can_stop_process).await;

@@ -13,7 +13,7 @@ use aegis_updates_core::base::duration::{Millis, format_duration};
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 use serde_json::Value;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::roll::{blocking_reasons, run_plan, with_warnings};
 use super::{plan, watch};
@@ -43,7 +43,7 @@ pub struct DrainArgs {
     /// Wait until the cluster can tolerate losing the node (requires --yes)
     ///
     /// Intended for scripts. If several hosts request a drain at once, one gets it and the others
-    /// keep waiting.
+    /// keep waiting. After --timeout, the command exits with status 3.
     #[arg(long)]
     wait: bool,
     #[command(flatten)]
@@ -84,7 +84,7 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
     }
     // Fail now if the node does not exist, instead of waiting indefinitely.
     let _: NodeResponse = session.client.get(&format!("/nodes/{node}")).await?;
-    let mut last_reason = None;
+    let (started, mut last_reason) = (Instant::now(), None);
     loop {
         // Retry if a safety check blocks the preview (`NotConfirmed`) or another plan started
         // first. `false`: do not detach.
@@ -95,6 +95,12 @@ pub async fn drain(session: &Session, args: DrainArgs) -> CommandResult {
             }
             outcome => return outcome,
         };
+        if let Some(timeout) = session.globals.timeout
+            && started.elapsed() >= timeout.as_duration()
+        {
+            let message = format!("{node} was not drained within {timeout}: {why}");
+            return Err(Failure::NotConfirmed(message));
+        }
         if last_reason.as_ref() != Some(&why) {
             note!("waiting: {why}");
         }
