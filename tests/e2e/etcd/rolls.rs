@@ -153,6 +153,7 @@ async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
         );
     };
     assert_blocked("n3 is not known to be caught up").await;
+    wait_for_output(&etcd, "status", &["ATTENTION", "n1 is next but is blocked"]).await;
     etcd.network.set(Fault::Lagging(2));
     assert_blocked("n3 is not known to be caught up").await;
     stage::signal(before[2].unwrap(), Signal::STOP);
@@ -164,5 +165,18 @@ async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
     assert_eq!(
         versions(&etcd).await,
         [&*new.version, &old.version, &old.version]
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn preview_warns_if_rejoin_cannot_be_checked() {
+    let Some([old, new]) = releases() else { return };
+    let (health_only, _) = PROFILE.split_once("# A linearizable read").unwrap();
+    let etcd = EtcdCluster::start_with_profile(&old, health_only).await;
+    let previewed = etcd.run_for(&["plan", "preview"], &new, &[]).await;
+    assert_output(
+        &previewed,
+        0,
+        &["cannot check that a restarted database has rejoined"],
     );
 }

@@ -140,8 +140,13 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
     lines.extend(rollback_reason(summary));
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));
-    // Show a transient wait only if it has a deadline after which something else happens.
-    let is_hidden = |wait: &&Wait| wait.kind == WaitKind::Passing && wait.left_ms.is_none();
+    // Show a transient wait only if it has a deadline after which something else happens. The
+    // ATTENTION headline is not about the running plan, so also show the checks that block it.
+    let blocks_plan =
+        |wait: &Wait| summary.verdict == Verdict::Attention && wait.code.starts_with("gate_");
+    let is_hidden = |wait: &&Wait| {
+        wait.kind == WaitKind::Passing && wait.left_ms.is_none() && !blocks_plan(wait)
+    };
     let listed: Vec<&Wait> = summary
         .waits
         .iter()
