@@ -258,8 +258,19 @@ fn find_release_root(
 
 /// Recursively sets the owner of `path` and syncs it. Rejects a symbolic link that is broken or
 /// points outside `root`, because its target is not part of the verified archive.
+///
+/// A directory changes owner after its entries. Otherwise the new owner could replace an entry with
+/// a link, and have the daemon change a file elsewhere.
 fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<(), Error> {
     let metadata = fs::symlink_metadata(path).map_err(staging_error("stat", path))?;
+    if metadata.is_dir() {
+        // The database's user need not be the owner, and must be able to reach every file.
+        let mode = fs::Permissions::from_mode(metadata.mode() | 0o555);
+        fs::set_permissions(path, mode).map_err(staging_error("set the mode of", path))?;
+        for entry in files::entries(path).map_err(Error::Staging)? {
+            finalize_tree(&entry, root, owner)?;
+        }
+    }
     if let Some((user, group)) = owner.filter(|owner| *owner != (metadata.uid(), metadata.gid())) {
         lchown(path, Some(user), Some(group)).map_err(staging_error("set the owner of", path))?;
     }
@@ -279,14 +290,6 @@ fn finalize_tree(path: &Path, root: &Path, owner: Option<(u32, u32)>) -> Result<
                 ),
             })
         };
-    }
-    if metadata.is_dir() {
-        // The database's user need not be the owner, and must be able to reach every file.
-        let mode = fs::Permissions::from_mode(metadata.mode() | 0o555);
-        fs::set_permissions(path, mode).map_err(staging_error("set the mode of", path))?;
-        for entry in files::entries(path).map_err(Error::Staging)? {
-            finalize_tree(&entry, root, owner)?;
-        }
     }
     let opened = File::open(path).map_err(staging_error("open", path))?;
     opened.sync_all().map_err(staging_error("sync", path))
