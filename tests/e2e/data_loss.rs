@@ -132,6 +132,14 @@ async fn rehearsal_refuses_bad_releases_before_any_drain() {
         &["no node was restarted", "a rollback would lose"],
     );
 
+    wait_for(WAIT_TIMEOUT, "n1 reports its rehearsal", async || {
+        let shown = run_cli(&cluster, "n1", &["-o", "json", "node", "show", "n1"]).await;
+        String::from_utf8_lossy(&shown.stdout)
+            .contains("passed for binary")
+            .then_some(())
+    })
+    .await;
+
     // No live data has changed, and no node was drained.
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
     for host in &cluster.hosts {

@@ -14,6 +14,9 @@ use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::Value;
 
+use crate::inputs::run_cases;
+
+const ROLLING_GUIDE: &str = include_str!("../../docs/guides/rolling.md");
 const DASHBOARD: &str = include_str!("../../deploy/grafana/aegis-updates.json");
 
 /// A running Prometheus server. Dropping it kills the process.
@@ -115,6 +118,16 @@ async fn every_dashboard_panel_has_data_after_rollback() {
         })
         .await;
     }
+    // The guide's example check must have a result on a cluster without errors.
+    let (_, example) = ROLLING_GUIDE.split_once("query = \"").unwrap();
+    let (example, _) = example.split_once('"').unwrap();
+    assert_eq!(prometheus.series_count(example).await, 1, "{example}");
+    let lint = format!(
+        "curl -sf {}/metrics -o metrics; promtool check metrics < metrics",
+        cluster.hosts[0].ports.probes.address()
+    );
+    run_cases(&cluster, &[("promtool", &lint)]).await;
+
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     for panel in dashboard["panels"].as_array().unwrap() {
         let query = panel["targets"][0]["expr"].as_str().unwrap();

@@ -70,7 +70,7 @@ impl Host {
             let peers = (1..=size).filter(|peer| *peer != host.number);
             let peers: Vec<String> = peers.map(|peer| format!("10.91.0.{peer}:9090")).collect();
             host.run(&format!(
-                r#"unit aegis Restart=always "ExecStart=/opt/aegis/aegis-server $ARGS --host 0.0.0.0 --peers {}" [Install] WantedBy=multi-user.target
+                r#"unit aegis Restart=always "ExecStart=/opt/aegis/aegis-server $ARGS --host 0.0.0.0 --peers {}" '[Install]' WantedBy=multi-user.target
                 systemctl enable --quiet aegis"#,
                 peers.join(",")
             ));

@@ -146,7 +146,7 @@ fn copy_of_a_running_member_does_not_take_its_place() {
     Host::boot().run(&format!(
         r#"{PLAIN_UNIT}; form
         systemctl stop aegis-updates; cp -a /var/lib/aegis-updates /var/lib/copy; systemctl start aegis-updates
-        {{ printf '%s\n' [node] 'name = "db1"' 'data_dir = "/var/lib/copy"' 'control_socket = "/run/copy.sock"' [listen] 'members = "127.0.0.1:7471"'
+        {{ printf '%s\n' '[node]' 'name = "db1"' 'data_dir = "/var/lib/copy"' 'control_socket = "/run/copy.sock"' '[listen]' 'members = "127.0.0.1:7471"'
           sed -n '/^\[database\]/,/^$/p' /etc/aegis-updates/config.toml; }} > copy.toml
         within 20 status_has ^OK
         timeout 20 aegis-updates serve --config copy.toml 2>&1 | tee /dev/stderr | grep 'this host is a copy of db1'"#

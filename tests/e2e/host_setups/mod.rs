@@ -114,6 +114,20 @@ fn pm2_of_another_user_starts_the_release_exactly_once() {
     }
 }
 
+/// Node.js cuts the PM2 daemon's process title short, and with it the home that the title names.
+#[test]
+#[ignore = "needs the package and root: cargo xtask lab setups"]
+fn long_pm2_home_is_read_in_full() {
+    let host = Host::boot();
+    host.install_pm2();
+    host.run(
+        r#"home=/var/lib/$(printf 'p%.0s' {1..80})
+        env -i PM2_HOME=$home HOME=/var/tmp PATH=/usr/local/bin:/usr/bin pm2 start /opt/aegis/aegis-server \
+            --name aegis --interpreter none -- $ARGS > /dev/null < /dev/null
+        form; grep -F "$home" /etc/aegis-updates/config.toml; roll 1.1.0; serves 1.1.0"#,
+    );
+}
+
 #[test]
 #[ignore = "needs the package and root: cargo xtask lab setups"]
 fn crash_shows_its_cause_under_every_manager() {

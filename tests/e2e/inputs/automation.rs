@@ -108,6 +108,7 @@ async fn context_connects_over_tls_with_the_cluster_ca() {
     let script = r#"export XDG_CONFIG_HOME=$PWD/laptop; url=${API/http/https}; cp $(dirname $CONFIG)/updater/tls/ca.pem .
         within 30 au status --check; new_token me viewer; unset AEGIS_UPDATES_CONTROL_SOCKET
         document 'd["code"] == "certificate" and "--ca-file" in d["remedy"]' --endpoint $url --token-file me.token status
+        curl -sf --cacert ca.pem -H "Authorization: Bearer $(cat me.token)" $url/metrics -o metrics; grep -q aegis_updates_build_info metrics
         au --endpoint $url --token-file - --ca-file ca.pem status < me.token
         fails au context set prod; au context set prod --endpoint $url --token-file me.token
         sed -i '1i # my note' laptop/aegis-updates/cli.toml; au context set prod --ca-file ca.pem; grep 'my note' laptop/aegis-updates/cli.toml
