@@ -80,12 +80,18 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
             check_port(address, config, path),
         );
     }
-    // The host and the database's health.
+    // The host, and the database's health and replication.
     run_host_checks(config, path, &mut report);
     match host::adapter(config) {
         Ok(adapter) => {
             let sample = adapter.health().await;
-            report("database", (!sample.healthy).then_some(sample.detail));
+            let problem = if sample.healthy {
+                let replication = adapter.replication().await;
+                replication.and_then(|replication| replication.caught_up.err())
+            } else {
+                Some(sample.detail)
+            };
+            report("database", problem);
         }
         Err(error) => report("database", Some(error.to_string())),
     }

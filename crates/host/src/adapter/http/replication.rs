@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 
 use super::condition::text_at;
 use super::{Endpoint, Http};
+use crate::adapter::request::BufferedResponse;
 use crate::adapter::{Error, Peer};
 
 /// Stands for the next leader in the URL and body of `transfer_leadership`.
@@ -33,12 +34,14 @@ impl Http {
         })
     }
 
+    /// Also fails without a member ID, so that a wrong pointer is reported before a transfer needs it.
     async fn is_leader(&self) -> Result<bool, Error> {
         let Some(endpoint) = &self.settings.leader else {
             return Ok(false);
         };
-        match self.call(endpoint).await {
-            Ok(_) => Ok(true),
+        let (response, _) = self.read_member_id(endpoint).await?;
+        match endpoint.check(&response) {
+            Ok(()) => Ok(true),
             Err(Error::ConditionNotMet { .. }) => Ok(false),
             Err(error) => Err(error),
         }
@@ -104,17 +107,33 @@ impl Http {
         if let Some(caught_up) = &settings.caught_up {
             self.call(&caught_up.at(&peer.address)).await?;
         }
-        let (Some(pointer), Some(leader)) = (&settings.member_id_pointer, &settings.leader) else {
+        let Some(leader) = &settings.leader else {
             return Ok(peer.name.clone());
         };
-        let status = Endpoint {
+        let (_, id) = self.read_member_id(&leader.at(&peer.address)).await?;
+        Ok(id.unwrap_or_else(|| peer.name.clone()))
+    }
+
+    /// Calls `leader` without testing its condition. Returns the response, and the member's ID if
+    /// `member_id_pointer` is set.
+    async fn read_member_id(
+        &self,
+        leader: &Endpoint,
+    ) -> Result<(BufferedResponse, Option<String>), Error> {
+        let unconditional = Endpoint {
             condition: None,
-            ..leader.at(&peer.address)
+            ..leader.clone()
         };
-        let response = self.call(&status).await?;
-        text_at(&response.json()?, pointer).map_err(|why| Error::InvalidResponse {
-            url: response.url,
-            why,
-        })
+        let response = self.call(&unconditional).await?;
+        let Some(pointer) = &self.settings.member_id_pointer else {
+            return Ok((response, None));
+        };
+        match text_at(&response.json()?, pointer) {
+            Ok(id) => Ok((response, Some(id))),
+            Err(why) => Err(Error::InvalidResponse {
+                url: response.url,
+                why,
+            }),
+        }
     }
 }
