@@ -410,6 +410,7 @@ impl NodeState {
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match failing_soak_check(node, hosts, state) {
             Some(failed_check) => format!("serving, but {failed_check}"),
+            None if is_unhealthy_before_its_turn(node, state) => format!("unhealthy; {doing}"),
             None => doing.to_owned(),
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
@@ -471,6 +472,23 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
     let for_ms = state.run_ms().saturating_sub(progress.since_run_ms);
     node.reachable
         .then(|| (wait_reasons::describe_step(step), Some(for_ms)))
+}
+
+/// Whether the plan has started on an unhealthy node but not yet disrupted it. From the drain
+/// onwards, the step itself explains why the database does not respond.
+fn is_unhealthy_before_its_turn(node: &Node, state: &State) -> bool {
+    let plan = state.active_plan_of(&node.node);
+    let progress = plan.and_then(|plan| plan.nodes.get(&node.node));
+    let is_undisrupted = matches!(
+        progress.map(|progress| &progress.status),
+        Some(
+            progress::Status::Staging
+                | progress::Status::Updating {
+                    step: None | Some(progress::Step::Staging)
+                }
+        )
+    );
+    is_undisrupted && node.reachable && node.healthy == Some(false)
 }
 
 /// Returns the check from the host's own configuration that is failing while the node soaks.

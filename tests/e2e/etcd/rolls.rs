@@ -12,6 +12,7 @@ use super::client::{self, Writer};
 use super::network::Fault;
 use super::{EtcdCluster, PROFILE, releases};
 use crate::data_loss::{ROLLED_BACK, assert_output};
+use crate::inputs::run_cases;
 
 /// Returns the nodes that were granted an update or a rollback, in order.
 async fn granted_nodes(etcd: &EtcdCluster) -> Vec<String> {
@@ -179,4 +180,27 @@ async fn preview_warns_if_rejoin_cannot_be_checked() {
         0,
         &["cannot check that a restarted database has rejoined"],
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn doctor_finds_a_wrong_probe_before_the_daemon_uses_it() {
+    let Some([old, _]) = releases() else { return };
+    let etcd = EtcdCluster::start(&old).await;
+    let script = r#"mistake() { sed "$1" $CONFIG > edited.toml; says "FAIL database: .*$2" au doctor --config edited.toml; }
+        mistake 's,kv/range,kv/rang,' 'status 404'
+        mistake 's,^member_id_pointer = .*,member_id_pointer = "/header/id",' 'no value at /header/id'"#;
+    run_cases(&etcd.cluster, &[("wrong probes", script)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_shows_that_the_next_member_is_unhealthy() {
+    let Some([old, new]) = releases() else { return };
+    let etcd = EtcdCluster::start(&old).await;
+    make_n2_leader(&etcd).await;
+    let frozen = etcd.pids()[2].unwrap();
+    stage::signal(frozen, Signal::STOP);
+    wait_for_output(&etcd, "status", &["ATTENTION"]).await;
+    assert_output(&etcd.roll(&new, &["--detach"]).await, 0, &[]);
+    wait_for_output(&etcd, "status", &["UPDATING", "n3 3.4.16 unhealthy; "]).await;
+    stage::signal(frozen, Signal::CONT);
 }

@@ -339,7 +339,6 @@ fn cli_output_matches_golden_file() {
     );
 }
 
-/// The output must stay short: no leader changes, and no step printed twice for the same operation.
 #[test]
 fn rolled_back_node_keeps_its_failure_class() {
     let plan = ended(&mixed()).unwrap();
@@ -372,6 +371,7 @@ fn status_is_not_ok_while_the_membership_settles() {
     assert_eq!(demoted, Verdict::Ok);
 }
 
+/// The output must stay short: no leader changes, and no step printed twice for the same operation.
 #[test]
 fn watch_prints_each_step_once() {
     let text = render_watch_lines(&rolled_back());
