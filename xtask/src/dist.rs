@@ -101,6 +101,7 @@ impl Package<'_> {
             .arg("-r")
             .args(EXAMPLE_DIRECTORIES.map(|directory| self.workspace.join(directory)))
             .arg(root.join("usr/share/doc/aegis-updates/examples")))?;
+        shell(&root, "find usr -name .gitignore -delete")?;
         self.install_documentation(&program, &root.join("usr/share"))?;
         // Set the modes, which would otherwise depend on the umask.
         run(Command::new("chmod")
