@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use aegis_updates_http_client::{TlsTrust, builder};
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
@@ -88,6 +88,8 @@ pub struct Writes {
     pub retries: u64,
     /// The longest time from a write's first attempt to its acknowledgement.
     pub longest: Duration,
+    /// When that write was acknowledged, in Unix milliseconds.
+    pub longest_at_ms: u64,
 }
 
 /// Writes one key at a time. Like etcd's own client, it moves to the next member after an error.
@@ -145,7 +147,10 @@ async fn write_until(addresses: Vec<String>, stop: CancellationToken) -> Writes 
             writes.retries += 1;
         }
         writes.acknowledged += 1;
-        writes.longest = writes.longest.max(started.elapsed());
+        if started.elapsed() > writes.longest {
+            writes.longest = started.elapsed();
+            writes.longest_at_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+        }
         sleep(WRITE_INTERVAL).await;
     }
     writes

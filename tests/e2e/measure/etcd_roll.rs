@@ -1,11 +1,30 @@
 //! Measures the longest write pause in a roll of etcd, and in a scripted runbook that moves the
 //! leader before it stops it. `N` sets the number of rolls of each, which alternate.
 
+use aegis_updates_core::journal::fact::Fact;
+use aegis_updates_testbed::journal::Journal;
+
 use super::{env_number, median};
 use crate::data_loss::assert_output;
 use crate::etcd::client::Writer;
 use crate::etcd::unmanaged::UnmanagedEtcd;
 use crate::etcd::{EtcdCluster, releases};
+
+/// Names the step that a node last entered before this time.
+async fn step_at(etcd: &EtcdCluster, unix_ms: u64) -> String {
+    let mut journal = Journal::new(etcd.cluster.api.clone());
+    journal.fetch_new().await.unwrap();
+    let mut earlier = journal
+        .records
+        .iter()
+        .filter(|it| it.at_ms <= unix_ms)
+        .rev();
+    let step = earlier.find_map(|record| match &record.fact {
+        Fact::StepEntered { node, step, .. } => Some(format!("{step:?} of {node}")),
+        _ => None,
+    });
+    step.unwrap_or_else(|| "the preview".to_owned())
+}
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a measurement: `cargo xtask bench`"]
@@ -16,7 +35,10 @@ async fn etcd_roll() {
         let etcd = EtcdCluster::start(&old).await;
         let writer = Writer::start(&etcd.addresses);
         assert_output(&etcd.roll(&new, &[]).await, 0, &[]);
-        rolled_us.push(writer.finish().await.longest.as_micros() as u64);
+        let writes = writer.finish().await;
+        rolled_us.push(writes.longest.as_micros() as u64);
+        let step = step_at(&etcd, writes.longest_at_ms).await;
+        println!("samples: {:?} during {step}", writes.longest);
         drop(etcd);
 
         let mut etcd = UnmanagedEtcd::start(&old).await;

@@ -20,7 +20,8 @@ use crate::etcd::{client, releases};
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(25);
 const SIGNALS: [(&str, Signal); 2] = [("frozen", Signal::STOP), ("killed", Signal::KILL)];
 
-/// Lets the cluster settle, and varies where in the heartbeat interval the leader stops.
+/// Lets the cluster settle, and varies where in the heartbeat interval the leader stops. No request
+/// may follow it, because a linearizable read sends a heartbeat.
 async fn settle(attempt: u64) {
     sleep(Duration::from_millis(1_000 + attempt * 73 % 200)).await;
 }
@@ -64,9 +65,9 @@ async fn ours() {
                     .then_some(())
             })
             .await;
-            settle(attempt).await;
             let name = cluster.leader().await.unwrap();
             let leader = cluster.names().iter().position(|it| *it == name).unwrap();
+            settle(attempt).await;
             stage::signal(cluster.hosts[leader].daemon_pid().unwrap(), signal);
             let api = &cluster.api;
             let write = async |count| {
@@ -95,9 +96,8 @@ async fn etcd() {
     for (mode, signal) in SIGNALS {
         let mut samples = Vec::new();
         for attempt in 0..env_number("N", 11) {
-            client::leader(&etcd.addresses).await;
-            settle(attempt).await;
             let (leader, _) = client::leader(&etcd.addresses).await;
+            settle(attempt).await;
             stage::signal(etcd.pid(leader), signal);
             let write = |count| {
                 client::put(
