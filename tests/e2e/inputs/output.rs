@@ -75,7 +75,7 @@ END"#,
             printf '[database]\naddress = "%s"\ninstall_path = "%s"\n' $WEB $PWD/other-db >> other.toml; mint 1.0.0 other-db
             says 'any https:// URL' au cluster init --config other.toml
             says 'another daemon is listening on.*node.control_socket' timeout 10 $UPDATER serve --config other.toml
-            says ' n3 ' au status"#,
+            timeout 10 $UPDATER serve --config other.toml || [ $? = 78 ]; says ' n3 ' au status"#,
         ),
         (
             "comment that continues on the next line",

@@ -1,7 +1,6 @@
 //! The errors that stop the daemon or keep it from starting, and their exit codes.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::{fmt, io};
 
 use aegis_updates_host::{files, json_file, ledger_file, lock, marker, process};
@@ -50,7 +49,6 @@ pub enum Error {
         address: SocketAddr,
         source: io::Error,
     },
-    ControlSocketInUse(PathBuf),
     Store(OpenError),
     /// The Raft thread could not be started, or has stopped.
     Consensus(io::Error),
@@ -87,7 +85,6 @@ impl Error {
                 | bootstrap::Error::Refused(_)
                 | bootstrap::Error::Origins(_),
             )
-            | Self::ControlSocketInUse(_)
             | Self::Listen { .. } => EXIT_CONFIGURATION,
             Self::Store(_)
             | Self::Start(_)
@@ -132,11 +129,6 @@ impl fmt::Display for Error {
             Self::Listen { address, source } => {
                 write!(f, "failed to listen on {address}: {source}")
             }
-            Self::ControlSocketInUse(path) => write!(
-                f,
-                "another daemon is listening on {}; stop it, or set node.control_socket to another path",
-                path.display()
-            ),
             Self::Store(error) => error.fmt(f),
             Self::Start(error) => error.fmt(f),
             Self::Consensus(error) => write!(f, "failed to run the Raft thread: {error}"),

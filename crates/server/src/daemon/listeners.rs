@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use super::error::Error;
+use super::host;
 use crate::config::Config;
 use crate::control::member_service::MemberService;
 use crate::control::service::Service;
@@ -108,7 +109,9 @@ async fn bind(address: SocketAddr) -> Result<TcpListener, Error> {
 /// send the other daemon's commands to this one.
 async fn bind_control(path: &Path) -> Result<UnixListener, Error> {
     if UnixStream::connect(path).await.is_ok() {
-        return Err(Error::ControlSocketInUse(path.to_owned()));
+        let why = "another daemon is listening on it; stop that one, or set node.control_socket to another path";
+        let error = io_context("listen on", path)(io::Error::new(io::ErrorKind::AddrInUse, why));
+        return Err(Error::Host(host::Error::Io(error)));
     }
     replace_socket(path).map_err(Error::Files)
 }
