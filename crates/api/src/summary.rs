@@ -410,7 +410,7 @@ impl NodeState {
         let left_ms = step_remaining_ms(node, state).filter(|_| node.reachable);
         let doing = match failing_soak_check(node, hosts, state) {
             Some(failed_check) => format!("serving, but {failed_check}"),
-            None if is_unhealthy_before_its_turn(node, state) => format!("unhealthy; {doing}"),
+            None if is_unhealthy_before_drain(node, state) => format!("unhealthy; {doing}"),
             None => doing.to_owned(),
         };
         // An unresponsive database reports no version, so fall back to the version of its binary.
@@ -476,7 +476,7 @@ fn plan_activity(node: &Node, state: &State) -> Option<(&'static str, Option<u64
 
 /// Whether the plan has started on an unhealthy node but not yet disrupted it. From the drain
 /// onwards, the step itself explains why the database does not respond.
-fn is_unhealthy_before_its_turn(node: &Node, state: &State) -> bool {
+fn is_unhealthy_before_drain(node: &Node, state: &State) -> bool {
     let plan = state.active_plan_of(&node.node);
     let progress = plan.and_then(|plan| plan.nodes.get(&node.node));
     let is_undisrupted = matches!(

@@ -141,7 +141,7 @@ fn plain_screen(summary: &Summary) -> Vec<String> {
     lines.push(String::new());
     lines.extend(nodes::lines(&summary.nodes));
     // Show a transient wait only if it has a deadline after which something else happens. The
-    // ATTENTION headline is not about the running plan, so also show the checks that block it.
+    // ATTENTION headline does not name the checks that block a plan, so show those too.
     let blocks_plan =
         |wait: &Wait| summary.verdict == Verdict::Attention && wait.code.starts_with("gate_");
     let is_hidden = |wait: &&Wait| {
