@@ -32,6 +32,7 @@ pub mod adapter;
 mod balancers;
 pub mod binary;
 pub mod checks;
+pub mod copies;
 pub mod data;
 pub mod files;
 pub mod health;

@@ -7,7 +7,9 @@ use std::io;
 use std::time::Duration;
 
 use rustix::process::{Gid, Pid, Resource, Rlimit, Signal, Uid, getrlimit, setrlimit};
-use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
+use rustix::thread::{
+    set_thread_gid, set_thread_groups, set_thread_res_gid, set_thread_res_uid, set_thread_uid,
+};
 use serde::{Deserialize, Serialize};
 use tokio::process::{Child, Command};
 
@@ -86,6 +88,30 @@ pub fn set_new_session(command: &mut Command, limits: ResourceLimits, owner: Opt
             Ok(())
         });
     }
+}
+
+/// Runs `operation` on this thread with the file access rights of `owner`, or with the current
+/// rights if that is `None`. Other threads are not affected.
+pub fn as_user<T>(
+    owner: Option<&Owner>,
+    operation: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    let Some(owner) = owner else {
+        return operation();
+    };
+    let own_groups = rustix::process::getgroups()?;
+    let (own_group, own_user) = (rustix::process::getegid(), rustix::process::geteuid());
+    let groups: Vec<Gid> = owner.groups.iter().copied().map(Gid::from_raw).collect();
+    // Only the effective IDs change, so the user can neither signal nor trace this thread.
+    let result = set_thread_groups(&groups)
+        .and_then(|()| set_thread_res_gid(None, Gid::from_raw(owner.group), None))
+        .and_then(|()| set_thread_res_uid(None, Uid::from_raw(owner.user), None))
+        .map_err(io::Error::from)
+        .and_then(|()| operation());
+    set_thread_res_uid(None, own_user, None)?;
+    set_thread_res_gid(None, own_group, None)?;
+    set_thread_groups(&own_groups)?;
+    result
 }
 
 /// Sets the soft and hard limit of a resource.

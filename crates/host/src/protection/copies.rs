@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::describe;
 use crate::binary::install::copy;
 use crate::binary::require_space;
+use crate::copies::{DataDir, SavedFiles};
 use crate::data::COPIES;
 use crate::files::{Error, io_context};
 use crate::{data, files};
@@ -96,23 +97,16 @@ impl Save {
 
     /// Replaces the live files that this job lists with those in `copy`.
     fn restore(&self, copy: &Path) -> Result<(), Error> {
-        for name in &self.restore.files {
-            // Without this check, restoring from a deleted copy would only delete the live files.
-            fs::metadata(copy.join(ID_FILE)).map_err(io_context("find the copy", copy))?;
-            let (saved, live) = (copy.join(name), self.data_dir.join(name));
-            // A directory may be a mount point or a link to another disk, so remove only its
-            // contents.
-            if live.is_dir() {
-                files::entries(&live)?
-                    .iter()
-                    .try_for_each(|entry| remove(entry))?
-            } else {
-                remove(&live)?
-            }
-            copy_tree(&saved, &live, 0, &mut Vec::new())?;
-            sync_file_system(if live.exists() { &live } else { &self.data_dir })?;
+        let saved = SavedFiles {
+            directory: copy.to_owned(),
+            links: None,
+        };
+        let files = &self.restore.files;
+        if files.is_empty() {
+            return Ok(());
         }
-        Ok(())
+        let is_listed = |path: &Path| files.iter().any(|file| path.starts_with(file));
+        DataDir::open(&self.data_dir, None)?.restore(&saved, &is_listed)
     }
 }
 
@@ -132,6 +126,12 @@ pub fn copy_to_scratch(source: &Path, data_dir: &Path) -> Result<(PathBuf, Vec<P
     let entries = data_entries(source).map_err(describe)?;
     let mut torn = Vec::new();
     let mut copy_all = || {
+        if source == data_dir {
+            let copied = DataDir::open(source, None)?.copy_to(&scratch)?;
+            torn.extend(copied.torn.iter().map(|path| source.join(path)));
+            let metadata = fs::metadata(source).map_err(io_context("read", source))?;
+            return give_to_owner(&metadata, &scratch);
+        }
         fs::create_dir(&scratch).map_err(io_context("create", &scratch))?;
         for entry in &entries {
             copy_tree(
@@ -210,11 +210,10 @@ fn size(path: &Path, depth: usize) -> u64 {
     }
 }
 
-/// Copies `from` recursively, and adds the files that kept changing to `torn`. Symbolic links are
-/// followed, because a copied link would give a rehearsal access to live data.
+/// Copies a saved copy recursively, without its symbolic links.
 fn copy_tree(from: &Path, to: &Path, depth: usize, torn: &mut Vec<PathBuf>) -> Result<(), Error> {
     let mut copy = || {
-        let metadata = fs::metadata(from).map_err(io_context("read", from))?;
+        let metadata = fs::symlink_metadata(from).map_err(io_context("read", from))?;
         if metadata.is_dir() {
             if depth >= DEPTH_MAX {
                 return Err(io_context("copy", from)(std::io::Error::other(
@@ -270,6 +269,20 @@ fn copy_file(from: &Path, to: &Path) -> Result<bool, Error> {
         }
     }
     Ok(false)
+}
+
+/// Gives a tree to the owner of the data directory, without following links.
+fn give_to_owner(data_dir: &Metadata, path: &Path) -> Result<(), Error> {
+    if rustix::process::geteuid().is_root() && !path.is_symlink() {
+        if path.is_dir() {
+            let entries = files::entries(path)?;
+            entries
+                .iter()
+                .try_for_each(|entry| give_to_owner(data_dir, entry))?;
+        }
+        chown(path, Some(data_dir.uid()), None).map_err(io_context("set the owner of", path))?;
+    }
+    Ok(())
 }
 
 fn copy_attributes(source_metadata: &Metadata, to: &Path) -> Result<(), Error> {

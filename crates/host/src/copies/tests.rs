@@ -1,0 +1,160 @@
+//! Tests copies and restores on real files. As root, the data belongs to an unprivileged user.
+
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use super::{DataDir, SavedFiles};
+
+const NOBODY: u32 = 65534;
+
+struct Fixture {
+    root: tempfile::TempDir,
+}
+
+impl Fixture {
+    /// Creates a data directory with `documents/a` and `keys`.
+    fn new() -> Self {
+        let root = tempfile::tempdir().unwrap();
+        fs::set_permissions(root.path(), Permissions::from_mode(0o755)).unwrap();
+        let fixture = Self { root };
+        fixture.write("data/documents/a", "old");
+        fixture.write("data/keys", "old");
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.root.path().join(name)
+    }
+
+    /// Writes a file as the database would.
+    fn write(&self, name: &str, text: &str) {
+        let path = self.path(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        for part in path.ancestors().take(name.split('/').count()) {
+            if is_root() {
+                lchown(part, Some(NOBODY), Some(NOBODY)).unwrap();
+            }
+        }
+    }
+
+    fn read(&self, name: &str) -> Option<String> {
+        fs::read_to_string(self.path(name)).ok()
+    }
+
+    /// Replaces an entry with a link.
+    fn link(&self, name: &str, target: &str) {
+        super::restore::remove(&self.path(name)).unwrap();
+        symlink(self.path(target), self.path(name)).unwrap();
+    }
+
+    /// Creates a directory with one file, which only this process's user may enter.
+    fn private_directory(&self) {
+        fs::create_dir(self.path("private")).unwrap();
+        fs::write(self.path("private/keep"), "private").unwrap();
+        fs::set_permissions(self.path("private"), Permissions::from_mode(0o700)).unwrap();
+    }
+
+    fn data(&self) -> DataDir {
+        DataDir::open(&self.path("data"), None).unwrap()
+    }
+
+    fn copy(&self) -> SavedFiles {
+        let directory = self.path("copy");
+        let links = Some(self.data().copy_to(&directory).unwrap().links);
+        SavedFiles { directory, links }
+    }
+}
+
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+#[test]
+fn restore_replaces_a_new_link_and_leaves_its_target_alone() {
+    for (entry, target) in [
+        ("data/documents", "private"),
+        ("data/documents", "other"),
+        ("data/documents/a", "private/keep"),
+        ("data/keys", "other/keep"),
+        ("data/surplus", "other"),
+    ] {
+        let fixture = Fixture::new();
+        fixture.private_directory();
+        fixture.write("other/keep", "other");
+        let saved = fixture.copy();
+        fixture.link(entry, target);
+        fixture.data().restore(&saved, &|_| true).unwrap();
+        for directory in ["private", "other"] {
+            assert_eq!(fixture.path(directory).read_dir().unwrap().count(), 1);
+            assert_eq!(
+                fixture.read(&format!("{directory}/keep")).unwrap(),
+                directory
+            );
+        }
+        let owner = |name| fixture.path(name).metadata().unwrap().uid();
+        assert_eq!(owner("private"), rustix::process::geteuid().as_raw());
+        assert_eq!(owner("data/documents/a"), owner("data"));
+        assert!(fixture.data().differences(&saved).unwrap().is_empty());
+    }
+}
+
+#[test]
+fn files_that_the_user_cannot_read_are_neither_copied_nor_removed() {
+    if !is_root() {
+        return println!("skipped: needs root");
+    }
+    let fixture = Fixture::new();
+    fixture.private_directory();
+    fixture.link("data/stolen", "private/keep");
+    fs::write(fixture.path("data/foreign"), "root's").unwrap();
+    fs::set_permissions(fixture.path("data/foreign"), Permissions::from_mode(0o600)).unwrap();
+    let saved = fixture.copy();
+    assert!(fixture.path("copy/stolen").is_symlink() && !fixture.path("copy/foreign").exists());
+    fixture.data().restore(&saved, &|_| true).unwrap();
+    assert_eq!(fixture.read("data/foreign").unwrap(), "root's");
+
+    // The data directory itself may be replaced with a link.
+    fixture.link("data", "private");
+    lchown(fixture.path("data"), Some(NOBODY), None).unwrap();
+    assert!(DataDir::open(&fixture.path("data"), None).is_err());
+}
+
+#[test]
+fn linked_directory_is_copied_and_restored_through_its_link() {
+    let fixture = Fixture::new();
+    fixture.write("disk/a", "old");
+    fixture.link("data/documents", "disk");
+    let saved = fixture.copy();
+    assert!(!fixture.path("copy/documents").is_symlink());
+    fixture.write("disk/a", "new");
+    fixture.write("disk/b", "new");
+    fs::remove_file(fixture.path("data/documents")).unwrap();
+    fixture.data().restore(&saved, &|_| true).unwrap();
+    assert!(fixture.path("data/documents").is_symlink());
+    assert_eq!(fixture.read("disk/a").unwrap(), "old");
+    assert_eq!(fixture.read("disk/b"), None);
+}
+
+#[test]
+fn restore_changes_only_the_selected_paths_and_keeps_modes() {
+    let fixture = Fixture::new();
+    let document = fixture.path("data/documents/a");
+    fs::set_permissions(&document, Permissions::from_mode(0o640)).unwrap();
+    fixture.write("data/backups/b", "old");
+    let saved = fixture.copy();
+    assert!(!fixture.path("copy/backups").exists());
+    fs::remove_dir_all(fixture.path("data/documents")).unwrap();
+    fixture.write("data/keys", "new");
+    let is_document = |path: &Path| path.starts_with("documents");
+    fixture.data().restore(&saved, &is_document).unwrap();
+    assert_eq!(document.metadata().unwrap().mode() & 0o777, 0o640);
+    let differences = fixture.data().differences(&saved).unwrap();
+    assert_eq!(differences, [Path::new("keys")]);
+
+    // A copy that no longer exists must not look like an empty one.
+    fs::remove_dir_all(&saved.directory).unwrap();
+    assert!(fixture.data().restore(&saved, &|_| true).is_err());
+    assert_eq!(fixture.read("data/keys").unwrap(), "new");
+}
