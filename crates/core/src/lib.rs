@@ -17,6 +17,7 @@
 pub mod access;
 pub mod base;
 pub mod cache;
+pub mod data;
 pub mod decision;
 pub mod dry_run;
 pub mod fleet;

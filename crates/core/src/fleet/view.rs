@@ -16,6 +16,7 @@ use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName};
 use crate::base::limits::HEALTH_AGE_MAX;
+use crate::data::status::DataStatus;
 use crate::plans::progress::Step;
 
 /// The health sample that each host sends to the leader every second.
@@ -71,6 +72,8 @@ pub struct Remarks {
     /// The version of the aegis-updates daemon.
     #[serde(rename = "updater")]
     pub daemon_version: Option<String>,
+    /// The node's open data problems.
+    pub data: DataStatus,
 }
 
 /// How recently the leader received a sample from a host.

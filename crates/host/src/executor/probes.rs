@@ -213,6 +213,7 @@ impl Executor {
                     .as_ref()
                     .and_then(|it| it.last_rehearsal.borrow().clone()),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                data: Default::default(),
             },
         }
     }
