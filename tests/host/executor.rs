@@ -68,7 +68,6 @@ impl ExecutorFixture {
             install: create_dir("host").join("database").into(),
             artifacts: create_dir("artifacts"),
             backups: create_dir("backups"),
-            data: None,
             port: 1,
             fetch_config: FetchConfig::default(),
             keyring: Keyring::new(create_dir("trust"), &FetchConfig::default()),

@@ -40,7 +40,6 @@ fn driver(host: &TestHost, cluster: &Arc<FakeCluster>) -> Driver {
         install: host.settings.install(),
         artifacts: root.to_owned(),
         backups: root.to_owned(),
-        data: None,
         port: host.node.port.number,
         fetch_config: FetchConfig::default(),
         keyring: Keyring::new(root.join("trust"), &FetchConfig::default()),

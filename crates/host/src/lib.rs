@@ -9,7 +9,7 @@
 //!                             |
 //!                        HostEffects
 //!                             |
-//!                          Executor --> binary, process, adapter, data, protection
+//!                          Executor --> binary, process, adapter, protection
 //! ```
 //!
 //! The driver reads the node's *intent*, its desired state, from the replicated state. It asks the
@@ -23,7 +23,7 @@
 //! | Binaries | `binary`, `install`, `marker`, `trust` |
 //! | Processes | `process`, `supervisor`, `session`, `subprocess` |
 //! | Health and traffic | `adapter`, `health`, `checks`, `readiness` |
-//! | Data | `data`, `inventory`, `protection` |
+//! | Data | `copies`, `protection` |
 //! | Utilities | `files`, `json_file`, `mirrored`, `boot_clock` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
@@ -33,11 +33,9 @@ mod balancers;
 pub mod binary;
 pub mod checks;
 pub mod copies;
-pub mod data;
 pub mod files;
 pub mod health;
 pub mod install;
-pub mod inventory;
 pub mod json_file;
 pub mod lock;
 pub mod marker;

@@ -81,3 +81,10 @@ impl fmt::Display for CopyId {
         f.write_str(&self.0)
     }
 }
+
+impl CopyInfo {
+    /// Sorts copies from the oldest to the newest. Numbers do not depend on the host's clock.
+    pub fn age_order(&self) -> (Option<u64>, u64) {
+        (self.id.number(), self.created_unix_ms)
+    }
+}

@@ -1,4 +1,33 @@
-//! What happens to a node's data when its database restarts.
+//! What happens to a node's data when its database restarts. `docs/internals/data-checks.md` states
+//! the rules.
+//!
+//! `decision::decide` is the only place that chooses between starting a binary, restoring data
+//! first, and refusing. It is a pure function of typed `facts`. `procedure` gathers those facts and
+//! carries out the result through the `host::DataHost` trait, so the daemon and the simulation run
+//! the same code.
+//!
+//! | Module | Content |
+//! |---|---|
+//! | `reading` | What a binary read from some files, and the comparison of two readings |
+//! | `facts`, `evidence`, `decision` | The decision before a start |
+//! | `verification` | The verdict after a start |
+//! | `copy`, `expiry` | Copies of the data directory, and when they are deleted |
+//! | `records`, `procedure`, `host` | The durable state, the steps, and the I/O that they need |
+//! | `unknown`, `reasons`, `status` | What an operator is told |
 
 pub mod copy;
+pub mod decision;
+mod evidence;
+pub mod expiry;
+pub mod facts;
+pub mod host;
+pub mod procedure;
+pub mod reading;
+pub mod reasons;
+pub mod records;
 pub mod status;
+pub mod unknown;
+mod verification;
+
+/// A pseudo data model for the files that no model claims.
+pub const OTHER_FILES: &str = "other-files";

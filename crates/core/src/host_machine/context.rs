@@ -13,7 +13,7 @@ use super::action::{Action, Effect};
 use super::input::{EffectDone, HealthProbe, Input, Now};
 use super::ledger::{EffectOwner, InFlightEffect, Ledger, Phase, Work};
 use super::memory::{Host, Memory};
-use super::{data_loss, isolation, permits, probes, reports, restore, revert, work};
+use super::{data_checks, data_loss, isolation, permits, probes, reports, restore, revert, work};
 use crate::base::duration::Millis;
 use crate::fleet::observation::{Notice, Report};
 use crate::plans::progress::Step;
@@ -242,12 +242,10 @@ impl StepContext<'_> {
         is_acknowledged || self.elapsed(since_ms) >= max_wait.0
     }
 
-    /// Puts the node in or out of rotation. A node with missing data always stays out, so that
-    /// clients never read an incomplete database.
+    /// Puts the node in or out of rotation. A node whose data is not verified always stays out, so
+    /// that clients never read an incomplete database.
     pub fn set_ready(&mut self, ready: bool) {
-        let ready = ready && self.ledger.missing_data.is_none();
-        // Once clients can write again, the data no longer counts as unchanged (quiesced).
-        self.ledger.is_quiesced &= !ready;
+        let ready = ready && !data_checks::is_comparison_due(self);
         if self.ledger.ready != ready {
             self.ledger.ready = ready;
             if !ready {

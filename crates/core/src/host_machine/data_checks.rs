@@ -2,49 +2,53 @@
 //! update's steps, and the row below it the `DataEffect` that runs in each.
 //!
 //! ```text
-//! Staging     BackingUp              Restarting           Verifying
-//! Rehearse -> Protect             -> stop, copy, start -> Compare -> Replay -> back in rotation
-//!             (hold writes, count)                           |
-//!                                                            +-> less data: fail, stay drained
+//! Staging     BackingUp              Restarting                    Verifying
+//! Rehearse -> Protect             -> stop, copy, restore, start -> Compare -> Replay -> in rotation
+//!             (shut clients out,                                      |
+//!              count, decide)                                         +-> less data: stay drained
 //! ```
 //!
-//! A *rehearsal* is a trial run of the new binary on a copy of the data. An *inventory* is a count
-//! of the database's data, taken before and after the restart. Writes that peers replicate to the
-//! node in between are stored (held) and replayed afterwards. The *ledger* is the host's durable
-//! state.
+//! A *rehearsal* is a trial run of the new binary on a copy of the data. Writes that peers replicate
+//! to the node during its restart are stored (held) and replayed afterwards. From `Protect` on, the
+//! node is *unverified*, and no path returns it to rotation before a `Compare` has passed. The
+//! *ledger* is the host's durable state.
 //!
-//! The host crate's `protection` module implements the effects. If the node's assigned work (its
-//! intent) has no data policy, they are all skipped.
+//! `data::procedure` implements the effects. If the node's assigned work (its intent) has no data
+//! policy, they are all skipped.
 
 use serde::{Deserialize, Serialize};
 
 use super::action::Effect;
 use super::context::{Flow, StepContext};
-use super::input::{EffectOutput, FailureKind};
-use super::ledger::{Ledger, Work};
+use super::input::{EffectOutput, Failure, FailureKind};
+use super::ledger::Work;
 use super::{reports, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::base::ids::Generation;
+use crate::data::reasons::Finding;
+use crate::data::status::LostData;
 use crate::fleet::intent::Goal;
-use crate::fleet::observation::Report;
+use crate::fleet::observation::{Notice, Report};
 use crate::plans::data_policy::DataPolicy;
+use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
 const RETRY_PAUSE: Millis = Millis(500);
+/// How often a rehearsal, or the protection of a healthy database, is tried if its failure may pass.
+pub(super) const ATTEMPTS_MAX: u32 = 3;
 
 /// An effect that belongs to the data checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DataEffect {
     /// Tries the target on a copy of the data. Fails if it would lose data that is not accepted.
     Rehearse(DataTask),
-    /// Starts storing replicated writes and takes the inventory. In a rollback, also decides which
-    /// data models to restore.
+    /// Shuts clients out, counts the data and decides what to restore. Fails if data would be lost.
     Protect(DataTask),
-    /// Takes the inventory again. A `Permanent` failure means that data is missing.
+    /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
-    /// Delivers the stored writes and stops storing new ones.
+    /// Delivers the stored writes, and lets clients and peers reach the database again.
     Replay,
 }
 
@@ -54,10 +58,12 @@ pub struct DataTask {
     pub generation: Generation,
     pub target: Digest,
     pub is_rollback: bool,
-    /// The plan copies the data itself (`--back-up-data`) or cannot be rolled back (`--irreversible`).
-    pub needs_no_copy: bool,
-    /// The node has been out of rotation ever since the previous restart began.
-    pub is_quiesced: bool,
+    /// The plan cannot be rolled back, so it makes no copy.
+    #[serde(rename = "needs_no_copy")]
+    pub is_irreversible: bool,
+    /// The binary to which a rollback of this update returns.
+    #[serde(default)]
+    pub rollback_target: Option<Digest>,
     pub policy: DataPolicy,
     /// How long a rehearsed binary may take to become healthy.
     pub start_timeout: Millis,
@@ -74,17 +80,49 @@ pub struct DataOutcome {
     pub notes: Vec<String>,
     /// Replicated writes were dropped, so the plan must pause.
     pub pause: bool,
+    pub lost: Vec<LostData>,
+}
+
+impl DataOutcome {
+    pub fn from_findings(findings: &[Finding]) -> Self {
+        let lost = findings.iter().filter_map(|finding| match finding {
+            Finding::Lost(lost) => Some(lost.clone()),
+            _ => None,
+        });
+        Self {
+            notes: findings.iter().map(Finding::to_string).collect(),
+            lost: lost.collect(),
+            ..Self::default()
+        }
+    }
+}
+
+impl DataTask {
+    /// Returns the task of a rollback that a host makes without a plan.
+    pub fn recovery(target: Digest) -> Self {
+        let deadlines = Deadlines::default();
+        Self {
+            generation: Generation::default(),
+            target,
+            is_rollback: true,
+            is_irreversible: false,
+            rollback_target: None,
+            policy: DataPolicy::recovery(),
+            start_timeout: deadlines.verify,
+            stop_timeout: deadlines.stop,
+        }
+    }
 }
 
 /// Which protections are in effect for one restart.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Protection {
-    /// An inventory was recorded, and the comparison is still due.
+    /// The comparison is still due.
     #[serde(rename = "compares")]
     pub comparison_due: bool,
     /// The database must stay down while its data is copied or restored.
     pub stays_down: bool,
-    /// Replicated writes are being stored for a later replay.
+    /// Clients are shut out or replicated writes are stored, until a `Replay`.
     pub holds_writes: bool,
 }
 
@@ -99,35 +137,15 @@ impl DataEffect {
     }
 }
 
-impl Ledger {
-    /// Appends the operator's options to `missing`, a description of the lost data.
-    pub fn missing_data_advice(&self, missing: &str) -> String {
-        format!(
-            "{missing}; the node stays out of rotation. Run `aegis-updates rollback`, or cancel the plan and run \
-             `aegis-updates restart --nodes {} --accept-loss MODEL`",
-            self.node
-        )
-    }
-}
-
-/// Returns why a plan may not take over a node that came back with less data. A plan may do so
-/// only if it restarts the node, and either is a rollback or accepts a loss.
-pub(super) fn unaccepted_loss(
-    context: &StepContext,
-    work: &Work,
-    restarts_node: bool,
-) -> Option<String> {
-    let missing = context.ledger.missing_data.as_ref()?;
-    // Only the task's kind and policy matter here, so `is_quiesced` is arbitrary.
-    let task = data_task(work, false)?;
-    let is_allowed = restarts_node && (task.is_rollback || !task.policy.accept_loss.is_empty());
-    (!is_allowed).then(|| context.ledger.missing_data_advice(missing))
-}
-
 /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
 pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(work, context.ledger.is_quiesced)?;
+    let task = data_task(work)?;
     Some(match &work.failure {
+        Some(failure)
+            if failure.kind == FailureKind::Transient && work.failed_attempts < ATTEMPTS_MAX =>
+        {
+            retry(context)
+        }
         Some(failure) => {
             work::fail_with_effect_error(context, Step::Staging, Class::StagingFailed, failure)
         }
@@ -137,75 +155,96 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
 
 /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
 pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(work, context.ledger.is_quiesced).filter(|_| work.protection.is_none())?;
-    // Persisted first, so that the stored writes are replayed even if the daemon crashes here.
-    context.ledger.holds_writes = true;
-    Some(context.run_for_work(Effect::Data(DataEffect::Protect(task))))
+    let task = data_task(work).filter(|_| work.protection.is_none())?;
+    let effect = begin_protection(context, task);
+    Some(context.run_for_work(effect))
 }
 
-/// Compares the inventory and then replays the stored writes, once the restarted database is
-/// healthy. Returns `None` when clients may return.
-pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let must_compare = work
-        .protection
-        .is_some_and(|protection| protection.comparison_due);
-    if !must_compare {
-        context.ledger.missing_data = None;
-        if !context.ledger.holds_writes {
-            return None;
-        }
-    }
-    let Some(failure) = &work.failure else {
-        let effect = if must_compare {
-            DataEffect::Compare
-        } else {
-            DataEffect::Replay
-        };
-        return Some(context.run_for_work(Effect::Data(effect)));
+/// Returns the `Protect` effect. The ledger is marked first, so that clients are let in again even
+/// if the daemon crashes during the effect.
+pub(super) fn begin_protection(context: &mut StepContext, task: DataTask) -> Effect {
+    context.set_ready(false);
+    (context.ledger.holds_writes, context.ledger.is_unverified) = (true, true);
+    Effect::Data(DataEffect::Protect(task))
+}
+
+/// Retries a `Protect` whose failure may pass. A healthy database soon returns to rotation instead,
+/// but one that does not serve has nothing better to do until the deadline.
+pub(super) fn retry_protection(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let failure = work.failure.as_ref()?;
+    let probe = context.memory.probe.as_ref();
+    let could_serve =
+        probe.is_some_and(|probe| probe.database.healthy) && context.ledger.missing_data.is_none();
+    let has_time = if could_serve {
+        work.failed_attempts < ATTEMPTS_MAX
+    } else {
+        context.elapsed(work.since_ms) < work.intent.deadlines.verify.0
     };
-    // The comparison found less data than before.
-    if must_compare && failure.kind == FailureKind::Permanent {
-        context.ledger.missing_data = Some(failure.detail.clone());
-        return Some(work::fail_with_effect_error(
-            context,
-            Step::Verifying,
-            Class::HealthGateFailed,
-            failure,
-        ));
-    }
-    // Any other failure is retried until the deadline.
-    let deadlines = &work.intent.deadlines;
-    if context.elapsed(work.since_ms) >= deadlines.verify.0.saturating_add(deadlines.backup.0) {
-        return Some(work::fail_with_effect_error(
-            context,
-            Step::Verifying,
-            Class::RejoinFailed,
-            failure,
-        ));
-    }
+    let may_pass = matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull);
+    (context.ledger.is_unverified && may_pass && has_time).then(|| retry(context))
+}
+
+fn retry(context: &mut StepContext) -> Flow {
     context.memory.retry_at_ms = context.now.ms.saturating_add(RETRY_PAUSE.0);
     context.update_work(|work| work.failure = None);
-    Some(Flow::Continue)
+    Flow::Continue
 }
 
-/// Whether stored writes can be delivered now. A database with missing data is about to be
-/// rolled back, so its writes are kept for the binary that follows.
-pub(super) fn can_replay(context: &StepContext) -> bool {
-    let probe = context.memory.probe.as_ref();
-    let is_healthy = probe.is_some_and(|probe| probe.database.healthy);
-    context.ledger.holds_writes && context.ledger.missing_data.is_none() && is_healthy
+/// Keeps the node out of rotation until it is verified, because the database is about to be started
+/// outside a plan.
+pub(super) fn expect_unplanned_start(context: &mut StepContext) {
+    if context.work().and_then(data_task).is_some() {
+        context.set_ready(false);
+        context.ledger.is_unverified = true;
+    }
 }
 
-/// Returns what must still happen before a node whose update failed returns to rotation.
-pub(super) fn overdue_data_effect(context: &StepContext) -> Option<DataEffect> {
-    // `past_commit_point` means that the database may have been restarted.
-    let restarted = context.work().filter(|work| work.past_commit_point);
-    match restarted.and_then(|work| work.protection) {
-        Some(Protection {
-            comparison_due: true,
-            ..
-        }) => Some(DataEffect::Compare),
-        _ => context.ledger.holds_writes.then_some(DataEffect::Replay),
+/// Whether a `Compare` must pass before the node may serve.
+pub(super) fn is_comparison_due(context: &StepContext) -> bool {
+    let protection = context.work().and_then(|work| work.protection);
+    context.ledger.is_unverified
+        || context.ledger.missing_data.is_some()
+        || protection.is_some_and(|protection| protection.comparison_due)
+}
+
+/// Compares the data and then replays the stored writes, once the restarted database is healthy.
+/// Returns `None` when clients may return.
+pub(super) fn verify_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
+    let effect = due_effect(context)?;
+    let Some(failure) = &work.failure else {
+        return Some(context.run_for_work(Effect::Data(effect)));
+    };
+    // Missing data fails the node at once. Any other failure is retried until the deadline.
+    let deadlines = &work.intent.deadlines;
+    let (class, limit_ms) = match (effect, failure.kind) {
+        (DataEffect::Compare, FailureKind::Permanent) => (Class::HealthGateFailed, 0),
+        (DataEffect::Compare, _) => (Class::RejoinFailed, deadlines.verify.0),
+        _ => (
+            Class::RejoinFailed,
+            deadlines.verify.0.saturating_add(deadlines.backup.0),
+        ),
+    };
+    Some(if context.elapsed(work.since_ms) >= limit_ms {
+        work::fail_with_effect_error(context, Step::Verifying, class, failure)
+    } else {
+        retry(context)
+    })
+}
+
+/// Returns what must still happen before the node returns to rotation. The stored writes wait for
+/// the comparison, because a database with missing data is about to be replaced.
+pub(super) fn due_effect(context: &StepContext) -> Option<DataEffect> {
+    if is_comparison_due(context) {
+        return Some(DataEffect::Compare);
+    }
+    context.ledger.holds_writes.then_some(DataEffect::Replay)
+}
+
+/// Records why a comparison failed, for `status`.
+pub(super) fn comparison_failed(context: &mut StepContext, failure: &Failure) {
+    let is_in_progress = context.work().is_some_and(|work| !work.is_answered());
+    if failure.kind == FailureKind::Permanent || !is_in_progress {
+        context.ledger.missing_data = Some(failure.detail.clone());
     }
 }
 
@@ -219,6 +258,7 @@ pub(super) fn data_effect_done(
         protection,
         notes,
         pause,
+        lost,
     } = match output {
         EffectOutput::Data(outcome) => outcome.clone(),
         _ => DataOutcome::default(),
@@ -226,50 +266,54 @@ pub(super) fn data_effect_done(
     if pause || !notes.is_empty() {
         reports::report(context, Report::Data { notes, pause });
     }
+    for lost in lost {
+        reports::report(context, Report::Noticed(Notice::DataLost(lost)));
+    }
     match effect {
         DataEffect::Rehearse(_) => {}
         DataEffect::Protect(_) => {
             context.ledger.holds_writes = protection.holds_writes;
-            context.ledger.is_quiesced = protection.comparison_due;
-            context.update_work(|work| work.protection = Some(protection));
+            context.ledger.is_unverified = protection.comparison_due;
+            // An isolated host also protects the data, outside any work.
+            if context.ledger.recovery.is_none() || context.ledger.step() == Some(Step::BackingUp) {
+                context.update_work(|work| work.protection = Some(protection));
+            }
         }
         DataEffect::Compare => {
-            context.ledger.missing_data = None;
-            context
-                .update_work(|work| work.protection.get_or_insert_default().comparison_due = false);
+            (context.ledger.missing_data, context.ledger.is_unverified) = (None, false);
+            context.update_work(|work| {
+                if let Some(protection) = &mut work.protection {
+                    protection.comparison_due = false;
+                }
+            });
         }
         DataEffect::Replay => context.ledger.holds_writes = false,
     }
 }
 
 /// Builds the task for this work. Returns `None` if the intent has no data checks.
-fn data_task(work: &Work, is_quiesced: bool) -> Option<DataTask> {
+fn data_task(work: &Work) -> Option<DataTask> {
     let intent = &work.intent;
-    let (target, is_rollback, needs_no_copy) = match &intent.goal {
-        Goal::Stage {
-            target,
-            url,
-            back_up_data,
-            ..
+    let (target, is_rollback, is_irreversible, rollback_target) = match &intent.goal {
         // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
         // restart.
-        } => (target, url.is_none() && !intent.restart, *back_up_data),
+        Goal::Stage { target, url, .. } => (target, url.is_none() && !intent.restart, false, None),
         Goal::Update {
             target,
-            is_rollback_plan: undoes_update,
-            back_up_data,
+            rollback_target,
+            is_rollback_plan,
             irreversible,
             ..
-        } => (target, *undoes_update, *back_up_data || *irreversible),
-        Goal::Rollback { target, .. } => (target, true, false),
+        } => (target, *is_rollback_plan, *irreversible, Some(rollback_target.digest)),
+        Goal::Rollback { target, .. } => (target, true, false, None),
         Goal::Drain | Goal::Revert => return None,
     };
     Some(DataTask {
         generation: intent.generation,
         target: target.digest,
         is_rollback,
-        needs_no_copy,
-        is_quiesced,
+        is_irreversible,
+        rollback_target,
         policy: intent.data_policy.clone()?,
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,

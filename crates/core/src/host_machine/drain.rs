@@ -131,7 +131,10 @@ pub(super) fn drive_backing_up(
     work: &Work,
     probe: &HealthProbe,
 ) -> Flow {
-    match prepare_files(context, work, probe).or_else(|| data_checks::protect_data(context, work)) {
+    let flow = data_checks::retry_protection(context, work)
+        .or_else(|| prepare_files(context, work, probe))
+        .or_else(|| data_checks::protect_data(context, work));
+    match flow {
         Some(flow) => flow,
         None => work::enter(context, Step::Swapping),
     }
@@ -210,6 +213,6 @@ pub(super) fn revert_if_recovered(context: &mut StepContext, work: &Work) -> Opt
     let Some(probe) = probes::recent_probe(context) else {
         return Some(Flow::Wait);
     };
-    answer_if_satisfied(&work.intent, &probe)
+    answer_if_satisfied(context, &work.intent, &probe)
         .map(|answer| revert::revert_and_answer(context, answer))
 }

@@ -20,7 +20,7 @@
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
-use super::{data_loss, probes, restore, revert, swap};
+use super::{data_checks, data_loss, probes, restore, revert, swap};
 use crate::base::limits::ISOLATED_AFTER;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
@@ -139,6 +139,7 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
     context.ledger.recovery = Some(IsolatedRecovery::Started {
         at_ms: context.now.ms,
     });
+    data_checks::expect_unplanned_start(context);
     Some(context.run_effect(
         EffectOwner::IsolatedRecovery,
         swap::unplanned_start(context, digest),

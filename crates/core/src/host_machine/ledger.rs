@@ -77,11 +77,11 @@ pub struct Ledger {
     /// replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub holds_writes: bool,
-    /// The node has been out of rotation ever since its data was last counted before a restart.
+    /// The database may have been restarted, and its data has not been compared since. The node
+    /// stays out of rotation while this is set.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub is_quiesced: bool,
-    /// Describes the data that was missing after the restart. The node stays out of rotation while
-    /// this is set.
+    pub is_unverified: bool,
+    /// Why the last comparison failed. The node stays out of rotation while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing_data: Option<String>,
     /// The last good binary, to which recovery returns. Normally the last one that was seen
@@ -248,7 +248,7 @@ impl Ledger {
             awaiting_restore: None,
             data_copy: None,
             holds_writes: false,
-            is_quiesced: false,
+            is_unverified: false,
             missing_data: None,
             last_good: None,
             backed_up: None,
@@ -272,6 +272,7 @@ impl Ledger {
             awaiting_restore: self.awaiting_restore,
             data_copy: self.data_copy,
             holds_writes: self.holds_writes,
+            is_unverified: self.is_unverified,
             missing_data: self.missing_data,
             last_good: self.last_good,
             backed_up: self.backed_up,

@@ -74,6 +74,10 @@ pub struct Memory {
     pub backup_retry_at_ms: u64,
     /// The generation after whose failure the database was already started once.
     pub restarted_for: Option<Generation>,
+    /// The data checks have allowed the restore of an earlier binary outside a plan.
+    pub is_restore_protected: bool,
+    /// How often they have failed to run for it.
+    pub restore_protection_failures: u32,
     /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
     /// What the load balancers have acknowledged, as last received.

@@ -9,6 +9,7 @@
 
 use super::action::Effect;
 use super::context::StepContext;
+use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, HealthProbe, Process};
 use super::ledger::{Phase, Work};
 use super::{data_checks, reports};
@@ -202,8 +203,12 @@ pub(super) fn record_effect_result(
     completed_effect: &Effect,
     result: &Result<EffectOutput, Failure>,
 ) {
-    let Ok(output) = result else {
-        return;
+    let output = match (result, completed_effect) {
+        (Ok(output), _) => output,
+        (Err(failure), Effect::Data(DataEffect::Compare)) => {
+            return data_checks::comparison_failed(context, failure);
+        }
+        (Err(_), _) => return,
     };
     match (completed_effect, output) {
         (Effect::Prepare { digest, .. }, _) => {

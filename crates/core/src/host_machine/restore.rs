@@ -2,14 +2,15 @@
 //! outcome of any such recovery. `isolation` decides when a restore is allowed, and chooses the
 //! binary.
 //!
-//! A restore has four parts: copy the binary next to the install path (prepare), rename it into
-//! place (swap), stop the database, and start it again. If the database recovers before the stop,
-//! the restore is abandoned and the swap is undone. Progress is stored in the ledger, the host's
-//! durable state.
+//! The data checks come first, and refuse a restore that would lose data. A restore then has four
+//! parts: copy the binary next to the install path (prepare), rename it into place (swap), stop the
+//! database, and start it again. If the database recovers before the stop, the restore is abandoned
+//! and the swap is undone. Progress is stored in the ledger, the host's durable state.
 
 use super::action::{BinarySource, Effect};
 use super::context::{Flow, StepContext};
-use super::input::{EffectOutput, Failure, HealthProbe};
+use super::data_checks::{self, DataTask};
+use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
 use super::{data_loss, probes, reports, revert, swap};
 use crate::base::digest::Digest;
@@ -32,6 +33,8 @@ pub(super) fn begin_restore(
     let digest = target.map(|target| target.digest);
     let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
+    context.memory.is_restore_protected = false;
+    context.memory.restore_protection_failures = 0;
     context.ledger.recovery = Some(match candidate {
         Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
         None => IsolatedRecovery::Restored,
@@ -60,6 +63,15 @@ pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest)
         }
     }
     let effect = match part {
+        0 if !context.memory.is_restore_protected => {
+            let deadlines = revert::deadlines(context);
+            let task = DataTask {
+                start_timeout: deadlines.verify,
+                stop_timeout: deadlines.stop,
+                ..DataTask::recovery(digest)
+            };
+            data_checks::begin_protection(context, task)
+        }
         part if part < SWAPPED => next_install_effect(context, part, digest, BinarySource::Backup),
         part if part < STOPPED => Effect::Stop {
             timeout: revert::deadlines(context).stop,
@@ -131,7 +143,17 @@ pub(super) fn handle_recovery_result(
         Some(IsolatedRecovery::Restoring { part, digest }) => Some((part, digest)),
         _ => None,
     };
+    let is_protection = matches!(effect, Effect::Data(_));
+    let memory = &mut *context.memory;
     let outcome = match (restoring, result) {
+        (_, Ok(_)) if is_protection => return memory.is_restore_protected = true,
+        (_, Err(failure))
+            if is_protection
+                && failure.kind == FailureKind::Transient
+                && memory.restore_protection_failures + 1 < data_checks::ATTEMPTS_MAX =>
+        {
+            return memory.restore_protection_failures += 1;
+        }
         (Some((part, digest)), Ok(_)) if part < STOPPED => {
             let part = part.saturating_add(1);
             context.ledger.recovery = Some(IsolatedRecovery::Restoring { part, digest });

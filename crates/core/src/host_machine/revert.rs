@@ -19,10 +19,12 @@ use super::work::answer_if_satisfied;
 use super::{data_checks, data_loss, isolation, permits, reports, swap};
 use crate::base::duration::Millis;
 use crate::base::limits::RECONNECT_GRACE;
+use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::Deadlines;
 
 const RETRY_INTERVAL: Millis = Millis(1_000);
+const RECHECK_INTERVAL: Millis = Millis(5_000);
 const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
 /// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
 /// retries a skipped undrain later.
@@ -75,19 +77,27 @@ pub(super) fn drive_revert(
             Some(_) => context.run_for_work(Effect::RemovePrepared),
             None => context.next_part(),
         },
-        // Replay any writes that were stored during the downtime before the undrain.
-        part if part < UNDRAINED && data_checks::can_replay(context) => {
-            context.run_for_work(Effect::Data(DataEffect::Replay))
-        }
-        part if part < UNDRAINED => {
-            if context.ledger.drained && context.ledger.missing_data.is_none() {
-                context.run_for_work(Effect::Undrain)
-            } else {
-                context.next_part()
+        part if part < UNDRAINED => match data_checks::due_effect(context) {
+            // The stored writes are replayed before the undrain. If that has to wait, `clean_up`
+            // returns the node to rotation later.
+            Some(effect) if may_run_data_checks(context, work, probe) => {
+                context.run_for_work(Effect::Data(effect))
             }
-        }
+            Some(DataEffect::Compare) => context.next_part(),
+            _ if context.ledger.drained => context.run_for_work(Effect::Undrain),
+            _ => context.next_part(),
+        },
         _ => finish_revert(context, work, answer),
     }
+}
+
+/// Whether a revert runs the data checks that are due. Staging does not, because its plan is about
+/// to restart the node, and a node that has served can no longer be restored without consent.
+fn may_run_data_checks(context: &StepContext, work: &Work, probe: &HealthProbe) -> bool {
+    let is_staging = matches!(work.intent.goal, Goal::Stage { .. });
+    probe.database.healthy
+        && context.ledger.missing_data.is_none()
+        && !(is_staging && data_checks::is_comparison_due(context))
 }
 
 /// Reinstalls the running binary if this agent replaced the installed one. An external change
@@ -171,7 +181,7 @@ fn finish_revert(context: &mut StepContext, work: &Work, answer: Option<&IntentR
             let Some(probe) = context.fresh_probe() else {
                 return Flow::Wait;
             };
-            let rechecked_answer = answer_if_satisfied(&work.intent, &probe);
+            let rechecked_answer = answer_if_satisfied(context, &work.intent, &probe);
             Some(
                 rechecked_answer.unwrap_or_else(|| IntentResult::GrantReturned {
                     reason: format!(
@@ -202,9 +212,10 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
     }
     // In an unfinished hard fork (an update of all nodes together), this node may be the only
     // one on its release, so it must not serve.
-    let must_stay_drained =
-        isolation::is_in_unresolved_hard_fork(context) || context.ledger.missing_data.is_some();
-    let is_clean = !context.ledger.drained && context.ledger.ready && !context.ledger.holds_writes;
+    let must_stay_drained = isolation::is_in_unresolved_hard_fork(context);
+    let is_clean = !context.ledger.drained
+        && context.ledger.ready
+        && data_checks::due_effect(context).is_none();
     if must_stay_drained || is_clean || !probe.database.healthy {
         return back_up_good_binary(context, probe).unwrap_or(Flow::Wait);
     }
@@ -225,7 +236,7 @@ pub(super) fn clean_up(context: &mut StepContext, probe: &HealthProbe) -> Flow {
         return Flow::Wait;
     }
     // Return to rotation, one action per call: finish the data checks, undrain, become ready.
-    if let Some(effect) = data_checks::overdue_data_effect(context) {
+    if let Some(effect) = data_checks::due_effect(context) {
         return context.run_effect(EffectOwner::Cleanup, Effect::Data(effect));
     }
     if context.ledger.drained {
@@ -260,6 +271,7 @@ fn start_abandoned_database(context: &mut StepContext, probe: &HealthProbe) -> O
         return None;
     }
     context.memory.restarted_for = Some(context.ledger.newest_generation);
+    data_checks::expect_unplanned_start(context);
     Some(context.run_effect(EffectOwner::Cleanup, swap::unplanned_start(context, digest)))
 }
 
@@ -285,11 +297,14 @@ pub(super) fn handle_cleanup_result(
 ) {
     match (effect, result) {
         (_, Ok(_)) => {}
-        // The comparison found that data is missing, which keeps the node out of rotation.
-        (Effect::Data(DataEffect::Compare), Err(failure))
-            if failure.kind == FailureKind::Permanent =>
-        {
-            context.ledger.missing_data = Some(failure.detail.clone());
+        // The cause may go away, so the check runs again without an operator.
+        (Effect::Data(DataEffect::Compare), Err(_)) => {
+            context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
+        }
+        // The data could not be copied or restored yet, so the database was not started.
+        (Effect::Start { .. }, Err(failure)) if failure.kind == FailureKind::DiskFull => {
+            context.memory.restarted_for = None;
+            context.memory.retry_at_ms = context.now.ms.saturating_add(RECHECK_INTERVAL.0);
         }
         // Retry slowly. A full disk stays full for a while, and nothing waits for this copy.
         (Effect::BackUp { .. }, Err(_)) => {

@@ -127,13 +127,9 @@ fn choose_next_part(
     target: &Binary,
 ) -> Flow {
     let observed = &probe.database;
-    let will_restart = work.intent.restart || !probe.serves(target);
-    // Fail if the restart would lose data and the operator has not accepted that loss.
-    if let Some(detail) = data_checks::unaccepted_loss(context, work, will_restart) {
-        return work::fail(context, Step::Staging, Class::StagingFailed, detail);
-    }
-    // A restart plan keeps the current binary, so there is nothing to download.
-    if work.intent.restart {
+    // A restart plan keeps the current binary, so there is nothing to download. Nor is there for a
+    // node that runs the target but is not verified, and so is restarted as well.
+    if work.intent.restart || probe.serves(target) && data_checks::is_comparison_due(context) {
         context.update_work(|work| work.part = FETCH_DONE);
         return Flow::Continue;
     }

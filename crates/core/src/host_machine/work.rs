@@ -75,7 +75,7 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
     let Some(probe) = probes::recent_probe(context) else {
         return Flow::Wait;
     };
-    if let Some(answer) = answer_if_satisfied(&work.intent, &probe) {
+    if let Some(answer) = answer_if_satisfied(context, &work.intent, &probe) {
         return revert::revert_and_answer(context, answer);
     }
     if let Goal::Rollback { target, .. } = &work.intent.goal
@@ -255,7 +255,11 @@ pub(super) fn succeed(context: &mut StepContext, work: &Work) -> Flow {
 }
 
 /// Returns the answer to report if the intent needs no action, which avoids a needless restart.
-pub(super) fn answer_if_satisfied(intent: &Intent, probe: &HealthProbe) -> Option<IntentResult> {
+pub(super) fn answer_if_satisfied(context: &StepContext, intent: &Intent, probe: &HealthProbe) -> Option<IntentResult> {
+    // Only a restart can bring missing data back.
+    if context.ledger.missing_data.is_some() {
+        return None;
+    }
     // A restart plan is never satisfied in advance, because a probe does not show which settings
     // the process started with.
     let serves = |target| !intent.restart && probe.serves(target);

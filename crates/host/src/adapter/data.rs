@@ -1,70 +1,164 @@
 //! The `Adapter` methods behind the data checks, which verify that a restart loses no records.
 //!
-//! A model is one kind of data, such as SQL tables, keys or documents. An inventory holds the
-//! record counts of each model.
+//! A model is one kind of data, such as SQL tables, keys or documents.
 
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::reading::{Items, Reading};
+use aegis_updates_core::data::unknown::Unknown;
 
 use super::Adapter;
-use super::aegis::inventory as aegis;
-use crate::inventory::{Inventory, Items};
+use super::aegis::survey::{Survey, has_users};
+use super::aegis::{Credentials, count};
+use crate::copies::DataDir;
+use crate::files;
 
 /// The only model that Aegis replicates.
 pub const REPLICATED_MODEL: &str = "sql";
 
 impl Adapter {
-    /// Counts every model. A model that cannot be counted carries the reason.
-    pub async fn inventory(&self) -> Inventory {
+    /// Counts every model through the database's API.
+    pub async fn count(&self) -> Result<Reading, Unknown> {
         match self {
-            Self::Aegis(aegis) => aegis.inventory().await,
-            Self::Http(http) => http.inventory().await,
+            Self::Aegis(aegis) => aegis.count().await,
+            Self::Http(http) => http.count().await,
         }
     }
 
-    /// Returns a description of the data that the inventory omits, or `None` if it omits nothing.
-    /// Fails with the reason if no inventory can be taken. Cheap enough for a plan's preview.
-    pub async fn inventory_limits(&self) -> Result<Option<&'static str>, String> {
+    /// Checks that the database can be counted. Cheap enough for a plan's preview.
+    pub async fn probe_count(&self) -> Result<(), Unknown> {
         match self {
-            Self::Aegis(server) => server.probe_inventory().await.map(|()| Some(aegis::LIMITS)),
-            Self::Http(http) if http.counters().is_empty() => {
-                Err("`database.http.inventory` is not configured".to_owned())
+            Self::Aegis(aegis) => aegis.probe_count().await,
+            Self::Http(http) if http.counters().is_empty() => Err(Unknown::NotCountable),
+            Self::Http(_) => Ok(()),
+        }
+    }
+
+    /// Whether the database has routes that count its data, or `None` if it does not say.
+    pub async fn is_countable(&self) -> Option<bool> {
+        match self.probe_count().await {
+            Err(Unknown::NotCountable) => Some(false),
+            Err(why) if !why.is_login() => None,
+            _ => Some(true),
+        }
+    }
+
+    /// Explains `Unknown::NotCountable` to an operator.
+    pub const fn why_uncountable(&self) -> &'static str {
+        match self {
+            Self::Aegis(_) => "the database does not list its collections",
+            Self::Http(_) => "`database.http.inventory` is not configured",
+        }
+    }
+
+    /// Describes the data that the counts omit, if any.
+    pub const fn count_limits(&self) -> Option<&'static str> {
+        match self {
+            Self::Aegis(_) => Some(count::LIMITS),
+            Self::Http(_) => None,
+        }
+    }
+
+    pub const fn surveys_files(&self) -> bool {
+        matches!(self, Self::Aegis(_))
+    }
+
+    /// Reads what the database's files show and its API does not. Blocking.
+    pub fn survey(&self, data: &DataDir) -> Result<Option<Survey>, files::Error> {
+        self.surveys_files().then(|| Survey::read(data)).transpose()
+    }
+
+    /// Adds a survey to the counts. `known_items` are the tables that earlier readings had.
+    pub async fn complete(
+        &self,
+        reading: &mut Reading,
+        survey: &Survey,
+        known_items: &BTreeSet<String>,
+    ) -> Result<(), Unknown> {
+        match self {
+            Self::Aegis(aegis) => aegis.complete(reading, survey, known_items).await,
+            Self::Http(_) => Ok(()),
+        }
+    }
+
+    /// Hashes a model's records, regardless of their order and file format. Returns `None` if they
+    /// cannot all be listed.
+    pub async fn content_digest(&self, model: &str, reading: &Reading) -> Result<Option<Digest>, Unknown> {
+        match (self, reading.items(model)) {
+            (Self::Aegis(aegis), Some(items)) => aegis.content_digest(model, items).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the paths in the data directory of each model that can be restored alone.
+    pub fn model_files(&self) -> BTreeMap<String, Vec<String>> {
+        match self {
+            Self::Aegis(_) => {
+                let owned = |(model, files): (&str, &[&str])| {
+                    (model.to_owned(), files.iter().map(ToString::to_string).collect())
+                };
+                count::MODEL_FILES.map(owned).into()
             }
-            Self::Http(_) => Ok(None),
+            Self::Http(http) => {
+                let counters = http.counters().iter();
+                let counters = counters.filter(|(_, counter)| !counter.files.is_empty());
+                counters.map(|(model, counter)| (model.clone(), counter.files.clone())).collect()
+            }
         }
     }
 
-    /// Hashes a model's records, regardless of their order and file format.
-    pub async fn content_digest(&self, model: &str, data_dir: &Path) -> Result<Digest, String> {
+    /// Returns the models that some versions of the database lose at every restart.
+    pub fn models_in_memory(&self) -> BTreeSet<String> {
         match self {
-            Self::Aegis(aegis) => aegis.content_digest(model, data_dir).await,
-            Self::Http(_) => Err(
-                "the http adapter can count records but cannot compare their content".to_owned(),
-            ),
+            Self::Aegis(_) => [count::VAULT_MODEL.to_owned()].into(),
+            Self::Http(_) => BTreeSet::new(),
         }
     }
 
-    /// Returns the paths in the data directory that a rollback restores for this model.
-    pub fn model_files(&self, model: &str) -> Vec<String> {
-        match self {
-            Self::Aegis(_) => aegis::model_files(model)
-                .iter()
-                .map(ToString::to_string)
-                .collect(),
-            Self::Http(http) => http
-                .counters()
-                .get(model)
-                .map(|counter| counter.files.clone())
-                .unwrap_or_default(),
+    /// Makes a trial's database create an administrator in its copy of the data, and logs in as that
+    /// user from now on. A trial then works whatever has happened to the configured login.
+    pub fn add_trial_login(
+        &self,
+        data: &DataDir,
+        environment: &mut BTreeMap<String, String>,
+    ) -> Result<(), Unknown> {
+        let Self::Aegis(aegis) = self else {
+            return Ok(());
+        };
+        // A server without users behaves differently, and the trial must show that.
+        let has_users = has_users(data).map_err(|error| Unknown::failed(error.to_string()))?;
+        if !has_users && !environment.contains_key("AEGIS_ADMIN_USERNAME") {
+            aegis.set_credentials(None);
+            return Ok(());
         }
+        // Nothing outside the trial's private network can reach this user.
+        let credentials = Credentials {
+            username: "aegis-updates-trial".to_owned(),
+            password: "Trial-login-of-aegis-updates-1".to_owned(),
+        };
+        for (name, value) in [
+            ("AEGIS_ADMIN_USERNAME", &credentials.username),
+            ("AEGIS_ADMIN_PASSWORD", &credentials.password),
+        ] {
+            environment.insert(name.to_owned(), value.clone());
+        }
+        aegis.set_credentials(Some(credentials));
+        Ok(())
     }
 
-    /// Whether peers send this node writes that it misses while it is down.
-    pub async fn accepts_replication(&self) -> bool {
+    /// Whether closing the database's port stops every write. Another database may receive writes
+    /// from its peers on a port that the daemon does not know.
+    pub const fn can_refuse_clients(&self) -> bool {
+        matches!(self, Self::Aegis(_))
+    }
+
+    /// Whether peers send this node writes that it misses while it is down, or `None` if the
+    /// database does not say.
+    pub async fn accepts_replication(&self) -> Option<bool> {
         match self {
             Self::Aegis(aegis) => aegis.accepts_replication().await,
-            Self::Http(_) => false,
+            Self::Http(_) => Some(false),
         }
     }
 

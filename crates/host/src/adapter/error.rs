@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_http_client::root_cause;
 
 #[derive(Debug, thiserror::Error)]
@@ -32,6 +33,23 @@ pub enum Error {
     BadSetting { setting: &'static str, why: String },
     #[error("adapter_cannot: this database cannot {what}")]
     Unsupported { what: &'static str },
+}
+
+impl Error {
+    /// Classifies the failure of a request that counts data.
+    pub(super) fn into_unknown(self, has_credentials: bool) -> Unknown {
+        let detail = self.to_string();
+        match self {
+            Self::UnexpectedStatus { status: 404, .. } => Unknown::NotCountable,
+            // The server is busy, which says nothing about the route or the login.
+            Self::NoResponse { .. }
+            | Self::UnexpectedStatus { status: 408 | 429, .. }
+            | Self::LoginRefused { status: 408 | 429 | 500.., .. } => Unknown::NoResponse { detail },
+            Self::UnexpectedStatus { status: 401 | 403, .. } if !has_credentials => Unknown::LoginRequired,
+            Self::UnexpectedStatus { status: 401 | 403, .. } | Self::LoginRefused { .. } => Unknown::LoginRefused,
+            _ => Unknown::BadResponse { detail },
+        }
+    }
 }
 
 /// Describes why no response arrived, worded to follow the URL.

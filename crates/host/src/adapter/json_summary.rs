@@ -20,6 +20,8 @@ pub struct Summary {
     pub length: Option<u64>,
     /// The value itself, if it is a non-negative integer.
     pub number: Option<u64>,
+    /// For an array, how many elements expire. For an object, 1 if it has a numeric `ttl`.
+    pub expiring: u64,
 }
 
 /// Summarizes each field of the response's top-level object.
@@ -117,6 +119,7 @@ fn tagged_summary(kind: u8, bytes: &[u8]) -> Summary {
         digest: Digest::of(&[&[kind], bytes].concat()),
         length: None,
         number: None,
+        expiring: 0,
     }
 }
 
@@ -164,24 +167,33 @@ impl<'de> Visitor<'de> for NestedVisitor {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Summary, A::Error> {
         let (mut sum, mut length) = (UnorderedDigest::default(), 0_u64);
+        let mut expiring = 0;
         while let Some(element) = elements.next_element_seed(Self { in_array: true })? {
             // In a nested array, hash each element with its index so that order matters.
             let position = self.in_array.then(|| length.to_string());
             sum.add(&position.unwrap_or_default(), element.digest);
             length += 1;
+            expiring += element.expiring;
         }
         Ok(Summary {
             length: Some(length),
+            expiring,
             ..tagged_summary(b'[', sum.digest().as_bytes())
         })
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Summary, A::Error> {
         let mut sum = UnorderedDigest::default();
+        let mut expires = false;
         while let Some(name) = map.next_key::<String>()? {
-            sum.add(&name, map.next_value_seed(self)?.digest);
+            let value = map.next_value_seed(self)?;
+            expires |= name == "ttl" && value.number.is_some();
+            sum.add(&name, value.digest);
         }
-        Ok(tagged_summary(b'{', sum.digest().as_bytes()))
+        Ok(Summary {
+            expiring: u64::from(expires),
+            ..tagged_summary(b'{', sum.digest().as_bytes())
+        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! Sends HTTP requests to a database, with a timeout and a limit on the response size. Redirects
 //! are not followed.
 
+use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
@@ -44,7 +45,13 @@ impl BufferedResponse {
 }
 
 pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
+    client_from(None, timeout, trust)
+}
+
+/// Returns a client whose connections have this source address.
+pub fn client_from(source: Option<IpAddr>, timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
     http_client::builder(trust)
+        .local_address(source)
         .redirect(Policy::none())
         .timeout(timeout)
         // Do not pool connections. An idle one would count as a client while the database is being

@@ -1,9 +1,15 @@
-//! Copies of the database's data directory.
+//! Copies of the database's data directory: for rehearsals, for rollbacks and for `--back-up-data`.
+//!
+//! `data_dir` reads the live data and `restore` writes it, both with the rights of the database's
+//! user. `store` keeps the copies out of that user's reach. The core's `data` module decides which
+//! copies are made, restored and deleted.
 
 mod data_dir;
 mod restore;
+mod store;
 #[cfg(test)]
 mod tests;
 
 pub use self::data_dir::DataDir;
 pub use self::restore::SavedFiles;
+pub use self::store::{SCRATCH, Store};

@@ -4,7 +4,10 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, lchown, symlink};
 use std::path::{Path, PathBuf};
 
-use super::{DataDir, SavedFiles};
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::{CopyId, CopyKind};
+
+use super::{DataDir, SavedFiles, Store};
 
 const NOBODY: u32 = 65534;
 
@@ -157,4 +160,71 @@ fn restore_changes_only_the_selected_paths_and_keeps_modes() {
     fs::remove_dir_all(&saved.directory).unwrap();
     assert!(fixture.data().restore(&saved, &|_| true).is_err());
     assert_eq!(fixture.read("data/keys").unwrap(), "new");
+}
+
+fn id(text: &str) -> CopyId {
+    text.parse().unwrap()
+}
+
+#[test]
+fn saved_copy_is_never_replaced_and_is_out_of_the_users_reach() {
+    let fixture = Fixture::new();
+    let (data, label) = (fixture.data(), (CopyKind::BeforeUpdate, None));
+    let store = Store::create(&data).unwrap();
+    assert!(store.save(&data, &id("c-1"), label, || false).is_err());
+    assert!(store.list().unwrap().is_empty());
+    store.save(&data, &id("c-1"), label, || true).unwrap();
+    fixture.write("data/keys", "damaged");
+    store.save(&data, &id("c-1"), label, || true).unwrap();
+    let saved = Path::new(".aegis-updates-copies/c-1/keys");
+    assert_eq!(fs::read_to_string(data.path().join(saved)).unwrap(), "old");
+    assert_eq!(data.open_file(saved).is_err(), is_root());
+    assert_eq!(store.list().unwrap()[0].bytes, 6);
+    store.delete(&id("c-1")).unwrap();
+    assert!(store.list().unwrap().is_empty());
+}
+
+#[test]
+fn store_that_the_user_substituted_is_rejected() {
+    let fixture = Fixture::new();
+    fixture.private_directory();
+    fixture.link("data/.aegis-updates-copies", "private");
+    assert!(Store::create(&fixture.data()).is_err());
+    if is_root() {
+        fs::remove_file(fixture.path("data/.aegis-updates-copies")).unwrap();
+        fixture.write("data/.aegis-updates-copies/c-1/keys", "forged");
+        assert!(Store::open(&fixture.path("data")).is_err());
+    }
+}
+
+#[test]
+fn copies_of_stored_format_2_are_listed_and_restored() {
+    let fixture = Fixture::new();
+    let binary = Digest::of(b"old");
+    for name in [
+        format!(".aegis-updates-copies/{binary}/keys"),
+        ".aegis-updates-copies/newer/keys".to_owned(),
+        format!(".aegis-updates/p-1-{binary}/keys"),
+        ".aegis-updates/going-back/graph".to_owned(),
+    ] {
+        let path = fixture.path("data").join(name);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, "saved").unwrap();
+    }
+    let data = fixture.data();
+    let store = Store::create(&data).unwrap();
+    assert_eq!(fixture.read("data/graph").unwrap(), "saved");
+    let copies = store.list().unwrap();
+    assert_eq!(copies.len(), 3);
+    for label in [
+        (CopyKind::BeforeUpdate, Some(binary)),
+        (CopyKind::WholeDirectory, Some(binary)),
+        (CopyKind::Replaced, None),
+    ] {
+        assert!(copies.iter().any(|copy| (copy.kind, copy.binary) == label));
+    }
+    let saved = store.files_of(&id(&binary.to_string())).unwrap();
+    data.restore(&saved, &|path| path.starts_with("keys"))
+        .unwrap();
+    assert_eq!(fixture.read("data/keys").unwrap(), "saved");
 }

@@ -306,9 +306,7 @@ impl Executor {
                 ),
             ));
         };
-        // Only a swap under a permit waits for a data restore. A reverted node keeps its current
-        // data.
-        let awaits_data = not_after_ms.is_some() && self.needs_data_restore(*digest).await;
+        let awaits_data = self.awaits_data(*digest, not_after_ms.is_some()).await;
         prepared_file
             .set_locked(locked || awaits_data)
             .await

@@ -11,10 +11,9 @@ use aegis_updates_core::host_machine::{
 use tokio_util::sync::CancellationToken;
 
 use super::Executor;
-use super::failures::{binary_failure, data_failure, process_failure};
+use super::failures::process_failure;
 use crate::binary::install::start_lock;
 use crate::files::run_blocking;
-use crate::process::RunningProcess;
 
 impl Executor {
     /// Runs one step of the data checks. Does nothing if they are disabled.
@@ -32,7 +31,8 @@ impl Executor {
     /// Checks that the data directory can be copied. Runs when the release is downloaded, while
     /// every node still serves.
     pub(super) async fn check_can_copy_data(&self) -> Result<(), Failure> {
-        let Some(data) = self.paths.data.clone() else {
+        let protector = self.protector.as_ref();
+        let Some(protector) = protector.filter(|protector| protector.data_dir.is_some()) else {
             return Err(Failure::new(
                 FailureKind::Permanent,
                 "this release changes the data format, but the data directory is not configured; set \
@@ -40,57 +40,45 @@ impl Executor {
             ));
         };
         self.check_can_stay_down().await?;
-        let space_check = run_blocking(move || data.check_disk_space()).await;
-        space_check.map_err(|error| {
-            let failure = binary_failure(error);
-            let help = "if systemd sandboxes the daemon, run `systemctl edit aegis-updates` and add the directory to \
-                        `ReadWritePaths=`";
-            match failure.kind {
-                FailureKind::DiskFull => failure,
-                _ => Failure::new(FailureKind::Permanent, format!("{}; {help}", failure.detail)),
-            }
-        })
+        protector.check_whole_copy().await
     }
 
-    /// Whether the installed binary would start on data that a newer binary wrote. If so, the
-    /// process manager must not start it until its data is restored.
-    pub(super) async fn must_stay_down(&self) -> bool {
-        match self.installed().await {
-            Ok(Some(installed)) => self.has_data_copy_for(installed).await,
-            _ => false,
-        }
-    }
-
-    /// Whether data has to be restored before this binary may start.
-    pub(super) async fn needs_data_restore(&self, binary: Digest) -> bool {
-        match &self.protector {
-            Some(protector) if protector.awaits_restore(binary).await => true,
-            _ => self.has_data_copy_for(binary).await,
-        }
-    }
-
-    /// Whether a data-directory copy must be restored before this binary starts.
-    pub(super) async fn has_data_copy_for(&self, binary_digest: Digest) -> bool {
-        let data = self.paths.data.clone();
-        run_blocking(move || data.is_some_and(|data| data.needs_restore(&binary_digest))).await
-    }
-
-    /// Marks the data-directory copy of `good` as outdated if that binary is running. Called when
-    /// `good` is saved as the last good binary. The current data is then valid for it, so the old
-    /// copy must never be restored.
-    pub(super) async fn retire_copy(&self, good: Digest) -> Result<(), Failure> {
-        let Some(data) = self.paths.data.clone() else {
-            return Ok(());
+    /// Prepares for a stop, and returns whether the process manager must not restart the database.
+    ///
+    /// If files are copied or restored before the installed binary starts, this takes the start
+    /// lock. The swap normally has, but a restart or a retry installs nothing.
+    pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
+        let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await) else {
+            return Ok(false);
         };
-        let running = RunningProcess::find(&*self.process, &self.digests).await;
-        if running
-            .map_err(process_failure)?
-            .is_none_or(|running| running.digest != good)
-        {
-            return Ok(());
+        if protector.delays_start_of(installed).await {
+            self.lock_start().await?;
         }
-        let retired = run_blocking(move || data.mark_outdated(&good)).await;
-        retired.map_err(|error| data_failure(error.into()))
+        Ok(protector.has_whole_copy(installed).await)
+    }
+
+    /// Whether this binary must be installed with the start lock. Only a swap under a permit leads
+    /// to the restore of a `--back-up-data` copy, because a reverted node keeps its current data.
+    pub(super) async fn awaits_data(&self, binary: Digest, has_permit: bool) -> bool {
+        let Some(protector) = &self.protector else {
+            return false;
+        };
+        protector.delays_start_of(binary).await || has_permit && protector.has_whole_copy(binary).await
+    }
+
+    /// Removes the installed binary's execute permission, until the next start restores it.
+    async fn lock_start(&self) -> Result<(), Failure> {
+        let install = self.paths.install.clone();
+        let locked = run_blocking(move || start_lock::lock(&install)).await;
+        locked.map_err(|error| process_failure(crate::process::Error::Io(error)))
+    }
+
+    /// Called when `good` is saved as the last good binary.
+    pub(super) async fn retire_copies(&self, good: Digest) -> Result<(), Failure> {
+        match &self.protector {
+            Some(protector) => protector.retire_whole_copies(good).await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that a database backup can be restored. Runs while every node still serves.
@@ -116,11 +104,11 @@ impl Executor {
         {
             return Ok(());
         }
-        // Remove the binary's execute permission, so that nothing starts it during the restore.
-        // Installing the binary normally does this, but a retry skips that step.
-        let install = self.paths.install.clone();
-        let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked.map_err(|error| data_failure(error.into()))?;
+        // Nothing may start the binary during the restore.
+        self.lock_start().await?;
+        if let Some(protector) = &self.protector {
+            protector.abandon_restart().await?;
+        }
         self.hook_runner.restore(restore, &self.lock).await
     }
 
@@ -132,29 +120,14 @@ impl Executor {
         launch_config: LaunchConfig,
         copy: Option<&DataCopy>,
     ) -> Result<(), Failure> {
-        let is_running = self
-            .process
-            .find_process()
-            .await
-            .map_err(process_failure)?
-            .is_some();
-        if let Some(protector) = &self.protector {
-            protector.before_start(*digest, is_running).await?;
-        }
-        let Some(data) = self.paths.data.clone().filter(|_| !is_running) else {
-            return Ok(());
-        };
-        if let Some(copy) = copy {
-            return data.copy(copy, &self.lock).await.map_err(data_failure);
-        }
-        let digest = *digest;
-        // `Previous` means that this start is a rollback.
-        if matches!(launch_config, LaunchConfig::Previous { .. }) {
-            let restored = run_blocking(move || data.restore(&digest)).await;
-            if restored.map_err(|error| data_failure(error.into()))? {
-                tracing::warn!("restored the data directory from the copy made before the update");
+        let running = self.process.find_process().await.map_err(process_failure)?;
+        match self.protector.as_ref().filter(|_| running.is_none()) {
+            Some(protector) => {
+                // `Previous` means that this start is a rollback.
+                let is_rollback = matches!(launch_config, LaunchConfig::Previous { .. });
+                protector.before_start(*digest, copy, is_rollback).await
             }
+            None => Ok(()),
         }
-        Ok(())
     }
 }

@@ -5,7 +5,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::host_machine::{Failure, FailureKind};
 
-use crate::{adapter, binary, data, process, trust};
+use crate::{adapter, binary, process, trust};
 
 pub fn binary_failure(error: binary::Error) -> Failure {
     let kind = match error.class() {
@@ -42,15 +42,6 @@ pub fn process_failure(error: process::Error) -> Failure {
         | process::Error::Io(_)
         | process::Error::NoSupervisor { .. }
         | process::Error::StartFailed { .. } => FailureKind::Transient,
-    };
-    Failure::new(kind, with_source(&error))
-}
-
-pub fn data_failure(error: data::DataCopyError) -> Failure {
-    let kind = match &error {
-        data::DataCopyError::Files(error) if error.is_disk_full() => FailureKind::DiskFull,
-        data::DataCopyError::TimedOut(_) => FailureKind::TimedOut,
-        data::DataCopyError::Files(_) | data::DataCopyError::Copy(_) => FailureKind::Transient,
     };
     Failure::new(kind, with_source(&error))
 }

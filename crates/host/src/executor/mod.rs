@@ -40,7 +40,6 @@ pub use self::hooks::{HookRunner, Hooks};
 pub use self::multi_file::SINGLE_BINARY_RELEASE;
 use super::adapter::{self, Adapter};
 use super::binary::{DigestCache, FetchConfig, Prepared};
-use super::data::DatabaseDataDir;
 use super::effects::HostEffects;
 use super::files::{self, run_blocking};
 use super::install::Install;
@@ -87,8 +86,6 @@ pub struct HostPaths {
     pub artifacts: PathBuf,
     /// The directory of binaries saved for rollbacks, named by digest.
     pub backups: PathBuf,
-    /// The database's data directory, or `None` if it is not configured.
-    pub data: Option<DatabaseDataDir>,
     /// The database's TCP port.
     pub port: u16,
     /// The settings for downloading releases.
@@ -194,7 +191,7 @@ impl Executor {
                 hands_over_work: needs_handover,
             } => self.flush(*timeout, *needs_handover).await,
             Effect::BackUp { digest, timeout } => {
-                self.retire_copy(*digest).await?;
+                self.retire_copies(*digest).await?;
                 self.back_up(digest, *timeout).await
             }
             Effect::Prepare {
@@ -219,9 +216,9 @@ impl Executor {
                 restore,
                 timeout,
             } => {
-                self.prepare_data(digest, *launch, copy.as_ref()).await?;
-                if let Some(restore) = restore {
-                    self.restore(restore).await?;
+                match restore {
+                    Some(restore) => self.restore(restore).await?,
+                    None => self.prepare_data(digest, *launch, copy.as_ref()).await?,
                 }
                 self.start(digest, *launch, *timeout).await
             }
@@ -276,7 +273,7 @@ impl HostEffects for Executor {
             self.start_prefetch();
             self.hook_runner.retry_undrain_hook();
             if let Some(protector) = &self.protector {
-                protector.maintain_listener().await;
+                protector.maintain().await;
             }
             self.process.ensure_manager_running().await
         })

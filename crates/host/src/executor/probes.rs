@@ -16,6 +16,7 @@ use crate::binary::install::start_lock;
 use crate::boot_clock;
 use crate::files::run_blocking;
 use crate::process::{Error, RunningProcess, proc};
+use crate::protection::Protector;
 use crate::readiness::{ReadinessSwitch, State};
 
 /// The health detail for a database that is down because its binary has no execute permission.
@@ -201,7 +202,7 @@ impl Executor {
                     .or(ledger
                         .missing_data
                         .as_ref()
-                        .map(|missing| ledger.missing_data_advice(missing)))
+                        .map(|why| format!("{why}; the node stays out of rotation")))
                     .or(probe.process_error.clone())
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.drift.clone())
@@ -211,9 +212,9 @@ impl Executor {
                 rehearsal: self
                     .protector
                     .as_ref()
-                    .and_then(|it| it.last_rehearsal.borrow().clone()),
+                    .and_then(Protector::last_rehearsal),
                 daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-                data: Default::default(),
+                data: self.protector.as_ref().map(Protector::status).unwrap_or_default(),
             },
         }
     }

@@ -23,7 +23,7 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         fail_point("stop.before");
         self.crashes.begin_restart();
-        let stays_down = stays_down || self.must_stay_down().await;
+        let stays_down = self.hold_start().await? || stays_down;
         let stopped = self
             .process
             .stop(time_limit.as_duration(), stays_down)

@@ -5,7 +5,7 @@
 //! The daemon's systemd unit forbids namespaces, firewall rules and writes to most directories.
 //! Under systemd the helper is therefore a transient unit. It receives its job in a file and writes
 //! the result next to it. Deleting the job file cancels a trial, which is a test run of binaries on
-//! a copy of the data.
+//! a copy of the data, and discards a copy that is being made.
 
 use std::ffi::OsString;
 use std::fs::{self, DirBuilder, File};
@@ -14,13 +14,16 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aegis_updates_core::data::unknown::Unknown;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tokio::process::Command;
 
-use super::{copies, describe, listener, trial};
+use super::file_jobs::{FileJob, Location};
+use super::trial::TrialJob;
+use super::{describe, io_failure, listener, sandbox, trial};
 use crate::adapter::Adapter;
 use crate::files::{io_context, run_blocking};
 use crate::install::Install;
@@ -30,6 +33,9 @@ use crate::{files, json_file};
 /// The search path for `ip`, `nft` and similar tools, which are not on every user's `PATH`.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
+/// How often a job on files is run if its process dies. Each is safe to repeat.
+const FILE_JOB_ATTEMPTS: usize = 3;
+
 /// The work of one helper process.
 #[derive(Clone, Serialize, Deserialize)]
 pub enum Job {
@@ -38,15 +44,9 @@ pub enum Job {
     /// Checks that the nftables rule for `Listen` can be installed.
     ProbeListener,
     /// Runs binaries on a copy of the data, in a sandbox.
-    Trial(trial::Trial),
-    /// Removes the scratch copy, which a trial runs on, from this data directory.
-    RemoveScratch(PathBuf),
-    /// Checks that a copy of this data directory would fit.
-    #[serde(rename = "CheckRoom")]
-    CheckDiskSpace(PathBuf),
-    /// Saves a copy of the data, and restores files from an earlier one.
-    Save(copies::Save),
-    /// Stores the writes that peers replicate while the database is down, and replays them.
+    Trial(Box<TrialJob>),
+    Files(Location, FileJob),
+    /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
 }
 
@@ -78,49 +78,51 @@ impl Drop for JobFile {
 }
 
 impl Helper {
-    pub(super) fn create_directory(&self) -> Result<(), String> {
+    pub(super) fn create_directory(&self) -> Result<(), files::Error> {
         let created = DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&self.directory);
-        created
-            .map_err(io_context("create", &self.directory))
-            .map_err(describe)
+        created.map_err(io_context("create", &self.directory))
     }
 
     /// Runs a job and waits for its result.
-    pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, String> {
+    pub(super) async fn run<T: DeserializeOwned>(&self, job: Job) -> Result<T, Unknown> {
+        let mut attempts_left = match job {
+            Job::Files(..) => FILE_JOB_ATTEMPTS,
+            _ => 1,
+        };
         let file = JobFile(self.write_job(job).await?);
         let unit = self.transient_unit.as_ref();
         let wrapper = unit.map(|unit| [&unit[..], &["--wait".into()]].concat());
-        let output = self
-            .build_command(wrapper.unwrap_or_default(), &file.0)
-            .stderr(Stdio::piped())
-            .output()
-            .await;
-        let output = output.map_err(|error| format!("cannot start the helper process: {error}"))?;
-        let result =
-            json_file::read::<JobDocument<Result<T, String>>>(&file.0.with_extension("result"));
-        result.map_err(describe)?.map_or_else(
-            || Err(describe_failure("the helper process", &output)),
-            |result| result.content,
-        )
+        loop {
+            let mut command = self.build_command(wrapper.clone().unwrap_or_default(), &file.0);
+            let output = command.stderr(Stdio::piped()).output().await;
+            let output = output.map_err(cannot_start)?;
+            let result = json_file::read::<JobDocument<_>>(&file.0.with_extension("result"));
+            attempts_left -= 1;
+            match result.map_err(io_failure)? {
+                Some(result) => return result.content,
+                None if attempts_left > 0 => {}
+                None => return Err(Unknown::failed(describe_failure("the helper process", &output))),
+            }
+        }
     }
 
     /// Starts a job that outlives the daemon. It is not the daemon's child, because PM2 kills those.
-    pub(super) async fn spawn(&self, job: Job) -> Result<(), String> {
+    pub(super) async fn spawn(&self, job: Job) -> Result<(), Unknown> {
         let file = self.write_job(job).await?;
         let detach = || vec!["setsid".into(), "--fork".into()];
         let wrapper = self.transient_unit.clone().unwrap_or_else(detach);
         match self.build_command(wrapper, &file).status().await {
             Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(format!("cannot start the helper process: {status}")),
-            Err(error) => Err(format!("cannot start the helper process: {error}")),
+            Ok(status) => Err(cannot_start(status)),
+            Err(error) => Err(cannot_start(error)),
         }
     }
 
     /// Removes the job files and scratch copies that an earlier daemon left behind.
-    pub(super) async fn clean_up(&self) -> Result<(), String> {
+    pub(super) async fn clean_up(&self) -> Result<(), Unknown> {
         let own_prefix = owner_prefix();
         for path in files::entries(&self.directory).unwrap_or_default() {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -128,12 +130,12 @@ impl Helper {
                 continue;
             }
             let job = read(&path);
-            files::remove_durably(&path).map_err(describe)?;
+            files::remove_durably(&path).map_err(io_failure)?;
             if let Ok(Job::Trial(trial)) = job {
-                let helper = self.clone();
+                let (helper, job) = (self.clone(), Job::Files(trial.location, FileJob::RemoveScratch));
                 // The removal waits for the old trial to end, so run it in the background.
                 tokio::spawn(
-                    async move { helper.run::<()>(Job::RemoveScratch(trial.data_dir)).await },
+                    async move { helper.run::<()>(job).await },
                 );
             }
         }
@@ -141,17 +143,18 @@ impl Helper {
     }
 
     /// Writes a job to a new file, and returns its path.
-    async fn write_job(&self, job: Job) -> Result<PathBuf, String> {
+    async fn write_job(&self, job: Job) -> Result<PathBuf, Unknown> {
         let helper = self.clone();
         static NEXT: AtomicU64 = AtomicU64::new(0);
         let number = NEXT.fetch_add(1, Ordering::Relaxed);
         let path = self.directory.join(format!("{}{number}", owner_prefix()));
         run_blocking(move || {
             helper.create_directory()?;
-            json_file::write(&path, &JobDocument { content: job }).map_err(describe)?;
+            json_file::write(&path, &JobDocument { content: job })?;
             Ok(path)
         })
         .await
+        .map_err(io_failure)
     }
 
     /// Builds the command line: `wrapper` (such as `systemd-run`), the helper and the job file.
@@ -166,6 +169,22 @@ impl Helper {
             .stderr(Stdio::null());
         command
     }
+}
+
+fn cannot_start(why: impl std::fmt::Display) -> Unknown {
+    Unknown::failed(format!("cannot start the helper process: {why}"))
+}
+
+/// Whether the daemon that wrote this job file is still waiting for the result.
+fn is_wanted(job: &Path) -> bool {
+    let name = job.file_name().unwrap_or_default().to_string_lossy();
+    let mut numbers = name.split('-').skip(1);
+    let mut daemon = || {
+        let pid = numbers.next()?.parse().ok()?;
+        let start_ticks = numbers.next()?.parse().ok()?;
+        Some(ProcessIdentity { pid, start_ticks })
+    };
+    job.exists() && daemon().is_some_and(ProcessIdentity::is_running)
 }
 
 /// Returns the prefix of this daemon process's job file names.
@@ -206,20 +225,19 @@ pub async fn execute(
             files::remove_durably(path).map_err(describe)?;
             return listener::run(settings, directory).await;
         }
-        Job::CheckDiskSpace(data_dir) => to_json(copies::check_disk_space(&data_dir, &data_dir)),
-        Job::ProbeSandbox => to_json(trial::probe().await),
-        Job::ProbeListener => to_json(listener::probe().await),
+        Job::ProbeSandbox => to_json(sandbox::probe().await),
+        Job::ProbeListener => to_json(listener::probe().await.map_err(Unknown::unavailable)),
         Job::Trial(trial) => {
             let _lock = lock_copies(directory)?;
-            to_json(trial::run(&trial, path, adapter).await)
+            to_json(trial::run(&trial, adapter, || is_wanted(path)).await)
         }
-        Job::RemoveScratch(data_dir) => {
-            let _lock = lock_copies(directory)?;
-            to_json(copies::remove_scratch(&data_dir))
-        }
-        Job::Save(save) => {
-            let _lock = lock_copies(directory)?;
-            to_json(save.run())
+        Job::Files(location, job) => {
+            let _lock = job.needs_lock().then(|| lock_copies(directory)).transpose()?;
+            // A later daemon may have started the database while this job waited for the lock.
+            if !is_wanted(path) {
+                return Ok(());
+            }
+            to_json(job.run(&location, adapter, || is_wanted(path)))
         }
     };
     // If the job file is gone, the daemon is no longer waiting for the result.

@@ -1,45 +1,52 @@
-//! The data checks, which protect the database's data during a restart. See `docs/data-safety.md`.
+//! The host's side of the data checks, which protect the database's data during a restart. See
+//! `docs/data-safety.md`.
 //!
-//! The daemon runs four steps:
-//!
-//! 1. `rehearsal` runs the new binary on a copy of the data, and rejects it if records are missing.
-//! 2. `restart` counts the records before the stop, and copies or restores files before the start.
-//! 3. `compare` counts the records again after the start.
-//! 4. `replay` delivers the writes that peers replicated while the database was down.
-//!
-//! `verdict` makes the decisions without I/O, `state` persists the progress, and `preview` reports
-//! which checks apply on this host.
+//! The core's `data::procedure` makes every decision. `session` gives it the facts and operations of
+//! this host, and `state` persists its records. `replay` shuts clients out and delivers the writes
+//! that peers replicated meanwhile, and `whole_directory` implements `--back-up-data`. `preview` and
+//! `catalog` serve an operator's requests.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in a helper process
-//! (`helper`): trial runs in private namespaces (`trial`), copies of the data directory (`copies`),
-//! and the listener that stores replicated writes (`listener`).
+//! (`helper`): jobs on files (`file_jobs`), trial runs in private namespaces (`trial`, `sandbox`),
+//! and the listener that refuses clients and stores replicated writes (`listener`).
 
-mod compare;
-mod copies;
+pub mod catalog;
+mod file_jobs;
 pub mod helper;
 mod listener;
 pub mod preview;
-mod rehearsal;
 mod replay;
-mod restart;
+mod sandbox;
+mod session;
 mod state;
 mod trial;
-mod verdict;
+mod whole_directory;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, FailureKind};
-use tokio::sync::watch;
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::procedure::{self, Prepared};
+use aegis_updates_core::data::reasons::Hold;
+use aegis_updates_core::data::status::DataStatus;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{
+    DataCopy, DataEffect, DataOutcome, DataTask, Failure, FailureKind, Protection,
+};
+use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
 use self::helper::Helper;
+pub use self::listener::{FENCE_SOURCE, fence_marker};
+use self::session::Session;
 use super::adapter::Adapter;
 use super::install::Install;
 use super::process::ProcessManager;
-use super::process::launch::{Launch, argument};
+use super::process::launch::Launch;
+use crate::binary::DigestCache;
 use crate::cluster_link::ClusterLink;
+use crate::files;
 
 /// Reads how the built-in supervisor would start the database now. Returns `None` under any other
 /// process manager. Blocking.
@@ -59,10 +66,21 @@ pub struct Protector {
     /// The configured data directory. For Aegis, a `--data-dir` argument takes precedence.
     pub data_dir: Option<PathBuf>,
     pub configured_launch: ConfiguredLaunch,
-    /// Cleared once this daemon knows that no replicated writes are stored.
-    pub may_hold_writes: AtomicBool,
-    /// The result of the last rehearsal, for display.
-    pub last_rehearsal: watch::Sender<Option<String>>,
+    pub memory: Memory,
+}
+
+/// What a protector keeps only while the daemon runs.
+#[derive(Default)]
+pub struct Memory {
+    /// Held while the state is read and changed.
+    lock: Mutex<()>,
+    digests: Arc<DigestCache>,
+    /// Set once this daemon knows that no listener is needed.
+    is_listener_idle: AtomicBool,
+    /// When the next copy expires. `None` until the state has been read.
+    next_expiry: watch::Sender<Option<Option<u64>>>,
+    last_rehearsal: watch::Sender<Option<String>>,
+    status: watch::Sender<DataStatus>,
 }
 
 impl Protector {
@@ -72,20 +90,34 @@ impl Protector {
         effect: &DataEffect,
         cancel: &CancellationToken,
     ) -> Result<DataOutcome, Failure> {
+        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
         let outcome = match effect {
             DataEffect::Rehearse(task) => {
-                let rehearsed = cancel.run_until_cancelled(self.rehearse(task)).await;
-                let notes = rehearsed
-                    .ok_or_else(Failure::cancelled)?
-                    .map_err(permanent_failure)?;
+                let rehearsed = self.rehearse(&mut session, task);
+                let prepared = cancel.run_until_cancelled(rehearsed).await;
+                DataOutcome::from_findings(&prepared.ok_or_else(Failure::cancelled)??.findings)
+            }
+            DataEffect::Protect(task) => {
+                session.check_whole_restore(task).await?;
+                let prepared = procedure::protect(&mut session, task).await?;
                 DataOutcome {
-                    notes,
-                    ..DataOutcome::default()
+                    protection: Protection {
+                        comparison_due: prepared.is_checked,
+                        // Otherwise the start lock alone keeps the database down.
+                        stays_down: prepared.is_checked
+                            && self.process.check_can_stay_stopped().await.is_ok(),
+                        holds_writes: session.state.hold.is_some(),
+                    },
+                    ..DataOutcome::from_findings(&prepared.findings)
                 }
             }
-            DataEffect::Protect(task) => self.protect(task).await.map_err(permanent_failure)?,
-            DataEffect::Compare => self.compare().await?,
-            DataEffect::Replay => self.replay().await.map_err(transient_failure)?,
+            DataEffect::Compare => {
+                DataOutcome::from_findings(&procedure::verify(&mut session).await?)
+            }
+            DataEffect::Replay => {
+                let replayed = session.replay().await;
+                replayed.map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
+            }
         };
         for note in &outcome.notes {
             tracing::info!(effect = effect.name(), note);
@@ -93,27 +125,99 @@ impl Protector {
         Ok(outcome)
     }
 
-    /// Returns the data directory of a database that is started with `launch`, if it is known.
-    fn data_dir_of(&self, launch: &Launch) -> Option<PathBuf> {
-        let from_arguments = argument(&launch.arguments, &["--data-dir", "-d"]);
-        let from_arguments = from_arguments.map(|directory| launch.working_dir.join(directory));
-        match *self.adapter {
-            Adapter::Aegis(_) => from_arguments.or_else(|| self.data_dir.clone()),
-            // Another database may give these flags a different meaning.
-            Adapter::Http(_) => self.data_dir.clone(),
+    /// Runs the rehearsal, and records its result for display.
+    async fn rehearse(&self, session: &mut Session<'_>, task: &DataTask) -> Result<Prepared, Hold> {
+        let record = |result: &str| {
+            let text = format!("{result} for binary {}", task.target.short());
+            let text = Some(text).filter(|_| !task.is_rollback);
+            self.memory.last_rehearsal.send_replace(text);
+        };
+        record("not run");
+        session.check_whole_restore(task).await?;
+        let result = procedure::rehearse(session, task).await;
+        match &result {
+            Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
+            Err(Hold::WouldLose { .. } | Hold::DoesNotStart { .. }) => record("failed"),
+            _ => {}
+        }
+        result
+    }
+
+    /// The result of the last update's rehearsal.
+    pub fn last_rehearsal(&self) -> Option<String> {
+        self.memory.last_rehearsal.borrow().clone()
+    }
+
+    pub fn status(&self) -> DataStatus {
+        self.memory.status.borrow().clone()
+    }
+
+    /// Whether this binary must be installed without execute permission (the start lock), because
+    /// files have to be copied or restored first. If that is unknown, it must.
+    pub async fn delays_start_of(&self, binary: Digest) -> bool {
+        let state = state::State::load(&self.helper).await;
+        state.ok().is_none_or(|it| it.records.delays_start_of(binary))
+    }
+
+    /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
+    /// requests, and `is_rollback` restores such a copy of this binary. Safe to repeat.
+    pub async fn before_start(
+        &self,
+        binary: Digest,
+        copy: Option<&DataCopy>,
+        is_rollback: bool,
+    ) -> Result<(), Failure> {
+        let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        let whole_copy = copy.map(whole_directory::copy_id).transpose()?;
+        let label = whole_copy.as_ref().zip(copy.map(|copy| copy.binary));
+        procedure::before_start(&mut session, binary, label).await?;
+        match whole_copy.as_ref().zip(copy) {
+            Some((id, copy)) => session.save_whole(id, copy).await,
+            None if is_rollback => session.restore_whole(binary).await,
+            None => Ok(()),
+        }
+        .map_err(|why| Hold::Failed(why).into())
+    }
+
+    /// Drops the restart in progress, because a database backup is about to replace all data.
+    pub async fn abandon_restart(&self) -> Result<(), Failure> {
+        let abandon = async { procedure::abandon(&mut Session::open(self).await?).await };
+        abandon.await.map_err(|why| Hold::Failed(why).into())
+    }
+
+    /// Called every second. Keeps the listener running, and deletes the copies that have expired.
+    pub async fn maintain(&self) {
+        if let Err(why) = self.maintain_listener().await {
+            tracing::warn!(%why, "cannot maintain the write listener");
+        }
+        let now_ms = session::unix_ms();
+        let next_expiry = *self.memory.next_expiry.borrow();
+        if next_expiry.is_some_and(|at_ms| at_ms.is_none_or(|at_ms| now_ms < at_ms)) {
+            return;
+        }
+        let Some(session) = Session::try_open(self).await else {
+            return;
+        };
+        let expire = async { procedure::expire_by_age(&mut session?).await };
+        if let Err(why) = expire.await {
+            tracing::warn!(%why, "cannot delete the expired copies of the data");
+            let retry_ms = now_ms.saturating_add(EXPIRY_RETRY_MS);
+            self.memory.next_expiry.send_replace(Some(Some(retry_ms)));
         }
     }
 }
 
-fn permanent_failure(detail: String) -> Failure {
-    Failure::new(FailureKind::Permanent, detail)
-}
-
-fn transient_failure(detail: String) -> Failure {
-    Failure::new(FailureKind::Transient, detail)
-}
+const EXPIRY_RETRY_MS: u64 = 600_000;
 
 /// Formats a file error with its cause.
-fn describe(error: super::files::Error) -> String {
+fn describe(error: files::Error) -> String {
     format!("{error}: {}", error.source)
+}
+
+/// Converts a file error, so that a full disk can be told from other causes.
+fn io_failure(error: files::Error) -> Unknown {
+    match (error.is_disk_full(), describe(error)) {
+        (true, detail) => Unknown::DiskFull { detail },
+        (false, detail) => Unknown::Failed { detail },
+    }
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -52,23 +53,35 @@ impl DataPreview {
     }
 
     async fn collect_warnings(&self) -> Vec<String> {
-        let limits = match self.adapter.inventory_limits().await {
-            Ok(limits) => limits,
-            Err(why) => return vec![format!("data is not checked: {why}")],
-        };
-        let mut warnings = Vec::from_iter(limits.map(str::to_owned));
+        let mut warnings = Vec::from_iter(self.adapter.count_limits().map(str::to_owned));
+        match self.adapter.probe_count().await {
+            Ok(()) => {}
+            Err(Unknown::NotCountable) => {
+                return vec![format!("data is not checked: {}", self.adapter.why_uncountable())];
+            }
+            Err(why) => warnings.push(format!("data is counted on copies, which takes longer, because {why}")),
+        }
         if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
             warnings.push(format!(
                 "the rehearsal cannot run ({why}), so plans on this host need --skip-rehearsal"
             ));
         }
-        if self.adapter.accepts_replication().await {
-            if let Err(why) = self.helper.run::<()>(Job::ProbeListener).await {
+        if !self.adapter.can_refuse_clients() {
+            return warnings;
+        }
+        let listener = self.helper.run::<()>(Job::ProbeListener).await;
+        if let Err(why) = &listener {
+            warnings.push(format!(
+                "clients cannot be refused during a restart ({why}), so a rollback cannot restore data automatically"
+            ));
+        }
+        if self.adapter.accepts_replication().await == Some(true) {
+            if let Err(why) = listener {
                 warnings.push(format!(
                     "replicated writes cannot be stored ({why}), so plans on this host need --accept-loss {REPLICATED_WRITES}"
                 ));
             }
-        } else if matches!(*self.adapter, Adapter::Aegis(_)) {
+        } else {
             warnings.push("Aegis replicates nothing when users or TLS are configured, so no writes are stored for replay".to_owned());
         }
         warnings

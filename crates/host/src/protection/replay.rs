@@ -1,5 +1,5 @@
-//! The daemon's side of the write listener, a helper process that stores the peers' replicated
-//! writes while the database is down. This file starts the listener, keeps it alive, triggers the
+//! The daemon's side of the listener, a helper process that refuses clients and stores the peers'
+//! replicated writes during a restart. This file starts the listener, keeps it alive, triggers the
 //! replay and reads its report. It then compares the row counts with the peers' to detect missed
 //! writes.
 
@@ -8,8 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aegis_updates_core::host_machine::{DataOutcome, DataTask};
-use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::DataOutcome;
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::time::{Instant, sleep};
@@ -17,8 +17,8 @@ use tokio::time::{Instant, sleep};
 use super::Protector;
 use super::helper::Job;
 use super::listener::{Control, Settings};
-use super::state::{Baseline, RowGaps, WriteHold};
-use super::verdict::accept_flag;
+use super::session::Session;
+use super::state::{RowGaps, State, WriteHold};
 use crate::process::launch::argument;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -31,141 +31,161 @@ const REPLAY_TIMEOUT: Duration = Duration::from_secs(10);
 const ROW_COMPARISONS: usize = 5;
 const ROW_COMPARISON_PAUSE: Duration = Duration::from_millis(200);
 
-impl Protector {
-    fn control(&self) -> Control {
-        Control::new(&self.helper.directory)
-    }
-
-    /// Whether the listener is running and receives the peers' writes.
-    pub(super) fn is_intercepting_writes(&self) -> bool {
-        self.control().is_intercepting_writes()
-    }
-
-    /// Fails before any node is drained if this host needs the listener and cannot run it.
-    pub(super) async fn check_listener(
-        &self,
-        task: &DataTask,
-        live: &Baseline,
-    ) -> Result<(), String> {
-        let check = async {
-            match self.listener_settings(live).await? {
-                Some(_) => self.helper.run(Job::ProbeListener).await,
-                None => Ok(()),
+impl Session<'_> {
+    /// Fails if peers replicate to this node and this host cannot run the listener.
+    pub(super) async fn check_listener(&mut self) -> Result<(), Unknown> {
+        match self.listener_settings().await? {
+            Some(settings) if !settings.peers.is_empty() => {
+                self.protector.helper.run(Job::ProbeListener).await
             }
-        };
-        check
-            .await
-            .or_else(|why| without_listener(task, &why).map(drop))
+            _ => Ok(()),
+        }
     }
 
-    /// Redirects replicated writes to the listener, and returns `None`. If that fails but the plan
-    /// accepts losing those writes, returns a note for the operator.
-    pub(super) async fn hold_writes(
-        &self,
-        task: &DataTask,
-        baseline: &Baseline,
-    ) -> Result<Option<String>, String> {
-        let attempt = async {
-            // Reuse the settings of an earlier attempt. Otherwise save them, together with the row
-            // count differences that exist before the restart.
-            let hold = match self.load_state().await?.hold {
-                Some(hold) => hold,
-                None => {
-                    let Some(listener) = self.listener_settings(baseline).await? else {
-                        return Ok(());
-                    };
-                    self.helper.run::<()>(Job::ProbeListener).await?;
-                    self.control().clear_report()?;
-                    let row_gaps = self.row_gaps(&RowGaps::new()).await;
-                    let hold = WriteHold { listener, row_gaps };
-                    self.update_state(|state| state.hold = Some(hold.clone()))
-                        .await?;
-                    hold
-                }
-            };
-            self.may_hold_writes.store(true, Ordering::Relaxed);
-            self.control().hold()?;
-            self.await_listener(
-                &hold.listener,
-                START_TIMEOUT,
-                Control::is_intercepting_writes,
-            )
-            .await
+    /// Makes the listener refuse clients and store replicated writes. Fails only if such writes
+    /// would be missed.
+    pub(super) async fn start_listener(&mut self) -> Result<(), Unknown> {
+        let (protector, control) = (self.protector, self.protector.control());
+        // An earlier attempt's settings are reused.
+        let settings = match &self.state.hold {
+            Some(hold) => hold.listener.clone(),
+            None => match self.listener_settings().await? {
+                Some(settings) => settings,
+                None => return Ok(()),
+            },
         };
-        match attempt.await {
-            Ok(()) => Ok(None),
-            Err(why) => without_listener(task, &why).map(Some),
+        let start = async {
+            if self.state.hold.is_none() {
+                protector.helper.run::<()>(Job::ProbeListener).await?;
+                control.clear_report().map_err(Unknown::failed)?;
+                let row_gaps = match settings.peers.is_empty() {
+                    true => RowGaps::new(),
+                    false => protector.row_gaps(&RowGaps::new()).await,
+                };
+                let listener = settings.clone();
+                self.state.hold = Some(WriteHold { listener, row_gaps });
+                self.persist().await?;
+            }
+            protector.memory.is_listener_idle.store(false, Ordering::Relaxed);
+            control.hold().map_err(Unknown::failed)?;
+            let is_ready = |control: &Control| {
+                control.is_intercepting_writes()
+                    && (!settings.refuses_clients || control.fence().is_some())
+            };
+            protector.await_listener(&settings, START_TIMEOUT, is_ready).await
+        };
+        match start.await {
+            Err(why) if settings.peers.is_empty() => {
+                tracing::warn!(%why, "cannot refuse clients during the restart");
+                Ok(())
+            }
+            result => result,
         }
     }
 
     /// Lets the listener replay the stored writes and waits for it to finish. Pauses the plan if
     /// any writes were dropped.
-    pub(super) async fn replay(&self) -> Result<DataOutcome, String> {
-        let Some(hold) = self.load_state().await?.hold else {
+    pub(super) async fn replay(&mut self) -> Result<DataOutcome, Unknown> {
+        let Some(hold) = self.state.hold.clone() else {
             return Ok(DataOutcome::default());
         };
-        // The replay changes the data, so the record counts from before the stop are no longer
-        // exact.
-        self.update_state(|state| {
-            state
-                .restart
-                .iter_mut()
-                .for_each(|restart| restart.is_exact = false)
-        })
-        .await?;
-        let control = self.control();
-        control.release()?;
-        self.await_listener(&hold.listener, REPLAY_TIMEOUT, Control::is_finished)
+        let (protector, control) = (self.protector, self.protector.control());
+        control.release().map_err(Unknown::failed)?;
+        protector
+            .await_listener(&hold.listener, REPLAY_TIMEOUT, Control::is_finished)
             .await?;
-        let report = control.report()?;
-        let mut notes = report.notes(&control.skipped_directory());
-        // Note each table whose difference from a peer has changed since before the restart.
-        for (peer, tables) in self.row_gaps(&hold.row_gaps).await {
-            let before = hold.row_gaps.get(&peer);
-            for (table, gap) in tables {
-                if before
-                    .and_then(|before| before.get(&table))
-                    .is_none_or(|before| *before != gap)
-                {
-                    let direction = if gap < 0 { "fewer" } else { "more" };
-                    notes.push(format!(
-                        "table {table} has {} {direction} rows than on {peer}",
-                        gap.abs()
-                    ));
-                }
-            }
+        let mut outcome = DataOutcome::default();
+        if !hold.listener.peers.is_empty() {
+            let report = control.report().map_err(Unknown::failed)?;
+            outcome.notes = report.notes(&control.skipped_directory());
+            outcome.notes.extend(protector.new_row_gaps(&hold.row_gaps).await);
+            (outcome.pause, outcome.lost) = (report.dropped > 0, report.lost());
         }
-        self.update_state(|state| state.hold = None).await?;
-        Ok(DataOutcome {
-            notes,
-            pause: report.dropped > 0,
-            ..DataOutcome::default()
-        })
+        self.state.hold = None;
+        self.persist().await?;
+        Ok(outcome)
     }
 
-    /// Called every second. Renews the listener's lease, and restarts a listener that was killed.
-    pub async fn maintain_listener(&self) {
-        // The flag is set again below if writes are still being stored.
-        if !self.may_hold_writes.swap(false, Ordering::Relaxed) {
-            return;
+    /// Returns the listener's settings, or `None` if it has nothing to do. The peers are those in
+    /// the database's `--peers` argument and the other cluster members.
+    async fn listener_settings(&mut self) -> Result<Option<Settings>, Unknown> {
+        let protector = self.protector;
+        if !protector.adapter.can_refuse_clients() {
+            return Ok(None);
         }
-        let result = async {
-            self.helper.clean_up().await?;
-            let Some(hold) = self.load_state().await?.hold else {
-                return Ok(());
-            };
-            self.may_hold_writes.store(true, Ordering::Relaxed);
-            let control = self.control();
-            control.renew_lease()?;
-            if control.was_interrupted() {
-                self.helper.spawn(Job::Listen(hold.listener)).await
-            } else {
-                Ok(())
-            }
+        // A database that does not respond is taken to be as it was last seen.
+        if let Some(replicates) = protector.adapter.accepts_replication().await {
+            self.state.replicates = replicates;
+            self.persist().await?;
+        }
+        let launch = self.state.last_launch();
+        let arguments = launch.map_or(&[][..], |launch| &launch.arguments);
+        let argument_peers = argument(arguments, &["--peers"]).unwrap_or_default();
+        let argument_peers = argument_peers.split(',').map(|peer| peer.trim().to_owned());
+        let members = protector.link.peers().into_iter().map(|peer| peer.address);
+        let names: BTreeSet<String> = argument_peers
+            .chain(members)
+            .filter(|peer| self.state.replicates && !peer.is_empty())
+            .collect();
+        let mut peers = BTreeSet::new();
+        // A peer whose name does not resolve may have been removed, and must not block the others.
+        let resolved = join_all(names.iter().map(lookup_host)).await;
+        for addresses in resolved.into_iter().flatten() {
+            peers.extend(addresses.map(|address| address.ip()));
+        }
+        if peers.is_empty() && !names.is_empty() {
+            return Err(Unknown::failed("no peer address resolves"));
+        }
+        // Connections to any loopback address come from these two.
+        if peers.iter().any(IpAddr::is_loopback) {
+            peers.extend([
+                IpAddr::from(Ipv4Addr::LOCALHOST),
+                Ipv6Addr::LOCALHOST.into(),
+            ]);
+        }
+        let database = resolve_one(&protector.address).await?;
+        let bind = match argument(arguments, &["--host", "-H"]) {
+            Some(host) => resolve_one(&format!("{host}:0")).await?.ip(),
+            None => database.ip(),
         };
-        if let Err(why) = result.await {
-            tracing::warn!(why, "cannot maintain the data checks");
+        // The daemon's own requests are recognized by an IPv4 loopback address.
+        let refuses_clients = database.is_ipv4()
+            && (bind.is_ipv4() || bind.is_unspecified())
+            && std::net::UdpSocket::bind((database.ip(), 0)).is_ok();
+        Ok((refuses_clients || !peers.is_empty()).then_some(Settings {
+            database,
+            bind,
+            peers,
+            refuses_clients,
+        }))
+    }
+}
+
+impl Protector {
+    pub(super) fn control(&self) -> Control {
+        Control::new(&self.helper.directory)
+    }
+
+    /// Renews the listener's lease, and restarts a listener that was killed.
+    pub(super) async fn maintain_listener(&self) -> Result<(), Unknown> {
+        let is_idle = &self.memory.is_listener_idle;
+        if is_idle.swap(true, Ordering::Relaxed) {
+            return Ok(());
         }
+        let state = State::load(&self.helper).await;
+        if !state.as_ref().is_ok_and(|state| state.hold.is_none()) {
+            is_idle.store(false, Ordering::Relaxed);
+        }
+        self.helper.clean_up().await?;
+        let Some(hold) = state?.hold else {
+            return Ok(());
+        };
+        let control = self.control();
+        control.renew_lease().map_err(Unknown::failed)?;
+        if control.was_interrupted() {
+            self.helper.spawn(Job::Listen(hold.listener)).await?;
+        }
+        Ok(())
     }
 
     /// Starts the listener if necessary, and waits until `is_done` returns true.
@@ -173,8 +193,8 @@ impl Protector {
         &self,
         settings: &Settings,
         timeout: Duration,
-        is_done: fn(&Control) -> bool,
-    ) -> Result<(), String> {
+        is_done: impl Fn(&Control) -> bool,
+    ) -> Result<(), Unknown> {
         let (control, deadline) = (self.control(), Instant::now() + timeout);
         let mut is_started = false;
         while !is_done(&control) {
@@ -185,62 +205,34 @@ impl Protector {
                 is_started = true;
             }
             if let Some(error) = control.take_error() {
-                return Err(error);
+                return Err(Unknown::failed(error));
             }
             if Instant::now() >= deadline {
-                return Err(format!(
+                return Err(Unknown::failed(format!(
                     "the write listener has {} statements left",
                     control.pending_count()
-                ));
+                )));
             }
             sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Returns the listener's addresses, or `None` if no peer replicates to this node. The peers
-    /// are those in the database's `--peers` argument and the other cluster members.
-    async fn listener_settings(&self, baseline: &Baseline) -> Result<Option<Settings>, String> {
-        let arguments = &baseline.launch.arguments;
-        let argument_peers = argument(arguments, &["--peers"]).unwrap_or_default();
-        let argument_peers = argument_peers.split(',').map(|peer| peer.trim().to_owned());
-        let members = self.link.peers().into_iter().map(|peer| peer.address);
-        let names: BTreeSet<String> = argument_peers
-            .chain(members)
-            .filter(|peer| !peer.is_empty())
-            .collect();
-        if !baseline.replicates || names.is_empty() {
-            return Ok(None);
+    /// Describes each table whose difference from a peer has changed since before the restart.
+    async fn new_row_gaps(&self, before: &RowGaps) -> Vec<String> {
+        let mut notes = Vec::new();
+        for (peer, tables) in self.row_gaps(before).await {
+            for (table, gap) in tables {
+                if before.get(&peer).and_then(|before| before.get(&table)) != Some(&gap) {
+                    let direction = if gap < 0 { "fewer" } else { "more" };
+                    notes.push(format!(
+                        "table {table} has {} {direction} rows than on {peer}",
+                        gap.abs()
+                    ));
+                }
+            }
         }
-        let mut peers = BTreeSet::new();
-        // A peer whose name does not resolve may have been removed, and must not block the others.
-        for resolved in join_all(names.iter().map(lookup_host))
-            .await
-            .into_iter()
-            .flatten()
-        {
-            peers.extend(resolved.map(|address| address.ip()));
-        }
-        if peers.is_empty() {
-            return Err("no peer address resolves".to_owned());
-        }
-        // Connections to any loopback address come from these two.
-        if peers.iter().any(IpAddr::is_loopback) {
-            peers.extend([
-                IpAddr::from(Ipv4Addr::LOCALHOST),
-                Ipv6Addr::LOCALHOST.into(),
-            ]);
-        }
-        let database = resolve_one(&self.address).await?;
-        let bind = match argument(arguments, &["--host", "-H"]) {
-            Some(host) => resolve_one(&format!("{host}:0")).await?.ip(),
-            None => database.ip(),
-        };
-        Ok(Some(Settings {
-            database,
-            bind,
-            peers,
-        }))
+        notes
     }
 
     /// Returns the tables whose row count differs from a peer's by the same amount in every
@@ -295,23 +287,12 @@ impl Protector {
     }
 }
 
-/// Returns a note if the plan may proceed without the listener, and an error otherwise.
-fn without_listener(task: &DataTask, why: &str) -> Result<String, String> {
-    let problem =
-        format!("this host cannot store replicated writes while the database is down: {why}");
-    if task.policy.recovery || task.policy.accepts(REPLICATED_WRITES) {
-        return Ok(problem);
-    }
-    let flag = accept_flag(&task.policy, [REPLICATED_WRITES].into_iter());
-    Err(format!("{problem}. To proceed anyway, add {flag}"))
-}
-
 /// Resolves `host:port`, and prefers IPv4 because `localhost` often lists both families.
-pub async fn resolve_one(address: &str) -> Result<SocketAddr, String> {
+pub async fn resolve_one(address: &str) -> Result<SocketAddr, Unknown> {
     let addresses = lookup_host(address)
         .await
-        .map_err(|error| format!("cannot resolve {address}: {error}"))?;
+        .map_err(|error| Unknown::failed(format!("cannot resolve {address}: {error}")))?;
     addresses
         .min_by_key(SocketAddr::is_ipv6)
-        .ok_or_else(|| format!("{address} has no IP address"))
+        .ok_or_else(|| Unknown::failed(format!("{address} has no IP address")))
 }

@@ -1,71 +1,42 @@
-//! The state that the data checks persist across daemon restarts, and the methods that count the
-//! running database's records.
-//!
-//! The data checks compare the record counts (the inventory) of each model, such as `sql` or
-//! `documents`, before and after a database restart. The counts from before are the baseline.
+//! The file in which the data checks keep their state across daemon restarts.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::collections::BTreeMap;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_core::data::records::{Origin, Records, Restart};
+use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use serde_json::Value;
 
-use super::{Protector, describe};
-use crate::binary::DigestCache;
+use super::helper::Helper;
+use super::io_failure;
+use super::sandbox::Confinement;
 use crate::files::run_blocking;
-use crate::inventory::Inventory;
 use crate::json_file;
-use crate::process::RunningProcess;
 use crate::process::launch::Launch;
 
-const SAMPLE_PAUSE: Duration = Duration::from_millis(200);
+const FILE: &str = "state.json";
+/// Covers the running binary and those that a rollback can reach.
+const LAUNCHES_KEPT: usize = 4;
 
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct State {
-    /// The latest baseline. It is used if the database is too unhealthy to be counted.
-    pub last_known: Option<Baseline>,
-    /// The restart in progress, until its record counts have passed the comparison.
-    pub restart: Option<Restart>,
-    /// The baseline of each saved copy of the data directory, oldest first.
-    pub copies: Vec<Baseline>,
-    /// Set while replicated writes are stored.
+    pub records: Records,
+    /// Set while the listener is needed.
     pub hold: Option<WriteHold>,
-    /// Findings that have not been reported to the operator yet.
-    pub notes: Vec<String>,
-}
-
-/// The database's binary, launch settings and record counts before a restart.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Baseline {
-    pub binary: Digest,
-    pub launch: Launch,
-    pub inventory: Inventory,
-    /// Models whose counts changed while they were sampled.
-    pub busy: BTreeSet<String>,
-    /// Whether peers replicate writes to this node.
+    /// How recent binaries were started, with the newest last.
+    pub launches: Vec<(Digest, Launch)>,
+    /// The restrictions that the database's process was last seen under.
+    pub confinement: Confinement,
+    /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
 }
 
-/// The progress of the data checks for one restart.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Restart {
-    pub task: DataTask,
-    pub baseline: Baseline,
-    /// Whether the baseline is still exact, because no write has reached the database since.
-    pub is_exact: bool,
-    /// The models to restore in a rollback. `None` until that is decided.
-    pub restore: Option<BTreeSet<String>>,
-    /// Whether the copy and the restore between stop and start are complete or unnecessary.
-    pub files_done: bool,
-    /// Whether another binary has been started on the data since the baseline.
-    pub is_started: bool,
-}
-
-/// The state of the listener that stores the peers' replicated writes while the database is down.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+/// The state of the listener that refuses clients and stores the peers' replicated writes.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct WriteHold {
     pub listener: super::listener::Settings,
     /// By how many rows each table differed from each peer's before the restart.
@@ -75,91 +46,148 @@ pub struct WriteHold {
 /// This node's row count minus the peer's, by peer and table.
 pub type RowGaps = BTreeMap<String, BTreeMap<String, i64>>;
 
-/// Shows only the inventory, because the launch settings can contain secrets.
-impl std::fmt::Debug for Baseline {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.inventory.fmt(f)
-    }
+/// The file's content. A daemon that supports only cluster version 2 writes the other fields.
+#[derive(Deserialize)]
+struct Stored {
+    #[serde(flatten)]
+    state: State,
+    last_known: Option<OldBaseline>,
+    restart: Option<OldRestart>,
+    #[serde(default)]
+    copies: Vec<OldBaseline>,
 }
 
-impl Restart {
-    /// Whether models will be restored, or that is still undecided.
-    pub fn may_restore(&self) -> bool {
-        self.restore
-            .as_ref()
-            .is_none_or(|models| !models.is_empty())
-    }
+#[derive(Deserialize)]
+struct OldBaseline {
+    binary: Digest,
+    launch: Launch,
+    inventory: BTreeMap<String, Value>,
+    replicates: bool,
+}
+
+#[derive(Deserialize)]
+struct OldRestart {
+    task: DataTask,
+    baseline: OldBaseline,
+    restore: Option<Vec<String>>,
+    files_done: bool,
+    is_started: bool,
 }
 
 impl State {
-    /// Returns the baseline of the saved copy that belongs to this binary, if there is one.
-    pub fn copy_of(&self, binary: Digest) -> Option<&Baseline> {
-        self.copies.iter().find(|copy| copy.binary == binary)
+    pub async fn load(helper: &Helper) -> Result<Self, Unknown> {
+        let path = helper.directory.join(FILE);
+        let stored = run_blocking(move || json_file::read::<Stored>(&path)).await;
+        let stored = stored.map_err(io_failure)?;
+        Ok(stored.map(Stored::migrate).unwrap_or_default())
+    }
+
+    pub async fn save(&self, helper: &Helper) -> Result<(), Unknown> {
+        let (helper, state) = (helper.clone(), self.clone());
+        let saved = run_blocking(move || {
+            helper.create_directory()?;
+            json_file::write(&helper.directory.join(FILE), &state)
+        });
+        saved.await.map_err(io_failure)
+    }
+
+    pub fn launch_of(&self, binary: Digest) -> Option<&Launch> {
+        let mut launches = self.launches.iter();
+        launches.find_map(|(known, launch)| (*known == binary).then_some(launch))
+    }
+
+    pub fn last_launch(&self) -> Option<&Launch> {
+        Some(&self.launches.last()?.1)
+    }
+
+    pub fn record_launch(&mut self, binary: Digest, launch: Launch) {
+        self.launches.retain(|(known, _)| *known != binary);
+        self.launches.push((binary, launch));
+        let surplus = self.launches.len().saturating_sub(LAUNCHES_KEPT);
+        self.launches.drain(..surplus);
     }
 }
 
-impl Protector {
-    pub(super) async fn load_state(&self) -> Result<State, String> {
-        let path = self.helper.directory.join("state.json");
-        let state = run_blocking(move || json_file::read(&path)).await;
-        Ok(state.map_err(describe)?.unwrap_or_default())
-    }
-
-    /// Applies a change and persists it. Only one step of the data checks runs at a time, so no
-    /// lock is needed.
-    pub(super) async fn update_state(&self, change: impl FnOnce(&mut State)) -> Result<(), String> {
-        let mut state = self.load_state().await?;
-        change(&mut state);
-        let helper = self.helper.clone();
-        run_blocking(move || {
-            helper.create_directory()?;
-            json_file::write(&helper.directory.join("state.json"), &state).map_err(describe)
-        })
-        .await
-    }
-
-    /// Takes a baseline from the running database. Returns `None` if it is unhealthy or cannot be
-    /// counted.
-    pub(super) async fn take_baseline(&self) -> Result<Option<Baseline>, String> {
-        if !self.adapter.health().await.healthy {
-            return Ok(None);
+impl Stored {
+    fn migrate(self) -> State {
+        let mut state = self.state;
+        let restart = self.restart.as_ref().map(|restart| &restart.baseline);
+        for baseline in self.copies.iter().chain(&self.last_known).chain(restart) {
+            state.record_launch(baseline.binary, baseline.launch.clone());
+            state.replicates = baseline.replicates;
+            state.records.writer = Some(baseline.binary);
+            state.records.last_reading = Some(baseline.reading());
         }
-        let inventory = self.adapter.inventory().await;
-        if !inventory.is_usable() {
-            return Ok(None);
+        if let Some(old) = self.restart {
+            // No client was shut out, so neither the count nor a copy is known to be current.
+            let restored = old.restore.unwrap_or_default();
+            let reading = old.baseline.reading();
+            let reading = reading.only(|model| !restored.iter().any(|it| it == model));
+            let origin = Origin {
+                binary: old.baseline.binary,
+                reading: Some((reading, None)),
+                copy: None,
+            };
+            let is_done = old.is_started && old.files_done;
+            let earlier_start = self.last_known.map(|it| it.binary).filter(|_| old.is_started);
+            state.records.restart = Some(Restart {
+                started: is_done.then_some(old.task.target).or(earlier_start),
+                accepted: old.task.policy.accept_loss.clone(),
+                ..Restart::new(origin, old.task)
+            });
         }
-        let running =
-            RunningProcess::find(&*self.process, &std::sync::Arc::new(DigestCache::default()))
-                .await;
-        let running = running.map_err(|error| error.to_string())?;
-        let process_info = running
-            .and_then(|running| Some((running.digest, Launch::from_pid(running.identity.pid)?)));
-        let (binary, launch) =
-            process_info.ok_or("cannot read the arguments of the database's process")?;
-        Ok(Some(Baseline {
-            binary,
-            launch,
-            inventory,
-            busy: BTreeSet::new(),
-            replicates: self.adapter.accepts_replication().await,
-        }))
+        state
     }
+}
 
-    /// Counts repeatedly for `duration`. Returns the last inventory and the models that changed.
-    pub(super) async fn sample_inventory(
-        &self,
-        duration: Duration,
-    ) -> (Inventory, BTreeSet<String>) {
-        let deadline = Instant::now() + duration;
-        let (mut last, mut busy) = (self.adapter.inventory().await, BTreeSet::new());
-        loop {
-            sleep(SAMPLE_PAUSE).await;
-            let next = self.adapter.inventory().await;
-            busy.extend(last.differences(&next));
-            last = next;
-            if Instant::now() >= deadline {
-                return (last, busy);
+impl OldBaseline {
+    /// Returns the counts, without the models that could not be counted.
+    fn reading(&self) -> Reading {
+        let count = |(model, count): (&String, &Value)| {
+            Some((model.clone(), Count::deserialize(count).ok()?))
+        };
+        Reading {
+            models: self.inventory.iter().filter_map(count).collect(),
+            ..Reading::default()
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn restart_that_an_older_daemon_began_is_still_verified() {
+        let [old, new] = ["old", "new"].map(|name| Digest::of(name.as_bytes()));
+        let launch = json!({
+            "arguments": ["-d", "/data"], "environment": {}, "working_dir": "/", "owner": null, "limits": {}
+        });
+        let baseline = json!({
+            "binary": old, "launch": launch, "busy": [], "replicates": true,
+            "inventory": { "keys": { "Exact": { "keys": 7 } }, "graph": { "Unknown": "timed out" } }
+        });
+        let task = json!({
+            "generation": 2, "target": new, "is_rollback": false, "needs_no_copy": false, "is_quiesced": false,
+            "policy": {}, "start_timeout": 1000, "stop_timeout": 1000
+        });
+        let file = json!({
+            "last_known": baseline, "copies": [baseline], "hold": null, "notes": [],
+            "restart": {
+                "task": task, "baseline": baseline, "is_exact": true, "restore": [], "files_done": true,
+                "is_started": true
             }
-        }
+        });
+        let state = Stored::deserialize(file).unwrap().migrate();
+        assert_eq!(state.launch_of(old).unwrap().arguments, ["-d", "/data"]);
+        let restart = state.records.restart.as_ref().unwrap();
+        let (reading, fence) = restart.origin.reading.as_ref().unwrap();
+        assert_eq!((reading.total("keys"), reading.models.len()), (Some(7), 1));
+        assert_eq!((restart.started, fence), (Some(new), &None));
+
+        let written = serde_json::to_value(&state).unwrap();
+        assert_eq!(Stored::deserialize(written).unwrap().migrate(), state);
     }
 }

@@ -65,10 +65,7 @@ pub fn protector(
             .to_owned(),
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
-        // The checks can save database writes on disk. Assume that some exist until the protector
-        // has looked.
-        may_hold_writes: true.into(),
-        last_rehearsal: Default::default(),
+        memory: Default::default(),
     }
 }
 

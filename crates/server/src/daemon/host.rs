@@ -82,7 +82,9 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                     database::RejoinEvidence::Own => RejoinEvidence::LocalHealth,
                 },
             };
-            Adapter::Aegis(Aegis::new(settings, credentials).map_err(Error::Adapter)?)
+            let fence_marker = protection::fence_marker(&DataDirectory::of(config).data_checks());
+            let aegis = Aegis::new(settings, credentials).map_err(Error::Adapter)?;
+            Adapter::Aegis(aegis.with_files(database.credentials_file.clone(), fence_marker))
         }
         database::Adapter::Http => {
             let Some(configured) = &database.http else {

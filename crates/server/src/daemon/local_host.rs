@@ -328,7 +328,6 @@ mod tests {
                     install: path.join("server").into(),
                     artifacts: path.clone(),
                     backups: path.clone(),
-                    data: None,
                     port: 1,
                     keyring: Keyring::new(path.clone(), &config),
                     fetch_config: config,

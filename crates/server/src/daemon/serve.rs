@@ -18,7 +18,6 @@ use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::binary::inspect::Inspector;
 use aegis_updates_host::cluster_link::ClusterLink;
-use aegis_updates_host::data::DatabaseDataDir;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
@@ -533,7 +532,6 @@ pub(super) fn executor_paths(config: &Config, dirs: &DataDirectory) -> executor:
         install: config.database.install(),
         artifacts: dirs.artifacts.clone(),
         backups: dirs.backups.clone(),
-        data: config.database.data().map(DatabaseDataDir::new),
         // An address without a port is rejected before the agent acts.
         port: host::port(config).unwrap_or_default(),
         fetch_config: config.origins.clone(),

@@ -5,7 +5,8 @@
 //! rejoined. Aegis saves its data when it stops, so there is no flush request. The adapter ignores
 //! what Aegis reports about leadership.
 
-pub mod inventory;
+pub mod count;
+pub mod survey;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -23,6 +24,7 @@ use serde_json::{Value, json};
 
 use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence, request};
+use crate::protection::FENCE_SOURCE;
 
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_ENCRYPTION_KEY_MESSAGE: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
@@ -85,7 +87,13 @@ impl fmt::Debug for Credentials {
 #[derive(Debug)]
 pub struct Aegis {
     settings: Settings,
-    credentials: Option<Credentials>,
+    credentials: Mutex<Option<Credentials>>,
+    /// Reread whenever the server refuses a login.
+    credentials_file: Option<PathBuf>,
+    /// While this file exists, the host refuses the server's clients.
+    fence_marker: Option<PathBuf>,
+    /// The client that such a host lets through.
+    fenced_client: Client,
     scheme: &'static str,
     client: Client,
     /// The arguments for the test run of a new binary.
@@ -96,12 +104,9 @@ pub struct Aegis {
 
 impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
-        let trust = match &settings.ca_file {
-            Some(path) => TlsTrust::Custom(request::trusted_certificates(
-                path,
-                settings.tls_name.as_deref(),
-            )?),
-            None => TlsTrust::NoCertificates,
+        let trust = || match &settings.ca_file {
+            Some(path) => request::trusted_certificates(path, settings.tls_name.as_deref()).map(TlsTrust::Custom),
+            None => Ok(TlsTrust::NoCertificates),
         };
         if !is_path_segment(&settings.node_id) {
             return Err(Error::BadSetting {
@@ -110,7 +115,8 @@ impl Aegis {
             });
         }
         Ok(Self {
-            client: request::client(settings.timeout, trust)?,
+            client: request::client(settings.timeout, trust()?)?,
+            fenced_client: request::client_from(Some(FENCE_SOURCE.into()), settings.timeout, trust()?)?,
             scheme: if settings.ca_file.is_some() {
                 "https"
             } else {
@@ -121,8 +127,36 @@ impl Aegis {
             probe_arguments: vec!["--help".to_owned()],
             tokens: Mutex::default(),
             settings,
-            credentials,
+            credentials: Mutex::new(credentials),
+            credentials_file: None,
+            fence_marker: None,
         })
+    }
+
+    /// Sets the host's files that the client follows while it runs.
+    pub fn with_files(self, credentials_file: Option<PathBuf>, fence_marker: PathBuf) -> Self {
+        Self {
+            credentials_file,
+            fence_marker: Some(fence_marker),
+            ..self
+        }
+    }
+
+    fn credentials(&self) -> Option<Credentials> {
+        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_credentials(&self, credentials: Option<Credentials>) {
+        *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
+    }
+
+    fn client_for(&self, address: &str) -> &Client {
+        let marker = self.fence_marker.as_ref();
+        if address == self.settings.address && marker.is_some_and(|marker| marker.exists()) {
+            &self.fenced_client
+        } else {
+            &self.client
+        }
     }
 
     pub fn probe_arguments(&self) -> &[String] {
@@ -134,7 +168,8 @@ impl Aegis {
     }
 
     pub async fn health(&self) -> HealthSample {
-        check_health(&self.client, &self.url(&self.settings.address, "/health")).await
+        let address = &self.settings.address;
+        check_health(self.client_for(address), &self.url(address, "/health")).await
     }
 
     /// Checks the health of another node's database.
@@ -263,14 +298,14 @@ impl Aegis {
     ) -> Result<BufferedResponse, Error> {
         let url = self.url(address, path);
         let request = |token: Option<&Secret>| {
-            let request = customize(self.client.request(method.clone(), &url));
+            let request = customize(self.client_for(address).request(method.clone(), &url));
             let request = match token {
                 Some(token) => request.bearer_auth(token.reveal()),
                 None => request,
             };
             request::send(request, &url)
         };
-        let Some(credentials) = &self.credentials else {
+        let Some(credentials) = self.credentials() else {
             return request(None).await;
         };
         let cached = self.tokens().get(address).cloned();
@@ -280,7 +315,16 @@ impl Aegis {
                 return Ok(response);
             }
         }
-        let token = self.log_in(address, credentials).await?;
+        let token = match self.log_in(address, &credentials).await {
+            Err(refused @ Error::LoginRefused { .. }) => {
+                let reread = self.credentials_file.as_deref().map(Credentials::from_file);
+                let changed = reread.transpose()?.filter(|it| *it != credentials);
+                let changed = changed.ok_or(refused)?;
+                self.set_credentials(Some(changed.clone()));
+                self.log_in(address, &changed).await?
+            }
+            token => token?,
+        };
         self.tokens().insert(address.to_owned(), token.clone());
         request(Some(&token)).await
     }
@@ -288,7 +332,7 @@ impl Aegis {
     async fn log_in(&self, address: &str, credentials: &Credentials) -> Result<Secret, Error> {
         let url = self.url(address, "/api/v1/auth/login");
         let body = json!({ "username": credentials.username, "password": credentials.password });
-        let response = request::send(self.client.post(&url).json(&body), &url).await?;
+        let response = request::send(count::with_count_options(self.client_for(address).post(&url)).json(&body), &url).await?;
         if !response.status.is_success() {
             return Err(Error::LoginRefused {
                 url,

@@ -5,12 +5,12 @@
 use std::fmt;
 
 use aegis_updates_core::base::address::redact_url;
+use aegis_updates_core::data::reading::Count;
 use aegis_updates_core::plans::data_policy::is_model_name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{Endpoint, Error};
-use crate::inventory::Count;
 
 /// How to count one data model.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

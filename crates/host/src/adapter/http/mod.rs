@@ -25,7 +25,8 @@ pub use self::settings::Settings;
 use super::aegis::Credentials;
 use super::request::BufferedResponse;
 use super::{Error, Flush, HealthSample, request};
-use crate::inventory::{Count, Inventory};
+use aegis_updates_core::data::reading::{Count, Reading};
+use aegis_updates_core::data::unknown::Unknown;
 
 /// The settings from the `[database]` table that apply to every request.
 #[derive(Debug, Clone, Default)]
@@ -86,21 +87,27 @@ impl Http {
     }
 
     /// Counts the records of each configured data model, such as tables or keys.
-    pub async fn inventory(&self) -> Inventory {
-        let mut inventory = Inventory::default();
+    pub async fn count(&self) -> Result<Reading, Unknown> {
+        let mut reading = Reading::default();
         for (model, counter) in self.counters() {
             let response = self.call(&Endpoint::get(counter.url.clone())).await;
+            let refused = |detail| Count::Refused(Unknown::BadResponse { detail });
             let count = match response.and_then(|response| response.json()) {
-                Ok(body) => counter.extract_count(model, &body),
-                Err(error) => Some(Count::Unknown(error.to_string())),
+                Ok(body) => counter.extract_count(model, &body).unwrap_or_else(|| {
+                    refused(format!("the response has no count at {}", counter.pointer))
+                }),
+                Err(error) => {
+                    let detail = error.to_string();
+                    match error.into_unknown(self.connection.credentials.is_some()) {
+                        // The route was configured, so it should exist.
+                        Unknown::BadResponse { .. } | Unknown::NotCountable => refused(detail),
+                        why => return Err(why),
+                    }
+                }
             };
-            let missing =
-                || Count::Unknown(format!("the response has no count at {}", counter.pointer));
-            inventory
-                .0
-                .insert(model.clone(), count.unwrap_or_else(missing));
+            reading.models.insert(model.clone(), count);
         }
-        inventory
+        Ok(reading)
     }
 
     /// Asks whether the database can be stopped now. `Err` contains the reason that it cannot.

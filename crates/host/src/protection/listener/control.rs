@@ -6,6 +6,8 @@
 //! |---|---|---|
 //! | `lock` | listener | Locked while a listener runs |
 //! | `active` | listener | Peers are redirected to it. If `lock` is free, it was killed |
+//! | `marker` | listener | Clients may be refused, so the daemon must use `FENCE_SOURCE` |
+//! | `fence` | listener | Identifies the period in which nothing has written to the database |
 //! | `lease` | daemon | Touched every second. If it expires, the replay may start |
 //! | `release` | daemon | The replay may start |
 //! | `report.json`, `error` | listener | The outcome |
@@ -14,10 +16,14 @@ use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aegis_updates_core::data::host::Fence;
+use aegis_updates_core::data::status::{LossCause, LostData};
+use aegis_updates_core::plans::data_policy::REPLICATED_WRITES;
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
 
 use crate::files::io_context;
+use crate::process::ProcessIdentity;
 use crate::protection::describe;
 use crate::{files, json_file};
 
@@ -42,9 +48,32 @@ pub struct Report {
     pub dropped: u64,
     /// The listener was killed, so writes went to the database's own port for a while.
     pub interrupted: bool,
+    /// New writes were let past the stored ones, because the replay could not catch up.
+    pub reordered: bool,
+}
+
+/// Returns the file that exists while this host may refuse its database's clients. `directory` is
+/// that of the data checks.
+pub fn fence_marker(directory: &Path) -> PathBuf {
+    Control::new(directory).directory.join("marker")
 }
 
 impl Report {
+    /// Returns the writes that are, or may be, missing on this node.
+    pub fn lost(&self) -> Vec<LostData> {
+        let lost = |records, cause| LostData {
+            model: REPLICATED_WRITES.to_owned(),
+            records,
+            cause,
+        };
+        let doubtful = Some(self.in_doubt).filter(|_| !self.interrupted);
+        let losses = [
+            (self.dropped > 0).then(|| lost(None, LossCause::StoreFull)),
+            (doubtful != Some(0)).then(|| lost(doubtful, LossCause::Interrupted)),
+        ];
+        losses.into_iter().flatten().collect()
+    }
+
     /// Returns notes for the operator. Statements can contain stored values, so the notes never
     /// quote them, and name the `skipped` directory instead.
     pub fn notes(&self, skipped: &Path) -> Vec<String> {
@@ -54,6 +83,7 @@ impl Report {
             in_doubt,
             dropped,
             interrupted,
+            reordered,
         } = *self;
         let skipped = skipped.display();
         let notes = [
@@ -62,6 +92,7 @@ impl Report {
             (in_doubt > 0).then(|| format!("replicated writes that may not have been applied, and were not resent: {in_doubt}; see {skipped}")),
             (dropped > 0).then(|| format!("replicated writes are missing: the store was full and refused {dropped} requests")),
             interrupted.then(|| "the write listener was interrupted, so replicated writes may be missing".to_owned()),
+            reordered.then(|| "the replay could not keep up, so new replicated writes were applied before older ones".to_owned()),
         ];
         notes.into_iter().flatten().collect()
     }
@@ -111,6 +142,33 @@ impl Control {
         } else {
             self.remove("active")
         }
+    }
+
+    pub fn set_marker(&self, may_refuse: bool) -> Result<(), String> {
+        if may_refuse {
+            self.touch("marker")
+        } else {
+            self.remove("marker")
+        }
+    }
+
+    /// Starts this listener's fence with the given number.
+    pub fn raise_fence(&self, number: u64) -> Result<(), String> {
+        let listener = ProcessIdentity::from_pid(std::process::id());
+        let text = serde_json::json!([listener, number]).to_string();
+        files::write_durably(&self.directory.join("fence"), text.as_bytes(), 0o600).map_err(describe)
+    }
+
+    /// Ends the fence. It must be called before anything can write to the database.
+    pub fn lower_fence(&self) -> Result<(), String> {
+        self.remove("fence")
+    }
+
+    /// Returns the fence, if the listener that raised it is still running.
+    pub fn fence(&self) -> Option<Fence> {
+        let text = fs::read_to_string(self.directory.join("fence")).ok()?;
+        let (listener, _number): (ProcessIdentity, u64) = serde_json::from_str(&text).ok()?;
+        (listener.is_running() && self.is_running()).then_some(Fence(text))
     }
 
     pub fn is_active(&self) -> bool {

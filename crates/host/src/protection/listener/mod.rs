@@ -1,8 +1,9 @@
-//! The write listener: a process that stores the writes that peers replicate while the database is
-//! down, and replays them in order.
+//! The listener: a process that keeps every write away from the database during its restart. It
+//! stores those that peers replicate, and replays them in order.
 //!
-//! An nftables rule sends the peers' connections to this process. It stores replicated writes and
-//! forwards every other request, so a health check sees the real state of the database.
+//! One nftables rule refuses clients. Another sends the peers' connections to this process, which
+//! stores replicated writes and forwards reads, so a health check sees the real state of the
+//! database. The time until the replay begins is a *fence*: the data is known not to change.
 //!
 //! ```text
 //! storing --released, database healthy--> replaying --queue empty--> forwarding --> rule removed
@@ -18,9 +19,10 @@ mod redirect;
 mod upstream;
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
@@ -33,15 +35,21 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::task::block_in_place;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::TaskTracker;
 
-pub use self::control::Control;
+pub use self::control::{Control, fence_marker};
 use self::queue::Queue;
 use self::redirect::Redirect;
 pub use self::redirect::probe;
 use self::upstream::{Delivery, QUERY_PATH, REPLICATED_HEADER, Upstream};
 
+/// The source address from which the daemon reaches its database while clients are refused. The
+/// daemon lacks the capability to mark its sockets.
+pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
+
+/// If the queue is no shorter after this much replay, new writes are let past it.
+const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The Aegis database accepts request bodies of up to 10 MB.
@@ -52,18 +60,24 @@ const STORE_BYTES_MAX: u64 = 256 << 20;
 const LINGER: Duration = Duration::from_millis(200);
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
 
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     pub database: SocketAddr,
     /// The address that the database listens on, which may be a wildcard.
     pub bind: IpAddr,
+    /// Empty if no peer replicates to this node.
     pub peers: BTreeSet<IpAddr>,
+    #[serde(default)]
+    pub refuses_clients: bool,
 }
 
 struct Shared {
     upstream: Upstream,
     /// `None` once the replay is complete and writes go straight to the database.
     queue: Mutex<Option<Queue>>,
+    settings: Settings,
+    /// New replicated writes go straight to the database, although the queue is not empty.
+    is_overtaking: AtomicBool,
 }
 
 /// Runs until every stored write is delivered. An error is also written to a file for the daemon.
@@ -81,6 +95,8 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
 
 /// Installs the redirect, serves the peers until the replay is complete, and removes the redirect.
 async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
+    control.lower_fence()?;
+    control.set_marker(settings.refuses_clients)?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
     let bound = TcpListener::bind((settings.bind, 0)).await;
     let listener = bound.map_err(|error| format!("cannot listen on {}: {error}", settings.bind))?;
@@ -91,6 +107,8 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     let shared = Arc::new(Shared {
         upstream: Upstream(settings.database),
         queue: Mutex::new(Some(queue)),
+        settings: settings.clone(),
+        is_overtaking: AtomicBool::new(false),
     });
     let connections = TaskTracker::new();
     let mut redirect = Redirect::install(&settings, port).await?;
@@ -101,7 +119,10 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
         connections.clone(),
     ));
     control.set_active(true)?;
-    replay(&shared, control).await?;
+    tokio::select! {
+        replayed = replay(&shared, control) => replayed?,
+        () = redirect.lost() => return Err("nft exited, which removed its rules".to_owned()),
+    }
     // Stop redirecting new connections, and let the open ones finish before the table is removed.
     redirect.stop_redirecting().await;
     sleep(LINGER).await;
@@ -109,24 +130,52 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     connections.close();
     connections.wait().await;
     redirect.remove().await;
-    Ok(())
+    control.set_marker(false)
 }
 
 /// Waits until the listener is released and the database is healthy, and then delivers the stored
 /// writes. Returns once the queue is empty.
 async fn replay(shared: &Shared, control: &Control) -> Result<(), String> {
-    let mut is_healthy = false;
+    let (mut is_healthy, mut is_fenced, mut fences) = (false, false, 0);
+    // When the queue's length was last noted during the replay, and that length.
+    let mut progress: Option<(Instant, usize)> = None;
     loop {
         if !control.is_released() {
-            is_healthy = false;
+            (is_healthy, progress) = (false, None);
+            // Writes that were let past the queue may still be on their way.
+            let was_overtaking = shared.is_overtaking.swap(false, Ordering::Relaxed);
+            if shared.settings.refuses_clients && !is_fenced && !was_overtaking {
+                (is_fenced, fences) = (true, fences + 1);
+                control.raise_fence(fences)?;
+            }
             sleep(POLL_INTERVAL).await;
             continue;
         }
-        if !is_healthy && !shared.upstream.is_healthy().await {
+        // Without peers, the database may use TLS, and there is nothing to deliver.
+        is_healthy = is_healthy
+            || match shared.settings.peers.is_empty() {
+                true => shared.upstream.is_listening().await,
+                false => shared.upstream.is_healthy().await,
+            };
+        if !is_healthy {
             sleep(RETRY_PAUSE).await;
             continue;
         }
+        if std::mem::take(&mut is_fenced) {
+            control.lower_fence()?;
+        }
         let mut guard = shared.queue.lock().await;
+        // Aegis rewrites its SQL file for each statement, so with large tables the peers can add
+        // statements faster than one connection delivers them.
+        if let Some(queue) = guard.as_mut()
+            && progress.is_none_or(|(at, _)| at.elapsed() >= CATCH_UP_INTERVAL)
+        {
+            let before = progress.replace((Instant::now(), queue.length()));
+            if before.is_some_and(|(_, length)| queue.length() >= length) {
+                shared.is_overtaking.store(true, Ordering::Relaxed);
+                block_in_place(|| queue.note_reordering())?;
+            }
+        }
         let next = block_in_place(|| guard.as_mut().map_or(Ok(None), Queue::begin_delivery))?;
         let Some(statement) = next else {
             // The daemon may be withdrawing the release right now. This side clears `active` and
@@ -180,7 +229,8 @@ async fn accept(
     }
 }
 
-/// Stores a replicated write while the queue exists. Forwards every other request to the database.
+/// Stores a replicated write while the queue exists, and refuses any other request that could change
+/// data, because a client may share a peer's address. Forwards the rest to the database.
 async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let mut body = Body::new(body);
@@ -191,7 +241,9 @@ async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> 
         let Ok(statement) = to_bytes(body, BODY_MAX).await else {
             return reply(StatusCode::PAYLOAD_TOO_LARGE);
         };
-        if let Some(queue) = shared.queue.lock().await.as_mut() {
+        if let Some(queue) = shared.queue.lock().await.as_mut()
+            && !shared.is_overtaking.load(Ordering::Relaxed)
+        {
             return reply(if block_in_place(|| queue.push(&statement)) {
                 StatusCode::OK
             } else {
@@ -199,6 +251,12 @@ async fn respond(shared: &Shared, request: Request<Incoming>) -> Response<Body> 
             });
         }
         body = Body::from(statement);
+    } else if !parts.method.is_safe()
+        && !parts.uri.path().starts_with("/api/v1/cluster/")
+        && shared.settings.refuses_clients
+        && shared.queue.lock().await.is_some()
+    {
+        return reply(StatusCode::SERVICE_UNAVAILABLE);
     }
     match shared.upstream.send(Request::from_parts(parts, body)).await {
         Ok(response) => response.map(Body::new),

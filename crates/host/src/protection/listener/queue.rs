@@ -134,6 +134,16 @@ impl Queue {
         self.control.save_report(&self.report)
     }
 
+    pub fn length(&self) -> usize {
+        self.entries.len()
+    }
+
+    /// Records that new writes are let past the stored ones.
+    pub fn note_reordering(&mut self) -> Result<(), String> {
+        self.report.reordered = true;
+        self.control.save_report(&self.report)
+    }
+
     fn append(&mut self, sequence: u64, length: u64) {
         let size = length.next_multiple_of(BLOCK_BYTES);
         self.entries.push_back((sequence, size));

@@ -1,5 +1,5 @@
-//! The nftables rule that redirects the peers' connections to the write listener, which stores
-//! their replicated writes while the database is down.
+//! The nftables rules that redirect the peers' connections to the listener, which stores their
+//! replicated writes, and that refuse every other client of the database.
 //!
 //! The table has the `owner` flag and belongs to an `nft` child process that reads commands from a
 //! pipe. If the listener is killed, the pipe closes, `nft` exits and the kernel deletes the table.
@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, sleep};
 
-use super::Settings;
+use super::{FENCE_SOURCE, Settings};
 use super::upstream::BYPASS_MARK;
 use crate::protection::helper::{describe_failure, run_tool, tool_command};
 
@@ -35,6 +35,7 @@ pub async fn probe() -> Result<(), String> {
         database: (Ipv4Addr::LOCALHOST, 1).into(),
         bind: Ipv4Addr::LOCALHOST.into(),
         peers: [Ipv4Addr::LOCALHOST.into()].into(),
+        refuses_clients: true,
     };
     run_tool(
         tool_command("nft")
@@ -86,6 +87,11 @@ impl Redirect {
         })
     }
 
+    /// Completes if `nft` exits, which removes the rules.
+    pub async fn lost(&mut self) {
+        let _ = self.nft.wait().await;
+    }
+
     /// Deletes the rules but keeps the chains, which established connections still need.
     pub async fn stop_redirecting(&mut self) {
         let line = format!("flush table inet {}\n", self.table);
@@ -102,7 +108,7 @@ impl Redirect {
 
 /// Returns the `nft` commands that create the table and its rules.
 ///
-/// The rules match only SYN packets. Connection tracking may start with this table, and would then
+/// The redirects match only SYN packets. Connection tracking may start with this table, and would then
 /// treat an established connection as new. Redirecting its remaining packets would break it.
 fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
     let mut commands = vec![format!("add table inet {table} {{ flags owner; }}")];
@@ -110,7 +116,22 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
         database,
         bind,
         peers,
+        refuses_clients,
     } = settings;
+    // This rule matches every packet, so it also ends the connections that are open. A redirected
+    // connection has the listener's port by the time that it gets here.
+    if *refuses_clients {
+        let (port, chain) = (database.port(), format!("inet {table} input"));
+        let destination = match bind.is_unspecified() {
+            true => format!("tcp dport {port}"),
+            false => format!("ip daddr {bind} tcp dport {port}"),
+        };
+        commands.extend([
+            format!("add chain {chain} {{ type filter hook input priority 0; }}"),
+            format!("add rule {chain} iif lo ip saddr {FENCE_SOURCE} accept"),
+            format!("add rule {chain} meta mark != {BYPASS_MARK} {destination} reject with tcp reset"),
+        ]);
+    }
     for chain in CHAINS {
         commands.push(format!(
             "add chain inet {table} {chain} {{ type nat hook {chain} priority -100; }}"

@@ -16,7 +16,7 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::timeout;
 
-use crate::adapter::aegis::inventory::next_forwarded_for;
+use crate::adapter::aegis::count::next_forwarded_for;
 
 pub const QUERY_PATH: &str = "/api/v1/query";
 /// Tells the Aegis database not to replicate the statement again.
@@ -55,6 +55,10 @@ impl Upstream {
         };
         let response = timeout(HEALTH_TIMEOUT, self.send(request)).await;
         matches!(response, Ok(Ok(response)) if response.status().is_success())
+    }
+
+    pub async fn is_listening(&self) -> bool {
+        matches!(timeout(HEALTH_TIMEOUT, self.connect()).await, Ok(Ok(_)))
     }
 
     /// Sends a stored statement. It never adds credentials, so it grants no access that the peer lacked.

@@ -1,0 +1,287 @@
+//! Decides what happens to a node's data before a binary starts: nothing, a restore, or a refusal.
+//!
+//! Every path comes here: updates, restarts, retries, and rollbacks by an operator, by the leader
+//! and by an isolated host. None may lose data unless `--accept-loss` names the model. An automatic
+//! rollback accepts no loss, so it proceeds only if it keeps everything.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::OTHER_FILES;
+use super::copy::{CopyId, CopyKind};
+use super::evidence::{self, lost_with_process};
+use super::facts::{Facts, Files, Live, Stop, Storage, Trial};
+use super::reading::{Amount, Loss, Reading, merge, models_of};
+use super::reasons::{Action, Consent, Finding, Hold};
+use super::unknown::Unknown;
+use crate::plans::data_policy::DataPolicy;
+
+/// Permission to start the target, and what must happen first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Start {
+    /// The restores to run, in order.
+    pub restores: Vec<Restore>,
+    /// The executor restores a `--back-up-data` copy, so the data is not compared afterwards.
+    pub restores_whole_directory: bool,
+    /// The models in memory that the target was seen to keep. `None` without a trial.
+    pub survivors: Option<BTreeSet<String>>,
+    pub findings: Vec<Finding>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restore {
+    pub copy: CopyId,
+    /// `None` restores every file.
+    pub models: Option<BTreeSet<String>>,
+    /// What the target reads from the copy, if a trial has shown that.
+    pub expected: Option<Reading>,
+}
+
+/// Returns the permission to start, a fact that is still needed, or the reason to refuse.
+pub fn decide(facts: &Facts) -> Result<Start, Stop> {
+    let mut start = Start::default();
+    // The live files may be damaged, and hold nothing that this copy lacks.
+    if let Files::Copy(copy) = &facts.files {
+        start.restores.push(Restore {
+            copy: copy.clone(),
+            models: None,
+            expected: None,
+        });
+    }
+    let whole_copy = facts.targets_copy(CopyKind::WholeDirectory);
+    let losses = match (&facts.task.policy.restore_copy, whole_copy) {
+        _ if facts.layout.storage != Storage::Directory => without_directory(facts)?,
+        (Some(copy), _) => restore_chosen_copy(facts, copy, &mut start)?,
+        (None, Some(copy)) if facts.task.is_rollback => restore_whole(facts, copy, &mut start)?,
+        _ if facts.task.is_rollback => roll_back(facts, &mut start)?,
+        _ => go_forward(facts, &mut start)?,
+    };
+    let none = BTreeSet::new();
+    let survivors = start.survivors.as_ref().or(facts.survivors.as_ref());
+    let losses = merge(losses, lost_with_process(facts, survivors.unwrap_or(&none)));
+    let policy = &facts.task.policy;
+    let (accepted, refused): (Vec<_>, Vec<_>) = losses
+        .into_iter()
+        .partition(|loss| policy.accepts(&loss.model));
+    if refused.is_empty() {
+        let accepted = accepted.into_iter().map(Finding::Accepted);
+        start.findings.extend(accepted);
+        return Ok(start);
+    }
+    let action = match facts.layout.storage {
+        _ if facts.task.is_rollback => Action::Rollback,
+        Storage::Memory => Action::RestartInMemory,
+        Storage::Directory | Storage::Unknown => Action::Restart,
+    };
+    Err(Stop::Hold(Hold::WouldLose {
+        action,
+        consent: consent(policy, models_of(&refused)),
+        losses: refused,
+    }))
+}
+
+/// Returns the consent to lose `models` in addition to what the policy accepts.
+pub(super) fn consent(policy: &DataPolicy, mut models: BTreeSet<String>) -> Consent {
+    models.extend(policy.accept_loss.iter().cloned());
+    Consent {
+        models,
+        is_automatic: policy.recovery,
+    }
+}
+
+/// Handles a database whose files cannot be copied.
+fn without_directory(facts: &Facts) -> Result<Vec<Loss>, Stop> {
+    let policy = &facts.task.policy;
+    if let Some(copy) = &policy.restore_copy {
+        return Err(Hold::NoSuchCopy(copy.clone()).into());
+    }
+    match (&facts.live, facts.layout.storage) {
+        // An unverified process has no data of its own.
+        _ if facts.is_unverified => Ok(Vec::new()),
+        (Live::Stopped, _) => Ok(Vec::new()),
+        (Live::Counted(live), Storage::Memory) => Ok(live.losses(&Reading::default())),
+        (Live::Uncounted { .. }, Storage::Memory) => {
+            let models = facts.layout.restorable.union(&facts.layout.in_memory);
+            let loss = |model: &String| Loss::new(model, Amount::Uncounted);
+            Ok(models.map(loss).collect())
+        }
+        _ if policy.skip_rehearsal => Ok(Vec::new()),
+        _ => {
+            let why = "it needs `database.data_dir` in this host's configuration";
+            Err(Hold::NotRehearsed(Unknown::unavailable(why)).into())
+        }
+    }
+}
+
+/// Returns the losses of an update or a restart.
+fn go_forward(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    // What the live files lack stays lost, and a binary that has just lost data would do so again.
+    let repeats_loss = facts.is_rehearsal && facts.lost_by == Some(facts.task.target);
+    let missing = if repeats_loss || facts.files == Files::Live {
+        facts.missing.clone()
+    } else {
+        Vec::new()
+    };
+    // After the drain, only records that have since appeared in memory need another trial.
+    let is_rehearsed = facts.survivors.as_ref().is_some_and(|survivors| {
+        let mut in_memory = lost_with_process(facts, survivors).into_iter();
+        in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
+    });
+    if facts.task.policy.skip_rehearsal || is_rehearsed && missing.is_empty() {
+        return Ok(missing);
+    }
+    let evidence = evidence::gather(facts)?;
+    let reading = evidence.target.map_err(does_not_start)?;
+    start.survivors = Some(survivors(facts, reading));
+    start.findings.extend(evidence.findings);
+    let repeated = if repeats_loss && facts.files != Files::Live {
+        missing
+    } else {
+        Vec::new()
+    };
+    Ok(merge(evidence.unreadable, repeated))
+}
+
+/// Chooses the models that a rollback restores, and returns its losses.
+fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    let copy = facts.targets_copy(CopyKind::BeforeUpdate);
+    // The target gets the very files that it left.
+    let has_left_files = facts.writer == facts.task.target
+        && (facts.files != Files::Live || !facts.is_unverified && facts.live == Live::Stopped);
+    if has_left_files {
+        return Ok(Vec::new());
+    }
+    if let Some(copy) = copy.filter(|_| facts.is_unverified)
+        && facts.changed_since(copy)?.is_empty()
+    {
+        return Ok(Vec::new());
+    }
+    if facts.task.policy.skip_rehearsal {
+        return Ok(roll_back_unrehearsed(facts, copy, start));
+    }
+    let evidence = match evidence::gather(facts) {
+        // This host can never run a trial, and its node does not serve. Starting the old binary
+        // destroys nothing, because the files are saved first and the node is verified afterwards.
+        Err(Stop::Hold(Hold::NotRehearsed(Unknown::Unavailable { .. })))
+            if facts.task.policy.recovery
+                && (facts.is_unverified || facts.live == Live::Stopped) =>
+        {
+            return Ok(roll_back_unrehearsed(facts, copy, start));
+        }
+        evidence => evidence?,
+    };
+    start.findings.extend(evidence.findings);
+    let (models, unrestorable) = match (evidence.target, copy) {
+        (Err(detail), None) => return Err(does_not_start(detail).into()),
+        // Any file that has changed may be the cause.
+        (Err(_), Some(copy)) => (facts.changed_since(copy)?, Vec::new()),
+        (Ok(reading), _) => {
+            start.survivors = Some(survivors(facts, reading));
+            let (restorable, others): (Vec<_>, Vec<_>) = evidence
+                .unreadable
+                .into_iter()
+                .partition(|loss| copy.is_some() && facts.layout.restorable.contains(&loss.model));
+            (models_of(&restorable), others)
+        }
+    };
+    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
+        evidence.target.map_err(does_not_start)?;
+        return Ok(unrestorable);
+    };
+    let cost = evidence::cost_of_restore(facts, copy, &models)?;
+    start.restores.push(Restore {
+        copy: copy.clone(),
+        models: Some(models),
+        expected: Some(cost.restored.clone()),
+    });
+    Ok(merge(cost.losses, unrestorable))
+}
+
+/// Restores exactly the models that the operator named, and returns the losses.
+fn roll_back_unrehearsed(facts: &Facts, copy: Option<&CopyId>, start: &mut Start) -> Vec<Loss> {
+    let missing = match facts.files {
+        Files::Live => facts.missing.clone(),
+        Files::Copy(_) => Vec::new(),
+    };
+    let models = accepted_restorable(facts);
+    let Some(copy) = copy.filter(|_| !models.is_empty()) else {
+        return missing;
+    };
+    let changes = uncounted_changes(&models);
+    start.restores.push(Restore {
+        copy: copy.clone(),
+        models: Some(models),
+        expected: None,
+    });
+    merge(changes, missing)
+}
+
+/// Handles the rollback of `roll --back-up-data`. An operator who requests it has confirmed that
+/// later writes are discarded.
+fn restore_whole(facts: &Facts, copy: &CopyId, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    start.restores.clear();
+    start.restores_whole_directory = true;
+    if !facts.task.policy.recovery {
+        return Ok(Vec::new());
+    }
+    Ok(uncounted_changes(&facts.changed_since(copy)?))
+}
+
+/// Handles `restart --restore-copy`, which restores the models that `--accept-loss` names.
+fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Result<Vec<Loss>, Stop> {
+    if !facts.copies.iter().any(|known| known.id == *copy) {
+        return Err(Hold::NoSuchCopy(copy.clone()).into());
+    }
+    let models = accepted_restorable(facts);
+    if models.is_empty() {
+        let losses = uncounted_changes(&facts.layout.restorable);
+        return Ok(losses);
+    }
+    let mut expected = None;
+    if !facts.task.policy.skip_rehearsal {
+        let trial = Trial::new(&Files::Copy(copy.clone()), &[facts.task.target]);
+        let reading = facts.trial(trial)?.step(0).map_err(does_not_start)?;
+        let mut losses = reading.newly_unread(facts.counted().unwrap_or(&Reading::default()));
+        losses.retain(|loss| models.contains(&loss.model));
+        if !losses.is_empty() {
+            let copy = copy.clone();
+            return Err(Hold::UnreadableCopy { copy, losses }.into());
+        }
+        start.survivors = Some(survivors(facts, reading));
+        expected = Some(reading.clone());
+    }
+    let changes = uncounted_changes(&models);
+    start.restores.push(Restore {
+        copy: copy.clone(),
+        models: Some(models),
+        expected,
+    });
+    let missing = facts.missing.iter().filter(|_| facts.files == Files::Live);
+    Ok(merge(changes, missing.cloned().collect()))
+}
+
+fn accepted_restorable(facts: &Facts) -> BTreeSet<String> {
+    let accepted = facts.task.policy.accept_loss.iter();
+    let has_files =
+        |model: &&String| facts.layout.restorable.contains(*model) || *model == OTHER_FILES;
+    accepted.filter(has_files).cloned().collect()
+}
+
+fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
+    let (now, copy) = (None, None);
+    let loss = |model: &String| Loss::new(model, Amount::Changes { now, copy });
+    models.iter().map(loss).collect()
+}
+
+/// Returns the models in memory of which a new process found records.
+fn survivors(facts: &Facts, reading: &Reading) -> BTreeSet<String> {
+    let models = facts.layout.in_memory.iter();
+    let survivors = models.filter(|model| reading.has_records(model));
+    survivors.cloned().collect()
+}
+
+fn does_not_start(detail: &str) -> Hold {
+    let detail = detail.to_owned();
+    Hold::DoesNotStart { detail }
+}

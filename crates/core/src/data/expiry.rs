@@ -1,0 +1,93 @@
+//! Decides which copies of the data directory to delete. A copy holds records that users have since
+//! erased, so it is kept only while it has a use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::copy::{CopyId, CopyInfo, CopyKind};
+use crate::base::digest::Digest;
+
+/// How long the files that a restore replaced are kept.
+pub const REPLACED_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+/// Allows two consecutive updates to both be rolled back.
+const BINARIES_KEPT: usize = 2;
+
+/// The copies that hold the only instance of lost data, each with the time at which it expires. A
+/// loss that no operator accepted has none.
+pub type Retained = BTreeMap<CopyId, Option<u64>>;
+
+/// The binaries that a verified node can still return to.
+#[derive(Debug, Clone, Copy)]
+pub struct Reachable {
+    pub running: Digest,
+    pub rollback_target: Option<Digest>,
+    /// The running binary came from an irreversible update, so there are none.
+    pub is_irreversible: bool,
+}
+
+/// Returns the copies that no rollback can use. It keeps the newest copy of the rollback target and
+/// of the two latest other binaries.
+pub fn unusable(copies: &[CopyInfo], reachable: Reachable, retained: &Retained) -> Vec<CopyId> {
+    let mut copies: Vec<&CopyInfo> = copies.iter().collect();
+    copies.sort_by_key(|copy| std::cmp::Reverse(copy.age_order()));
+    let (mut kept, mut has_replaced) = (BTreeSet::new(), false);
+    let mut is_usable = |copy: &CopyInfo| match (copy.kind, copy.binary) {
+        (CopyKind::Replaced, _) => !std::mem::replace(&mut has_replaced, true),
+        (_, Some(binary)) if binary != reachable.running && !reachable.is_irreversible => {
+            let binaries: BTreeSet<Digest> = kept.iter().map(|(binary, _)| *binary).collect();
+            let is_wanted = binaries.len() < BINARIES_KEPT
+                || binaries.contains(&binary)
+                || reachable.rollback_target == Some(binary);
+            is_wanted && kept.insert((binary, copy.kind == CopyKind::WholeDirectory))
+        }
+        _ => false,
+    };
+    let unusable = copies.into_iter().filter(|copy| !is_usable(copy));
+    let unusable = unusable.filter(|copy| !retained.contains_key(&copy.id));
+    unusable.map(|copy| copy.id.clone()).collect()
+}
+
+/// Returns when a copy expires by age, if it does.
+pub fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
+    match retained.get(&copy.id) {
+        Some(until_ms) => *until_ms,
+        None => (copy.kind == CopyKind::Replaced)
+            .then(|| copy.created_unix_ms.saturating_add(REPLACED_KEPT_MS)),
+    }
+}
+
+/// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
+pub fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
+    copy.kind == CopyKind::Replaced && copy.id.number().is_some() && !retained.contains_key(&copy.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_are_kept_only_for_binaries_that_a_rollback_can_reach() {
+        let binary = |name: &str| Digest::of(name.as_bytes());
+        let copy = |(name, number)| CopyInfo {
+            id: CopyId::numbered(number),
+            kind: CopyKind::BeforeUpdate,
+            binary: Some(binary(name)),
+            created_unix_ms: 0,
+            bytes: 0,
+        };
+        let names = ["a", "b", "c", "c", "d", "e"];
+        let copies: Vec<_> = names.into_iter().zip(1..).map(copy).collect();
+        let expired = |rollback_target: &str, is_irreversible, retained: &Retained| {
+            let reachable = Reachable {
+                running: binary("e"),
+                rollback_target: Some(binary(rollback_target)),
+                is_irreversible,
+            };
+            let expired = unusable(&copies, reachable, retained).into_iter();
+            expired.filter_map(|id| id.number()).collect::<Vec<_>>()
+        };
+        assert_eq!(expired("d", false, &Retained::new()), [6, 3, 2, 1]);
+        assert_eq!(expired("a", false, &Retained::new()), [6, 3, 2]);
+        let retained = [(CopyId::numbered(2), None)].into();
+        assert_eq!(expired("d", true, &retained), [6, 5, 4, 3, 1]);
+    }
+}

@@ -1,0 +1,90 @@
+//! The operations that the data checks need from a host. The daemon implements them with real files
+//! and processes, and the simulation with a model.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::copy::{CopyId, CopyInfo, CopyKind};
+use super::facts::{Layout, Trial, TrialOutcome};
+use super::reading::Reading;
+use super::records::Records;
+use super::unknown::Unknown;
+use crate::base::digest::Digest;
+use crate::host_machine::DataTask;
+
+/// Identifies one unbroken period in which the host refused every client of its database. If two
+/// moments have the same fence, no client wrote in between.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fence(pub String);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Process {
+    Running(Digest),
+    Stopped { installed: Option<Digest> },
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Sampling {
+    Once,
+    /// Counts twice, with time for requests in flight to finish, and fills in `Reading::changing`.
+    Settled,
+}
+
+/// Any operation may fail or be interrupted at any point, and is safe to repeat.
+#[expect(async_fn_in_trait, reason = "callers use concrete hosts")]
+pub trait DataHost {
+    fn unix_ms(&self) -> u64;
+
+    async fn load(&mut self) -> Result<Records, Unknown>;
+
+    /// Replaces the records atomically and durably.
+    async fn store(&mut self, records: &Records) -> Result<(), Unknown>;
+
+    async fn process(&mut self) -> Result<Process, Unknown>;
+
+    /// Describes the database that `process` last found.
+    fn layout(&self) -> Layout;
+
+    /// Whether the database can count its data, or `None` if it does not respond.
+    async fn is_countable(&mut self) -> Option<bool>;
+
+    /// Counts the live database.
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown>;
+
+    /// Returns the models in memory that, by their files, the running process has stored records in.
+    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown>;
+
+    /// Fails if peers replicate to this node and the host could not store their writes.
+    async fn check_write_store(&mut self) -> Result<(), Unknown>;
+
+    /// Starts to store replicated writes and, if the host can, to refuse clients. Fails only if
+    /// replicated writes would be missed.
+    async fn shut_out_clients(&mut self) -> Result<(), Unknown>;
+
+    /// Returns the current fence, or `None` if clients can reach the database.
+    fn fence(&mut self) -> Option<Fence>;
+
+    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown>;
+
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown>;
+
+    /// Fails unless this many further copies of the data fit.
+    async fn check_room(&mut self, copies: u64) -> Result<(), Unknown>;
+
+    /// Copies the files of the stopped database, unless a copy with this ID exists.
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown>;
+
+    /// Returns the models whose live files differ from the copy's, including `OTHER_FILES`.
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown>;
+
+    /// Makes the files of `models`, or all files, equal to the copy's. No binary can start from this
+    /// call until the host next starts one.
+    async fn restore(
+        &mut self,
+        copy: &CopyId,
+        models: Option<&BTreeSet<String>>,
+    ) -> Result<(), Unknown>;
+
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown>;
+}

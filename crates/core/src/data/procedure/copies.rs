@@ -1,0 +1,78 @@
+//! Deletes the copies that have expired, and spare ones if space is short.
+
+use crate::data::copy::CopyInfo;
+use crate::data::expiry::{self, Reachable};
+use crate::data::host::DataHost;
+use crate::data::records::Records;
+use crate::data::unknown::Unknown;
+
+/// Fails unless this many copies fit, if necessary in place of the spare ones.
+pub async fn check_room(
+    host: &mut impl DataHost,
+    records: &Records,
+    copies: u64,
+) -> Result<(), Unknown> {
+    match host.check_room(copies).await {
+        Err(why) if why.is_disk_full() && delete_spare(host, records).await? => {
+            host.check_room(copies).await
+        }
+        result => result,
+    }
+}
+
+/// Deletes the spare copies, and returns whether there were any.
+pub(super) async fn delete_spare(
+    host: &mut impl DataHost,
+    records: &Records,
+) -> Result<bool, Unknown> {
+    let mut copies = host.copies().await?;
+    copies.retain(|copy| expiry::is_spare(copy, &records.retained) && !records.needs(&copy.id));
+    for copy in &copies {
+        host.delete(&copy.id).await?;
+    }
+    Ok(!copies.is_empty())
+}
+
+/// Deletes the copies that no rollback can use. The caller stores the records.
+pub async fn expire_unusable(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    reachable: Reachable,
+) -> Result<(), Unknown> {
+    let mut copies = host.copies().await?;
+    for id in expiry::unusable(&copies, reachable, &records.retained) {
+        if !records.needs(&id) {
+            host.delete(&id).await?;
+            copies.retain(|copy| copy.id != id);
+        }
+    }
+    schedule(records, &copies);
+    Ok(())
+}
+
+/// Deletes the copies that have reached their age limit, unless a restart is in progress.
+pub async fn expire_by_age(host: &mut impl DataHost) -> Result<(), Unknown> {
+    let (mut records, now_ms) = (host.load().await?, host.unix_ms());
+    let is_due = |at_ms: Option<u64>| at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+    if records.restart.is_some() || !is_due(records.next_expiry_unix_ms) {
+        return Ok(());
+    }
+    let mut remaining = Vec::new();
+    for copy in host.copies().await? {
+        if is_due(expiry::expires_unix_ms(&copy, &records.retained)) {
+            host.delete(&copy.id).await?;
+        } else {
+            remaining.push(copy);
+        }
+    }
+    schedule(&mut records, &remaining);
+    host.store(&records).await
+}
+
+fn schedule(records: &mut Records, copies: &[CopyInfo]) {
+    let retained = &mut records.retained;
+    retained.retain(|id, _| copies.iter().any(|copy| copy.id == *id));
+    let times = copies.iter();
+    let times = times.filter_map(|copy| expiry::expires_unix_ms(copy, retained));
+    records.next_expiry_unix_ms = times.min();
+}

@@ -1,0 +1,21 @@
+//! The steps of the data checks. Each gathers facts from the host, asks `decision` or
+//! `verification`, and carries out the result.
+//!
+//! ```text
+//! rehearse -> protect -> (stop) -> before_start -> (start) -> verify
+//!                ^                                    |         |
+//!                +-- retry, replacement or rollback --+---------+
+//! ```
+//!
+//! The records are stored before each change to the files, so any step can be repeated after a
+//! crash.
+
+mod copies;
+mod prepare;
+mod start;
+mod verify;
+
+pub use self::copies::{check_room, expire_by_age, expire_unusable};
+pub use self::prepare::{Prepared, protect, rehearse};
+pub use self::start::{abandon, before_start};
+pub use self::verify::verify;

@@ -1,0 +1,336 @@
+//! The steps before the stop: the rehearsal while the node serves, and the decision after its drain.
+
+use std::collections::BTreeSet;
+
+use super::copies::check_room;
+use super::start::finish_restores;
+use crate::data::OTHER_FILES;
+use crate::data::decision::{Start, consent, decide};
+use crate::data::facts::{Answers, Facts, Files, Live, Question, Stop, Storage};
+use crate::data::host::{DataHost, Process, Sampling};
+use crate::data::reasons::{Finding, Hold};
+use crate::data::records::{Origin, Pending, Records, Restart};
+use crate::data::status::{LossCause, LostData};
+use crate::data::unknown::Unknown;
+use crate::host_machine::DataTask;
+use crate::plans::data_policy::REPLICATED_WRITES;
+
+/// How often a trial is run if its files were torn or it was interrupted.
+const TRIAL_ATTEMPTS: usize = 3;
+
+/// The result of a step that allows the restart.
+#[derive(Debug, Default)]
+pub struct Prepared {
+    /// `false` if the database cannot count its data.
+    pub is_checked: bool,
+    pub findings: Vec<Finding>,
+}
+
+/// Finds out, while the node serves, whether the task would be refused.
+pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
+    let mut records = host.load().await?;
+    let stored = records.clone();
+    records.rehearsed = None;
+    let result = try_rehearse(host, &mut records, task).await;
+    conclude(host, &stored, records, task, result).await
+}
+
+/// Shuts clients out, decides what happens to the data, and records that for `before_start`.
+pub async fn protect(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
+    let mut records = host.load().await?;
+    let stored = records.clone();
+    let result = try_protect(host, &mut records, task).await;
+    conclude(host, &stored, records, task, result).await
+}
+
+/// Stores the records, with the reason why a rollback was refused.
+async fn conclude(
+    host: &mut impl DataHost,
+    stored: &Records,
+    mut records: Records,
+    task: &DataTask,
+    result: Result<Prepared, Hold>,
+) -> Result<Prepared, Hold> {
+    if let Some(hold) = result.as_ref().err().filter(|_| task.is_rollback) {
+        records.refused_rollback = Some(hold.clone());
+    }
+    if records != *stored {
+        let stored = host.store(&records).await;
+        return result.and_then(|prepared| Ok(stored.map(|()| prepared)?));
+    }
+    result
+}
+
+async fn try_rehearse(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    task: &DataTask,
+) -> Result<Prepared, Hold> {
+    let Some(process) = begin(host, records).await? else {
+        return Ok(Prepared::default());
+    };
+    let mut facts = observe(host, records, task, process, Sampling::Once).await?;
+    facts.is_rehearsal = true;
+    let mut findings = remarks(&facts);
+    if !task.policy.rehearse_only {
+        check_room_for(host, records, &facts).await?;
+    }
+    let write_store = host.check_write_store().await;
+    let write_store = write_store.or_else(|why| without_write_store(records, &facts, why).map(drop));
+    let start = match (answer_and_decide(host, &mut facts).await, write_store) {
+        (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if facts.earlier.is_none() => {
+            records.is_uncountable = true;
+            return Ok(Prepared::default());
+        }
+        // One flag must allow the next attempt.
+        (
+            Err(Hold::WouldLose {
+                action,
+                losses,
+                mut consent,
+            }),
+            Err(_),
+        ) => {
+            consent.models.insert(REPLICATED_WRITES.to_owned());
+            return Err(Hold::WouldLose {
+                action,
+                losses,
+                consent,
+            });
+        }
+        (start, write_store) => start.and_then(|start| write_store.map(|()| start))?,
+    };
+    records.rehearsed = start.survivors.map(|survivors| (task.target, survivors));
+    findings.extend(start.findings);
+    Ok(Prepared {
+        is_checked: true,
+        findings,
+    })
+}
+
+async fn try_protect(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    task: &DataTask,
+) -> Result<Prepared, Hold> {
+    let Some(process) = begin(host, records).await? else {
+        return Ok(Prepared::default());
+    };
+    let shut_out = host.shut_out_clients().await;
+    // Read before the count, so that a fence that is raised later does not vouch for it.
+    let fence = host.fence();
+    let mut facts = observe(host, records, task, process, Sampling::Settled).await?;
+    let mut findings = match shut_out {
+        Ok(()) => Vec::new(),
+        Err(why) => without_write_store(records, &facts, why)?,
+    };
+    check_room_for(host, records, &facts).await?;
+    let mut start = answer_and_decide(host, &mut facts).await?;
+    let mut restart = match records.restart.take() {
+        Some(restart) if restart.started.is_some() => restart,
+        earlier => {
+            // An earlier attempt may have stopped the database after counting it.
+            let counted = facts.counted().map(|live| (live.clone(), fence.clone()));
+            let earlier = earlier.filter(|_| facts.live == Live::Stopped);
+            let origin = Origin {
+                binary: facts.writer,
+                reading: counted.or(earlier.as_ref().and_then(|it| it.origin.reading.clone())),
+                copy: None,
+            };
+            Restart {
+                accepted: earlier.map_or_else(BTreeSet::new, |earlier| earlier.accepted),
+                ..Restart::new(origin, task.clone())
+            }
+        }
+    };
+    restart.accepted.extend(task.policy.accept_loss.clone());
+    if let Some(survivors) = start.survivors.clone() {
+        records.rehearsed = Some((task.target, survivors));
+    }
+    findings.append(&mut start.findings);
+    (restart.task, records.refused_rollback) = (task.clone(), None);
+    restart.pending = Some(Pending {
+        start,
+        fence,
+        save: None,
+    });
+    records.restart = Some(restart);
+    if !task.policy.recovery {
+        records.may_miss_writes = task.policy.accepts(REPLICATED_WRITES);
+    }
+    Ok(Prepared {
+        is_checked: true,
+        findings,
+    })
+}
+
+/// Completes an interrupted restore, and returns the process. Returns `None` if the database cannot
+/// count its data.
+async fn begin(host: &mut impl DataHost, records: &mut Records) -> Result<Option<Process>, Hold> {
+    let process = host.process().await?;
+    finish_restores(host, records).await?;
+    if records.restart.is_none()
+        && let Some(is_countable) = host.is_countable().await
+    {
+        records.is_uncountable = !is_countable;
+    }
+    Ok((!records.is_uncountable).then_some(process))
+}
+
+/// Gathers the facts that every decision needs.
+pub(super) async fn observe(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    task: &DataTask,
+    process: Process,
+    sampling: Sampling,
+) -> Result<Facts, Hold> {
+    let restart = records.restart.clone();
+    let restart = restart.as_ref();
+    let started = restart.and_then(|restart| restart.started);
+    let origin = restart.map(|restart| &restart.origin);
+    let fence = host.fence();
+    let current_copy = restart.and_then(|restart| restart.current_copy(fence.as_ref()));
+    let (writer, live) = match (origin.filter(|_| current_copy.is_some()), process) {
+        (Some(origin), _) => (origin.binary, Live::Stopped),
+        (None, Process::Running(binary)) => match host.count(sampling).await {
+            Ok(reading) => (binary, Live::Counted(reading)),
+            Err(why) => {
+                let in_use = host.models_in_use().await?;
+                (binary, Live::Uncounted { why, in_use })
+            }
+        },
+        (None, Process::Stopped { installed }) => {
+            let known = started.or(origin.map(|origin| origin.binary));
+            let writer = known.or(records.writer).or(installed);
+            (writer.unwrap_or(task.target), Live::Stopped)
+        }
+    };
+    if started.is_none() {
+        records.writer = Some(writer);
+        if let Live::Counted(reading) = &live {
+            records.last_reading = Some(reading.clone());
+        }
+    }
+    let layout = host.layout();
+    let copies = match layout.storage {
+        Storage::Directory => host.copies().await?,
+        Storage::Memory | Storage::Unknown => Vec::new(),
+    };
+    let counted = origin.and_then(|origin| origin.reading.as_ref());
+    let rehearsed = records.rehearsed.as_ref();
+    let rehearsed = rehearsed.filter(|(binary, _)| *binary == task.target);
+    Ok(Facts {
+        task: task.clone(),
+        layout,
+        files: current_copy.cloned().map_or(Files::Live, Files::Copy),
+        writer,
+        live,
+        earlier: counted
+            .map(|(reading, _)| reading.clone())
+            .or(records.last_reading.clone()),
+        is_unverified: started.is_some(),
+        missing: restart.map_or_else(Vec::new, |restart| restart.missing.clone()),
+        lost_by: started.filter(|binary| origin.is_some_and(|origin| origin.binary != *binary)),
+        survivors: rehearsed.map(|(_, survivors)| survivors.clone()),
+        is_rehearsal: false,
+        copies,
+        answers: Answers::default(),
+    })
+}
+
+/// Answers the decision's questions until it allows or refuses the start.
+pub(super) async fn answer_and_decide(
+    host: &mut impl DataHost,
+    facts: &mut Facts,
+) -> Result<Start, Hold> {
+    loop {
+        match decide(facts) {
+            Ok(start) => return Ok(start),
+            Err(Stop::Hold(hold)) => return Err(hold),
+            Err(Stop::Ask(Question::Trial(trial))) => {
+                let mut outcome = host.trial(&facts.task, &trial).await;
+                for _ in 1..TRIAL_ATTEMPTS {
+                    match &outcome {
+                        Ok(outcome) if !outcome.torn.is_empty() => {}
+                        Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
+                        _ => break,
+                    }
+                    outcome = host.trial(&facts.task, &trial).await;
+                }
+                facts.answers.trials.insert(trial, outcome);
+            }
+            Err(Stop::Ask(Question::Changes(copy))) => {
+                let models = host.changed_models(&copy).await?;
+                facts.answers.changes.insert(copy, models);
+            }
+            Err(Stop::Ask(Question::Recount)) => {
+                facts.answers.recount = Some(host.count(Sampling::Once).await);
+            }
+        }
+    }
+}
+
+/// Checks that the restart's copy fits. An update also needs room for the files that its rollback
+/// replaces, so that it can always be undone.
+async fn check_room_for(
+    host: &mut impl DataHost,
+    records: &Records,
+    facts: &Facts,
+) -> Result<(), Hold> {
+    let task = &facts.task;
+    let is_same_binary = task.target == facts.writer;
+    let copies = match facts.layout.storage {
+        Storage::Memory | Storage::Unknown => return Ok(()),
+        _ if facts.files != Files::Live || task.is_irreversible => return Ok(()),
+        _ if task.is_rollback && is_same_binary => return Ok(()),
+        _ if task.is_rollback || is_same_binary => 1,
+        Storage::Directory => 2,
+    };
+    Ok(check_room(host, records, copies).await?)
+}
+
+/// Returns the findings if the restart may proceed although replicated writes are not stored.
+fn without_write_store(
+    records: &Records,
+    facts: &Facts,
+    why: Unknown,
+) -> Result<Vec<Finding>, Hold> {
+    let policy = &facts.task.policy;
+    if policy.accepts(REPLICATED_WRITES) || policy.recovery && records.may_miss_writes {
+        return Ok(vec![Finding::WritesNotStored(why)]);
+    }
+    // A database that is down misses them whatever happens next.
+    if facts.live == Live::Stopped && facts.task.is_rollback {
+        return Ok(vec![Finding::Lost(LostData {
+            model: REPLICATED_WRITES.to_owned(),
+            records: None,
+            cause: LossCause::Interrupted,
+        })]);
+    }
+    let consent = consent(policy, [REPLICATED_WRITES.to_owned()].into());
+    Err(Hold::WouldMissWrites { why, consent })
+}
+
+/// Returns what an operator should know about the scope of the checks.
+fn remarks(facts: &Facts) -> Vec<Finding> {
+    let policy = &facts.task.policy;
+    let mut findings = Vec::from_iter(policy.skip_rehearsal.then_some(Finding::RehearsalSkipped));
+    match &facts.live {
+        Live::Counted(live) => {
+            let models: Vec<String> = live.refused().map(|(model, _)| model.clone()).collect();
+            findings.extend((!models.is_empty()).then_some(Finding::NotCounted { models }));
+            let is_misspelt = |model: &&String| {
+                !live.models.contains_key(*model)
+                    && ![REPLICATED_WRITES, OTHER_FILES].contains(&model.as_str())
+            };
+            let misspelt = policy.accept_loss.iter().filter(is_misspelt).cloned();
+            findings.extend(misspelt.map(|model| Finding::NoSuchModel { model }));
+        }
+        Live::Uncounted { why, .. } if !policy.skip_rehearsal => {
+            findings.push(Finding::CountedInTrials(why.clone()));
+        }
+        Live::Uncounted { .. } | Live::Stopped => {}
+    }
+    findings
+}

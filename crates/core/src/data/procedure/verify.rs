@@ -1,0 +1,248 @@
+//! The step after the start: compare the data, and end the restart if nothing is missing.
+
+use std::collections::BTreeSet;
+
+use super::copies::expire_unusable;
+use crate::base::digest::Digest;
+use crate::data::OTHER_FILES;
+use crate::data::expiry::{REPLACED_KEPT_MS, Reachable};
+use crate::data::facts::{Files, Storage, Trial};
+use crate::data::host::{DataHost, Fence, Process, Sampling};
+use crate::data::reading::{Amount, Reading};
+use crate::data::reasons::{Finding, Hold};
+use crate::data::records::{Records, Restart, is_unbroken};
+use crate::data::unknown::Unknown;
+use crate::data::verification::{Basis, Expected, Tolerance, Verdict, judge};
+
+/// Returns the findings if the node may serve.
+pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
+    let mut records = host.load().await.map_err(Hold::NotVerified)?;
+    let Some(mut restart) = records.restart.clone() else {
+        return Ok(Vec::new());
+    };
+    let Process::Running(binary) = host.process().await.map_err(Hold::NotVerified)? else {
+        let detail = "it is not running".to_owned();
+        return Err(Hold::NotVerified(Unknown::NoResponse { detail }));
+    };
+    // The restart was abandoned before the stop.
+    if restart.started.is_none() && binary == restart.origin.binary {
+        records.restart = None;
+        host.store(&records).await.map_err(Hold::NotVerified)?;
+        return Ok(Vec::new());
+    }
+    // Lost records do not return, and new ones must not hide them. A route may start to work.
+    let mut missing = restart.missing.iter();
+    if missing.any(|loss| !matches!(loss.amount, Amount::NotServed { .. })) {
+        return Err(Hold::Missing(restart.missing));
+    }
+    let (verdict, reading) = compare(host, &records, &mut restart, binary)
+        .await
+        .map_err(Hold::NotVerified)?;
+    if !verdict.missing.is_empty() {
+        restart.missing.clone_from(&verdict.missing);
+        restart.started = Some(binary);
+        records.restart = Some(restart);
+        host.store(&records).await.map_err(Hold::NotVerified)?;
+        return Err(Hold::Missing(verdict.missing));
+    }
+    retain_lost_data(host, &mut records, &restart, &verdict.findings);
+    (records.restart, records.refused_rollback) = (None, None);
+    (records.writer, records.last_reading) = (Some(binary), reading);
+    // Stored before any copy is deleted, because the restart refers to them.
+    host.store(&records).await.map_err(Hold::NotVerified)?;
+    let reachable = Reachable {
+        running: binary,
+        rollback_target: restart.task.rollback_target,
+        is_irreversible: restart.task.is_irreversible && binary == restart.task.target,
+    };
+    // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
+    if host.layout().storage == Storage::Directory
+        && expire_unusable(host, &mut records, reachable).await.is_ok()
+    {
+        let _ = host.store(&records).await;
+    }
+    Ok([restart.findings, verdict.findings].concat())
+}
+
+/// Returns the verdict, and what the database holds if that could be counted.
+async fn compare(
+    host: &mut impl DataHost,
+    records: &Records,
+    restart: &mut Restart,
+    binary: Digest,
+) -> Result<(Verdict, Option<Reading>), Unknown> {
+    if restart.is_unchecked {
+        return Ok((Verdict::default(), None));
+    }
+    let counted = host.count(Sampling::Once).await;
+    let is_live = counted.is_ok();
+    let mut actual = match counted {
+        Ok(reading) => reading,
+        // A trial brings its own login.
+        Err(why) if why.is_login() => match read(host, restart, Files::Live, binary).await? {
+            Some(reading) => reading,
+            None if restart.origin.reading.is_none() || binary == restart.origin.binary => {
+                let findings = vec![Finding::NotCompared(why)];
+                let missing = Vec::new();
+                return Ok((Verdict { missing, findings }, None));
+            }
+            None => return Err(why),
+        },
+        Err(Unknown::NotCountable) if restart.origin.reading.is_none() => {
+            return Ok((Verdict::default(), None));
+        }
+        // The binary has none of the models.
+        Err(Unknown::NotCountable) => Reading::default(),
+        Err(why) => return Err(why),
+    };
+    read_origin(host, restart, binary).await?;
+    // Read after the count, so that the fence covers it.
+    let fence = host.fence();
+    let expected = expected(records, restart, fence.as_ref());
+    let tolerance = tolerance(host, records, restart, binary);
+    let mut verdict = judge(&expected, &actual, &tolerance);
+    // Find out whether clients are still changing a model that has shrunk.
+    let is_lost = |finding: &Finding| matches!(finding, Finding::Lost(_));
+    if is_live && verdict.findings.iter().any(is_lost) {
+        actual = host.count(Sampling::Settled).await?;
+        verdict = judge(&expected, &actual, &tolerance);
+    }
+    Ok((verdict, Some(actual)))
+}
+
+/// Counts the origin's copy, if the origin itself could not be counted.
+async fn read_origin(
+    host: &mut impl DataHost,
+    restart: &mut Restart,
+    binary: Digest,
+) -> Result<(), Unknown> {
+    let (None, Some((copy, fence))) = (&restart.origin.reading, restart.origin.copy.clone()) else {
+        return Ok(());
+    };
+    // Only a binary that starts can be asked, and the origin may be one that no longer does.
+    for reader in [restart.origin.binary, binary] {
+        if let Some(reading) = read(host, restart, Files::Copy(copy.clone()), reader).await? {
+            restart.origin.reading = Some((reading, fence));
+            break;
+        }
+    }
+    Ok(())
+}
+
+/// Returns what a binary reads from the files in a trial, or `None` if no such trial is possible.
+async fn read(
+    host: &mut impl DataHost,
+    restart: &Restart,
+    files: Files,
+    binary: Digest,
+) -> Result<Option<Reading>, Unknown> {
+    if host.layout().storage != Storage::Directory {
+        return Ok(None);
+    }
+    let trial = Trial::new(&files, &[binary]);
+    match host.trial(&restart.task, &trial).await {
+        Ok(mut outcome) => match outcome.torn.pop_first() {
+            Some(model) => Err(Unknown::Torn { model }),
+            None => Ok(outcome.step(0).ok().cloned()),
+        },
+        Err(why) if why.may_pass() && !restart.task.policy.skip_rehearsal => Err(why),
+        Err(_) => Ok(None),
+    }
+}
+
+/// Returns what the database should hold: the restored models as their copies had them, and the
+/// others as the origin had them.
+fn expected(records: &Records, restart: &Restart, fence: Option<&Fence>) -> Vec<Expected> {
+    let basis_since = |then: &Option<Fence>| match is_unbroken(then.as_ref(), fence) {
+        true => Basis::Exact,
+        false => Basis::Drained,
+    };
+    let (mut parts, mut restored) = (Vec::new(), BTreeSet::new());
+    for restore in restart.restores.iter().rev() {
+        let Some(models) = &restore.models else {
+            continue;
+        };
+        parts.extend(restore.expected.iter().map(|reading| Expected {
+            reading: reading.only(|model| models.contains(model) && !restored.contains(model)),
+            basis: basis_since(&restart.start_fence),
+        }));
+        restored.extend(models.iter().cloned());
+    }
+    // These files hold the models that name none.
+    if restored.contains(OTHER_FILES) {
+        return parts;
+    }
+    let (reading, basis) = match (&restart.origin.reading, &records.last_reading) {
+        (Some((reading, then)), _) => (reading, basis_since(then)),
+        (None, Some(reading)) => (reading, Basis::Old),
+        (None, None) => return parts,
+    };
+    for is_suspect in [false, true] {
+        let is_selected =
+            |model: &str| !restored.contains(model) && restart.suspect.contains(model) == is_suspect;
+        parts.push(Expected {
+            reading: reading.only(is_selected),
+            basis: match basis {
+                Basis::Drained if is_suspect => Basis::Exact,
+                basis => basis,
+            },
+        });
+    }
+    parts
+}
+
+fn tolerance(
+    host: &impl DataHost,
+    records: &Records,
+    restart: &Restart,
+    binary: Digest,
+) -> Tolerance {
+    let layout = host.layout();
+    let mut unrecoverable = layout.in_memory;
+    if layout.storage == Storage::Memory {
+        unrecoverable.extend(layout.restorable);
+    }
+    if let Some((_, survivors)) = records.rehearsed.as_ref().filter(|it| it.0 == binary) {
+        unrecoverable.retain(|model| !survivors.contains(model));
+    }
+    // A restored model must be complete. The consent covered only the changes since its copy.
+    let restores = restart.restores.iter();
+    let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
+    let accepted = restart.task.policy.accept_loss.iter();
+    let accepted = accepted.filter(|model| !restart.task.is_rollback || !restored.contains(model));
+    // A loss that was accepted for an update is not accepted for its rollback, unless it is final.
+    let accepted = accepted.chain(restart.accepted.intersection(&unrecoverable));
+    Tolerance {
+        accepted: accepted.cloned().collect(),
+        unrecoverable,
+    }
+}
+
+/// Keeps the origin's copy if it holds records that the node now serves without.
+fn retain_lost_data(
+    host: &impl DataHost,
+    records: &mut Records,
+    restart: &Restart,
+    findings: &[Finding],
+) {
+    let in_memory = host.layout().in_memory;
+    let Some((copy, _)) = &restart.origin.copy else {
+        return;
+    };
+    for finding in findings {
+        match finding {
+            Finding::Lost(lost) if !in_memory.contains(&lost.model) => {
+                records.retained.insert(copy.clone(), None);
+            }
+            // The copy from before an update stays for its rollback.
+            Finding::Accepted(loss)
+                if !in_memory.contains(&loss.model)
+                    && (restart.task.is_rollback || restart.task.target == restart.origin.binary) =>
+            {
+                let until_ms = host.unix_ms().saturating_add(REPLACED_KEPT_MS);
+                records.retained.entry(copy.clone()).or_insert(Some(until_ms));
+            }
+            _ => {}
+        }
+    }
+}

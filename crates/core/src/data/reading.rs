@@ -1,0 +1,298 @@
+//! What one binary read from one set of files, and what a second reading lacks.
+//!
+//! Counts are grouped by model, a kind of data such as `sql` or `documents`. A reading contains no
+//! stored values, so it is safe to log.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::unknown::Unknown;
+use crate::base::digest::Digest;
+use crate::base::text::format_names;
+
+/// Record counts by the name of a table, collection or similar.
+pub type Items = BTreeMap<String, u64>;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Reading {
+    /// A model that the binary does not have is absent.
+    pub models: BTreeMap<String, Count>,
+    /// For each model whose files were compared with its counts, the files that yielded nothing.
+    pub unread_files: BTreeMap<String, BTreeSet<String>>,
+    /// Hashes of all records, for the models that were requested and can be listed.
+    pub digests: BTreeMap<String, Digest>,
+    /// The models whose counts changed while they were sampled.
+    pub changing: BTreeSet<String>,
+}
+
+/// The record counts of one model.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Count {
+    Exact(Items),
+    /// Records that expire or reach the disk late. Only a drop by more than half is a loss.
+    Approximate(Items),
+    /// The database responded to the request with an error.
+    Refused(Unknown),
+}
+
+/// Data of one model that is, or would be, lost.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Loss {
+    pub model: String,
+    pub amount: Amount,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Amount {
+    /// `items` are the tables or collections that shrank.
+    Records {
+        missing: u64,
+        total: u64,
+        items: Vec<String>,
+    },
+    /// The binary fails the requests for this model.
+    NotServed { total: u64, why: Unknown },
+    /// The binary reads nothing from these files.
+    Files(Vec<String>),
+    /// Whatever changed after a copy was made. The figures are record counts, if known.
+    Changes { now: Option<u64>, copy: Option<u64> },
+    /// The model is in use, but could not be counted.
+    Uncounted,
+}
+
+impl Count {
+    pub const fn items(&self) -> Option<&Items> {
+        match self {
+            Self::Exact(items) | Self::Approximate(items) => Some(items),
+            Self::Refused(_) => None,
+        }
+    }
+}
+
+impl Reading {
+    pub fn items(&self, model: &str) -> Option<&Items> {
+        self.models.get(model)?.items()
+    }
+
+    pub fn total(&self, model: &str) -> Option<u64> {
+        Some(self.items(model)?.values().sum())
+    }
+
+    pub fn has_records(&self, model: &str) -> bool {
+        self.total(model).is_some_and(|total| total > 0)
+    }
+
+    pub fn is_approximate(&self, model: &str) -> bool {
+        matches!(self.models.get(model), Some(Count::Approximate(_)))
+    }
+
+    /// Returns the models that could not be counted, each with the reason.
+    pub fn refused(&self) -> impl Iterator<Item = (&String, &Unknown)> {
+        self.models.iter().filter_map(|(model, count)| match count {
+            Count::Refused(why) => Some((model, why)),
+            Count::Exact(_) | Count::Approximate(_) => None,
+        })
+    }
+
+    /// Returns the models whose counts differ.
+    pub fn differences(&self, other: &Self) -> BTreeSet<String> {
+        let models = self.models.keys();
+        let differing = models.filter(|model| self.items(model) != other.items(model));
+        differing.cloned().collect()
+    }
+
+    /// Returns the reading of the models that `keep` selects.
+    pub fn only(&self, keep: impl Fn(&str) -> bool) -> Self {
+        let mut part = self.clone();
+        part.models.retain(|model, _| keep(model));
+        part
+    }
+
+    /// Returns what `later` lacks. Growth in one table does not hide a loss in another.
+    pub fn losses(&self, later: &Self) -> Vec<Loss> {
+        let models = self.models.keys();
+        models.filter_map(|model| self.loss(model, later)).collect()
+    }
+
+    pub fn loss(&self, model: &str, later: &Self) -> Option<Loss> {
+        let (before, total) = (self.items(model)?, self.total(model)?);
+        if let Some(Count::Refused(why)) = later.models.get(model) {
+            let why = why.clone();
+            return Some(Loss::new(model, Amount::NotServed { total, why }));
+        }
+        let after = later.items(model);
+        let (mut missing, mut items) = (0, Vec::new());
+        for (name, &count) in before {
+            let remaining = after.and_then(|after| after.get(name)).map_or(0, |n| *n);
+            let tolerated = if self.is_approximate(model) {
+                count / 2
+            } else {
+                0
+            };
+            if count.saturating_sub(remaining) > tolerated {
+                missing += count - remaining;
+                items.push(name.clone());
+            }
+        }
+        let amount = Amount::Records {
+            missing,
+            total,
+            items,
+        };
+        (missing > 0).then(|| Loss::new(model, amount))
+    }
+
+    /// Returns the files from which this reading got nothing, unless `other` did not either.
+    pub fn newly_unread(&self, other: &Self) -> Vec<Loss> {
+        let loss = |(model, files): (&String, &BTreeSet<String>)| {
+            let known = other.unread_files.get(model);
+            let files = files.iter();
+            let files = files.filter(|file| known.is_none_or(|known| !known.contains(*file)));
+            let files: Vec<String> = files.cloned().collect();
+            (!files.is_empty()).then(|| Loss::new(model, Amount::Files(files)))
+        };
+        self.unread_files.iter().filter_map(loss).collect()
+    }
+
+    /// Returns the losses since `earlier` that clients cannot have caused: files that yield no
+    /// records, and models that are empty without a file that says so. A lower count alone proves
+    /// nothing, because clients delete records.
+    pub fn damage_since(&self, earlier: &Self) -> Vec<Loss> {
+        let is_gone = |loss: &Loss| {
+            !self.has_records(&loss.model)
+                && !self.unread_files.contains_key(&loss.model)
+                && !earlier.is_approximate(&loss.model)
+        };
+        let gone = earlier.losses(self).into_iter().filter(is_gone);
+        merge(gone.collect(), self.newly_unread(earlier))
+    }
+}
+
+impl Loss {
+    pub fn new(model: &str, amount: Amount) -> Self {
+        let model = model.to_owned();
+        Self { model, amount }
+    }
+
+    /// Returns the number of lost records, if it is known.
+    pub const fn records(&self) -> Option<u64> {
+        match self.amount {
+            Amount::Records { missing, .. } => Some(missing),
+            _ => None,
+        }
+    }
+}
+
+/// Joins two lists of losses, with one entry per model.
+pub fn merge(mut first: Vec<Loss>, second: Vec<Loss>) -> Vec<Loss> {
+    for loss in second {
+        if !first.iter().any(|existing| existing.model == loss.model) {
+            first.push(loss);
+        }
+    }
+    first
+}
+
+pub fn models_of(losses: &[Loss]) -> BTreeSet<String> {
+    losses.iter().map(|loss| loss.model.clone()).collect()
+}
+
+impl fmt::Display for Loss {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let model = &self.model;
+        match &self.amount {
+            Amount::Records {
+                missing,
+                total,
+                items,
+            } => {
+                write!(f, "{model}: {missing} of {total}")?;
+                if items.iter().all(|item| item == model) {
+                    return Ok(());
+                }
+                write!(f, " ({})", format_names(items))
+            }
+            Amount::NotServed { total, why } => write!(f, "{model}: {total} unreadable ({why})"),
+            Amount::Files(files) => write!(f, "{model}: all in {}", format_names(files)),
+            Amount::Changes {
+                now: Some(now),
+                copy: Some(copy),
+            } => write!(
+                f,
+                "changes to {model} since the roll, with {now} records now and {copy} in the copy"
+            ),
+            Amount::Changes { .. } => write!(f, "any changes to {model} since the roll"),
+            Amount::Uncounted => write!(f, "{model}: in use, but it cannot be counted"),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+
+    /// Parses `model/item=count …`. Without `/item`, the item is named after the model. Counts of
+    /// `timeseries` are approximate.
+    pub fn reading(text: &str) -> Reading {
+        let mut models: BTreeMap<String, Items> = BTreeMap::new();
+        for word in text.split_whitespace() {
+            let (name, count) = word.split_once('=').unwrap();
+            let (model, item) = name.split_once('/').unwrap_or((name, name));
+            let items = models.entry(model.to_owned()).or_default();
+            items.insert(item.to_owned(), count.parse().unwrap());
+        }
+        let count = |(model, items): (String, Items)| match model.as_str() {
+            "timeseries" => (model, Count::Approximate(items)),
+            _ => (model, Count::Exact(items)),
+        };
+        Reading {
+            models: models.into_iter().map(count).collect(),
+            ..Reading::default()
+        }
+    }
+
+    fn text(losses: Vec<Loss>) -> Vec<String> {
+        losses.iter().map(Loss::to_string).collect()
+    }
+
+    #[test]
+    fn growth_in_one_table_does_not_hide_a_loss_in_another() {
+        let losses = reading("sql/a=5 sql/b=5 keys=2").losses(&reading("sql/a=3 sql/b=50 keys=9"));
+        assert_eq!(text(losses), ["sql: 2 of 10 (a)"]);
+    }
+
+    #[test]
+    fn failing_route_is_a_loss_even_for_an_empty_model() {
+        let mut after = Reading::default();
+        let refused = Count::Refused(Unknown::failed("status 503"));
+        after.models.insert("keys".to_owned(), refused);
+        let losses = reading("keys=0").losses(&after);
+        assert_eq!(text(losses), ["keys: 0 unreadable (status 503)"]);
+        assert!(after.losses(&reading("keys=0")).is_empty());
+    }
+
+    #[test]
+    fn expiry_is_not_a_loss() {
+        let lost = |before, after| reading(before).losses(&reading(after)).len();
+        assert_eq!(lost("timeseries=100", "timeseries=97"), 0);
+        assert_eq!(lost("timeseries=1", "timeseries=0"), 1);
+    }
+
+    #[test]
+    fn deletes_are_not_damage() {
+        let earlier = reading("sql/jobs=4 keys=9 documents/a=3 graph=2");
+        let mut now = reading("sql/jobs=0 keys=1 documents/a=3 graph=0");
+        // The SQL files confirm the empty table, and the graph's file is gone.
+        now.unread_files.insert("sql".to_owned(), BTreeSet::new());
+        let unread = BTreeSet::from(["b.json".to_owned()]);
+        now.unread_files.insert("documents".to_owned(), unread);
+        assert_eq!(
+            text(now.damage_since(&earlier)),
+            ["graph: 2 of 2", "documents: all in b.json"]
+        );
+        assert!(now.damage_since(&now).is_empty());
+    }
+}

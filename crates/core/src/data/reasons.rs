@@ -1,0 +1,227 @@
+//! The reasons to refuse a restart or to keep a node out of rotation, and the findings that an
+//! operator is shown.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use super::copy::CopyId;
+use super::reading::Loss;
+use super::status::LostData;
+use super::unknown::Unknown;
+use crate::host_machine::{Failure, FailureKind};
+
+const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
+
+/// Why a binary may not start, or a node may not serve.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Hold {
+    WouldLose {
+        action: Action,
+        losses: Vec<Loss>,
+        consent: Consent,
+    },
+    /// The host cannot store replicated writes while the database is down.
+    WouldMissWrites { why: Unknown, consent: Consent },
+    /// The binary failed in a trial. `detail` is worded to follow "the database".
+    DoesNotStart { detail: String },
+    NotRehearsed(Unknown),
+    NoSuchCopy(CopyId),
+    /// The binary cannot read these parts of the copy that an operator chose.
+    UnreadableCopy { copy: CopyId, losses: Vec<Loss> },
+    /// The restarted database lacks data.
+    Missing(Vec<Loss>),
+    /// The restarted database could not be counted.
+    NotVerified(Unknown),
+    /// The files could not be copied or restored, or the host's records could not be read.
+    Failed(Unknown),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action {
+    Restart,
+    /// The restart of a database that has no data directory.
+    RestartInMemory,
+    Rollback,
+}
+
+/// What an operator has to add to allow a loss.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Consent {
+    /// The models to accept, including those that were accepted already.
+    pub models: BTreeSet<String>,
+    /// No operator ran the refused command, so there is none to add the flag to.
+    pub is_automatic: bool,
+}
+
+/// Something that the data checks did or noticed, and that does not stop the plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Finding {
+    Accepted(Loss),
+    /// `replaced` is the copy that holds the files from before the restore.
+    Restored {
+        models: BTreeSet<String>,
+        from: CopyId,
+        replaced: Option<CopyId>,
+    },
+    /// What the old binary cannot read after the new one has run. Empty if it does not start.
+    RollbackWouldLose(Vec<Loss>),
+    RehearsalSkipped,
+    Torn { model: String },
+    NotCounted { models: Vec<String> },
+    NoSuchModel { model: String },
+    /// The live database could not be counted, so trials count its files.
+    CountedInTrials(Unknown),
+    NotCompared(Unknown),
+    /// The count fell while clients were changing the model.
+    FewerRecords(Loss),
+    WritesNotStored(Unknown),
+    Lost(LostData),
+}
+
+impl From<Unknown> for Hold {
+    fn from(why: Unknown) -> Self {
+        Self::Failed(why)
+    }
+}
+
+impl From<Hold> for Failure {
+    fn from(hold: Hold) -> Self {
+        let kind = match &hold {
+            Hold::NotRehearsed(why) | Hold::Failed(why) if why.is_disk_full() => {
+                FailureKind::DiskFull
+            }
+            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::WouldMissWrites { why, .. }
+                if why.may_pass() =>
+            {
+                FailureKind::Transient
+            }
+            Hold::NotVerified(_) => FailureKind::Transient,
+            _ => FailureKind::Permanent,
+        };
+        Self::new(kind, hold.to_string())
+    }
+}
+
+fn join<T: ToString>(parts: impl IntoIterator<Item = T>, separator: &str) -> String {
+    let parts: Vec<String> = parts.into_iter().map(|part| part.to_string()).collect();
+    parts.join(separator)
+}
+
+impl fmt::Display for Consent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let command = if self.is_automatic {
+            "run `aegis-updates rollback` and "
+        } else {
+            ""
+        };
+        let models = join(&self.models, ",");
+        write!(f, "To proceed anyway, {command}add --accept-loss {models}")
+    }
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::WouldLose {
+                action,
+                losses,
+                consent,
+            } => {
+                let action = match action {
+                    Action::Restart => "the restart",
+                    Action::RestartInMemory => {
+                        "the database runs without --data-dir, so the restart"
+                    }
+                    Action::Rollback => "the rollback",
+                };
+                let losses = join(losses, "; ");
+                write!(f, "{action} would lose data ({losses}). {consent}")
+            }
+            Self::WouldMissWrites { why, consent } => {
+                write!(f, "{}. {consent}", Finding::WritesNotStored(why.clone()))
+            }
+            Self::DoesNotStart { detail } => write!(
+                f,
+                "in the rehearsal, which has no network access to peers, the database {detail}"
+            ),
+            // Without space for a rehearsal, there is none for the copy either.
+            Self::NotRehearsed(why) if why.is_disk_full() => {
+                write!(f, "the rehearsal cannot run: {why}")
+            }
+            Self::NotRehearsed(why) => write!(f, "the rehearsal cannot run: {why}. {SKIP_ADVICE}"),
+            Self::NoSuchCopy(copy) => write!(
+                f,
+                "this host has no copy {copy}; `aegis-updates node copies` lists its copies"
+            ),
+            Self::UnreadableCopy { copy, losses } => write!(
+                f,
+                "the installed binary cannot read all of copy {copy} ({}). First roll the release that wrote it",
+                join(losses, "; ")
+            ),
+            Self::Missing(losses) => write!(
+                f,
+                "data is missing after the restart ({})",
+                join(losses, "; ")
+            ),
+            Self::NotVerified(why) => {
+                write!(f, "the data is not verified after the restart: {why}")
+            }
+            Self::Failed(why) => write!(f, "the data cannot be protected: {why}"),
+        }
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Accepted(loss) => write!(f, "accepted loss of {loss}"),
+            Self::Restored {
+                models,
+                from,
+                replaced,
+            } => {
+                write!(f, "restored {} from copy {from}", join(models, ", "))?;
+                let replaced = replaced.as_ref();
+                replaced.map_or(Ok(()), |copy| write!(f, "; the replaced files are in {copy}"))
+            }
+            Self::RollbackWouldLose(losses) => {
+                let problem = if losses.is_empty() {
+                    "does not start on the new one's data".to_owned()
+                } else {
+                    let losses = join(losses, "; ");
+                    format!("cannot read all that the new one writes ({losses})")
+                };
+                write!(
+                    f,
+                    "the old binary {problem}, so a rollback would lose later changes to that data"
+                )
+            }
+            Self::RehearsalSkipped => f.write_str("the rehearsal was skipped (--skip-rehearsal)"),
+            Self::Torn { model } => write!(
+                f,
+                "{model} not rehearsed: its files kept changing during the copy"
+            ),
+            Self::NotCounted { models } => write!(
+                f,
+                "not checked, because they cannot be counted: {}",
+                models.join(", ")
+            ),
+            Self::NoSuchModel { model } => write!(
+                f,
+                "--accept-loss {model} has no effect: there is no such model"
+            ),
+            Self::CountedInTrials(why) => write!(f, "counted on copies of the data, because {why}"),
+            Self::NotCompared(why) => write!(f, "not checked after the restart, because {why}"),
+            Self::FewerRecords(loss) => {
+                write!(f, "fewer records while clients were changing them: {loss}")
+            }
+            Self::WritesNotStored(why) => write!(
+                f,
+                "this host cannot store replicated writes while the database is down: {why}"
+            ),
+            Self::Lost(lost) => lost.fmt(f),
+        }
+    }
+}

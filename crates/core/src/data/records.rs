@@ -1,0 +1,156 @@
+//! The state that the data checks keep across daemon restarts.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::copy::CopyId;
+use super::decision::{Restore, Start};
+use super::expiry::Retained;
+use super::host::Fence;
+use super::reading::{Loss, Reading, models_of};
+use super::reasons::{Finding, Hold};
+use super::status::DataStatus;
+use crate::base::digest::Digest;
+use crate::host_machine::DataTask;
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Records {
+    /// The database has no routes that count its data, so its restarts are not checked.
+    pub is_uncountable: bool,
+    /// The binary that was last seen on verified data.
+    pub writer: Option<Digest>,
+    /// The newest reading of verified data.
+    pub last_reading: Option<Reading>,
+    /// The binary that was last rehearsed, and the models in memory that it kept.
+    pub rehearsed: Option<(Digest, BTreeSet<String>)>,
+    pub restart: Option<Restart>,
+    /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
+    pub may_miss_writes: bool,
+    /// Why the last rollback was refused, until a restart is allowed.
+    pub refused_rollback: Option<Hold>,
+    /// The number of the newest copy. Numbers are never reused.
+    pub last_copy: u64,
+    pub retained: Retained,
+    /// When the next copy expires by age.
+    pub next_expiry_unix_ms: Option<u64>,
+}
+
+/// The time from the last count of verified data until the node is verified again. Retries,
+/// replacement plans and rollbacks in that time all start from the same origin.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Restart {
+    pub origin: Origin,
+    /// The newest attempt.
+    pub task: DataTask,
+    /// What that attempt still has to do while the database is down.
+    pub pending: Option<Pending>,
+    /// The binary that was last allowed to start. `None` while the files are as the origin left them.
+    pub started: Option<Digest>,
+    /// The fence at that start.
+    pub start_fence: Option<Fence>,
+    /// The restores so far. They override what the origin held.
+    pub restores: Vec<Restore>,
+    /// The restores that have begun and not completed. No binary may start until they have.
+    pub unfinished: Vec<Restore>,
+    /// The data was replaced on purpose, so it is not compared.
+    pub is_unchecked: bool,
+    /// What the started binary lacks.
+    pub missing: Vec<Loss>,
+    /// The models that an earlier attempt lacked. No client explains a lower count in them.
+    pub suspect: BTreeSet<String>,
+    /// The models whose loss any attempt accepted.
+    pub accepted: BTreeSet<String>,
+    /// The copies that were made, none of which may be deleted yet.
+    pub saved: Vec<CopyId>,
+    /// Findings that have not been reported yet.
+    pub findings: Vec<Finding>,
+}
+
+/// The last verified state of the data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Origin {
+    pub binary: Digest,
+    /// What it held before it stopped, and the fence at that time.
+    pub reading: Option<(Reading, Option<Fence>)>,
+    /// The copy of the files that it left, and the fence at that time.
+    pub copy: Option<(CopyId, Option<Fence>)>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pending {
+    pub start: Start,
+    /// The fence under which `start` was decided.
+    pub fence: Option<Fence>,
+    /// The ID of the copy to make. It is stored first, so that a repeat makes no second one.
+    pub save: Option<CopyId>,
+}
+
+/// Whether clients have been shut out from the time of one fence to that of the other.
+pub fn is_unbroken(then: Option<&Fence>, now: Option<&Fence>) -> bool {
+    then.is_some() && then == now
+}
+
+impl Restart {
+    pub const fn new(origin: Origin, task: DataTask) -> Self {
+        Self {
+            origin,
+            task,
+            pending: None,
+            started: None,
+            start_fence: None,
+            restores: Vec::new(),
+            unfinished: Vec::new(),
+            is_unchecked: false,
+            missing: Vec::new(),
+            suspect: BTreeSet::new(),
+            accepted: BTreeSet::new(),
+            saved: Vec::new(),
+            findings: Vec::new(),
+        }
+    }
+
+    /// Returns the origin's copy if it is proven to be as new as the data, and the live files may
+    /// have changed since.
+    pub fn current_copy(&self, fence: Option<&Fence>) -> Option<&CopyId> {
+        let (copy, then) = self.origin.copy.as_ref()?;
+        (self.started.is_some() && is_unbroken(then.as_ref(), fence)).then_some(copy)
+    }
+}
+
+impl Records {
+    /// Whether files must be copied or restored before this binary starts.
+    pub fn delays_start_of(&self, binary: Digest) -> bool {
+        self.restart.as_ref().is_some_and(|restart| {
+            !restart.unfinished.is_empty() || restart.pending.is_some() && restart.task.target == binary
+        })
+    }
+
+    /// Whether the restart in progress may still need this copy.
+    pub fn needs(&self, copy: &CopyId) -> bool {
+        self.restart.as_ref().is_some_and(|restart| {
+            let pending = restart.pending.iter();
+            let restores = pending.flat_map(|pending| &pending.start.restores);
+            let mut restores = restores.chain(&restart.restores);
+            restart.saved.contains(copy) || restores.any(|restore| restore.copy == *copy)
+        })
+    }
+
+    pub fn status(&self) -> DataStatus {
+        let restart = self.restart.as_ref();
+        DataStatus {
+            missing: restart.map_or_else(BTreeSet::new, |restart| models_of(&restart.missing)),
+            rollback_loses: match &self.refused_rollback {
+                Some(Hold::WouldLose { consent, .. } | Hold::WouldMissWrites { consent, .. }) => {
+                    consent.models.clone()
+                }
+                _ => BTreeSet::new(),
+            },
+            rollback_needs_skip_rehearsal: matches!(
+                &self.refused_rollback,
+                Some(Hold::NotRehearsed(why)) if !why.may_pass()
+            ),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! The reasons why a fact about the data could not be established, or a file operation failed. None
+//! of them says anything about the data itself.
+
+use serde::{Deserialize, Serialize};
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Unknown {
+    #[error("the database did not respond: {detail}")]
+    NoResponse { detail: String },
+    #[error("the database is not healthy: {detail}")]
+    Unhealthy { detail: String },
+    /// The database responded, but not with a count.
+    #[error("{detail}")]
+    BadResponse { detail: String },
+    #[error("the database requires a login, and `database.credentials_file` is not set")]
+    LoginRequired,
+    #[error("the database refused the login in `database.credentials_file`")]
+    LoginRefused,
+    #[error("the database has no routes that count its data")]
+    NotCountable,
+    #[error(
+        "the data directory needs {} MiB of free space for copies, and has {} MiB. Free some, or delete a copy \
+         that `aegis-updates node copies` lists",
+        .needed_bytes.div_ceil(1 << 20), .free_bytes >> 20
+    )]
+    NoRoom { needed_bytes: u64, free_bytes: u64 },
+    #[error("{detail}")]
+    DiskFull { detail: String },
+    #[error("it needs {} MiB of memory and {} MiB are available", .needed_bytes >> 20, .free_bytes >> 20)]
+    NoMemory { needed_bytes: u64, free_bytes: u64 },
+    /// This host lacks a permission, a tool or a file.
+    #[error("{detail}")]
+    Unavailable { detail: String },
+    #[error("the files of {model} kept changing while they were copied")]
+    Torn { model: String },
+    #[error("the running binary reads no {model} from a copy of its own files")]
+    Blind { model: String },
+    /// An I/O error, or the helper process was killed.
+    #[error("{detail}")]
+    Failed { detail: String },
+}
+
+impl Unknown {
+    /// Whether the same attempt may succeed later without a change to the host's setup.
+    pub const fn may_pass(&self) -> bool {
+        !matches!(
+            self,
+            Self::LoginRequired
+                | Self::LoginRefused
+                | Self::NotCountable
+                | Self::Unavailable { .. }
+                | Self::Blind { .. }
+        )
+    }
+
+    pub const fn is_login(&self) -> bool {
+        matches!(self, Self::LoginRequired | Self::LoginRefused)
+    }
+
+    pub const fn is_disk_full(&self) -> bool {
+        matches!(self, Self::NoRoom { .. } | Self::DiskFull { .. })
+    }
+
+    pub fn failed(detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self::Failed { detail }
+    }
+
+    pub fn unavailable(detail: impl Into<String>) -> Self {
+        let detail = detail.into();
+        Self::Unavailable { detail }
+    }
+}

@@ -1,0 +1,103 @@
+//! Compares a restarted database with what it should hold, before its node returns to rotation.
+
+use std::collections::BTreeSet;
+
+use super::reading::{Loss, Reading, merge, models_of};
+use super::reasons::Finding;
+use super::status::{LossCause, LostData};
+
+/// What some models should hold.
+pub(super) struct Expected {
+    pub reading: Reading,
+    pub basis: Basis,
+}
+
+/// What a lower count means.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Basis {
+    /// No client could reach the database since, so records are missing.
+    Exact,
+    /// The node has been out of rotation since, but a direct client may have deleted them.
+    Drained,
+    /// The node has served since, so it means nothing.
+    Old,
+}
+
+/// The losses that do not keep a node out of rotation.
+pub(super) struct Tolerance {
+    pub accepted: BTreeSet<String>,
+    /// No file ever held these models, so keeping the node out would not bring them back.
+    pub unrecoverable: BTreeSet<String>,
+}
+
+#[derive(Default)]
+pub(super) struct Verdict {
+    pub missing: Vec<Loss>,
+    pub findings: Vec<Finding>,
+}
+
+pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Tolerance) -> Verdict {
+    let mut verdict = Verdict::default();
+    for Expected { reading, basis } in expected {
+        let mut damage = actual.damage_since(reading);
+        damage.retain(|loss| reading.models.contains_key(&loss.model));
+        let damaged = models_of(&damage);
+        let losses = match basis {
+            Basis::Exact => reading.losses(actual),
+            Basis::Drained => merge(reading.losses(actual), damage),
+            Basis::Old => damage,
+        };
+        for loss in losses {
+            let model = &loss.model;
+            let lost = |cause| {
+                Finding::Lost(LostData {
+                    model: model.clone(),
+                    records: loss.records(),
+                    cause,
+                })
+            };
+            let is_served = actual.items(model).is_some();
+            let finding = if tolerance.accepted.contains(model) {
+                Finding::Accepted(loss)
+            } else if tolerance.unrecoverable.contains(model) && is_served {
+                lost(LossCause::Restart)
+            } else if *basis == Basis::Exact || !is_served || damaged.contains(model) {
+                verdict.missing.push(loss);
+                continue;
+            } else if reading.changing.contains(model) || actual.changing.contains(model) {
+                Finding::FewerRecords(loss)
+            } else {
+                lost(LossCause::Unexplained)
+            };
+            verdict.findings.push(finding);
+        }
+    }
+    verdict
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::data::reading::tests::reading;
+
+    #[test]
+    fn lower_count_is_missing_data_only_if_clients_were_shut_out() {
+        let tolerance = Tolerance {
+            accepted: BTreeSet::new(),
+            unrecoverable: BTreeSet::new(),
+        };
+        let judge = |basis, actual| {
+            let expected = Expected {
+                reading: reading("keys=9"),
+                basis,
+            };
+            let verdict = judge(&[expected], &reading(actual), &tolerance);
+            (verdict.missing.len(), verdict.findings.len())
+        };
+        assert_eq!(judge(Basis::Exact, "keys=8"), (1, 0));
+        assert_eq!(judge(Basis::Drained, "keys=8"), (0, 1));
+        assert_eq!(judge(Basis::Old, "keys=8"), (0, 0));
+        // No client makes a model's files disappear.
+        assert_eq!(judge(Basis::Old, "keys=0"), (1, 0));
+    }
+}

@@ -1,0 +1,56 @@
+//! Lists and deletes this host's copies of the data directory for an operator.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
+use aegis_updates_core::data::unknown::Unknown;
+
+use super::file_jobs::{FileJob, Location};
+use super::helper::{Helper, Job};
+use super::state::State;
+use crate::adapter::Adapter;
+
+pub struct Catalog {
+    pub adapter: Arc<Adapter>,
+    pub helper: Helper,
+    /// The configured data directory.
+    pub data_dir: Option<PathBuf>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("there is no copy {0}")]
+    NoSuchCopy(CopyId),
+    #[error("the node is not verified since its last restart, and may still need copy {0}")]
+    InUse(CopyId),
+    #[error(transparent)]
+    Failed(#[from] Unknown),
+}
+
+impl Catalog {
+    fn location(&self, state: &State) -> Option<Location> {
+        Location::find(&self.adapter, self.data_dir.as_ref(), state.last_launch())
+    }
+
+    /// Returns the copies, oldest first.
+    pub async fn list(&self) -> Result<Vec<CopyInfo>, Error> {
+        match self.location(&State::load(&self.helper).await?) {
+            Some(location) => Ok(location.list(&self.helper).await?),
+            None => Ok(Vec::new()),
+        }
+    }
+
+    pub async fn delete(&self, id: CopyId) -> Result<(), Error> {
+        let exists = self.list().await?.iter().any(|copy| copy.id == id);
+        let state = State::load(&self.helper).await?;
+        match self.location(&state).filter(|_| exists) {
+            None => Err(Error::NoSuchCopy(id)),
+            Some(_) if state.records.needs(&id) => Err(Error::InUse(id)),
+            Some(location) => {
+                let job = Job::Files(location, FileJob::Delete(id));
+                Ok(self.helper.run(job).await?)
+            }
+        }
+    }
+}

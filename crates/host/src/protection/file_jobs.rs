@@ -1,0 +1,174 @@
+//! The helper process's jobs on the data directory and its copies.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::OTHER_FILES;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::helper::{Helper, Job};
+use super::io_failure;
+use crate::adapter::Adapter;
+use crate::binary::free_space;
+use crate::copies::{DataDir, Store};
+use crate::files::run_blocking;
+use crate::process::launch::{Launch, argument};
+use crate::session::Owner;
+
+/// Left free for the live database's own writes.
+const RESERVE_BYTES: u64 = 64 << 20;
+
+/// The data directory, and the user whose rights apply to it.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Location {
+    pub path: PathBuf,
+    pub owner: Option<Owner>,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub enum FileJob {
+    List,
+    /// Reads what the adapter needs to know about the live files.
+    Survey,
+    CheckRoom {
+        copies: u64,
+    },
+    Save {
+        id: CopyId,
+        kind: CopyKind,
+        binary: Option<Digest>,
+    },
+    /// Lists the models whose live files differ from this copy.
+    Changes(CopyId),
+    Restore {
+        copy: CopyId,
+        models: Option<BTreeSet<String>>,
+    },
+    Delete(CopyId),
+    RemoveScratch,
+}
+
+impl Location {
+    /// Returns the location for a database that is started with `launch`, if it is known.
+    pub fn find(
+        adapter: &Adapter,
+        configured: Option<&PathBuf>,
+        launch: Option<&Launch>,
+    ) -> Option<Self> {
+        // Another database may give these flags a different meaning.
+        let from_arguments = launch
+            .filter(|_| matches!(adapter, Adapter::Aegis(_)))
+            .and_then(|launch| {
+                let directory = argument(&launch.arguments, &["--data-dir", "-d"])?;
+                Some(launch.working_dir.join(directory))
+            });
+        Some(Self {
+            path: from_arguments.or(configured.cloned())?,
+            owner: launch.and_then(|launch| launch.owner.clone()),
+        })
+    }
+
+    pub fn open(&self) -> Result<DataDir, Unknown> {
+        DataDir::open(&self.path, self.owner.clone()).map_err(io_failure)
+    }
+
+    /// Lists the copies. The helper is needed only if the daemon's sandbox hides them.
+    pub async fn list(&self, helper: &Helper) -> Result<Vec<CopyInfo>, Unknown> {
+        let path = self.path.clone();
+        let listed = run_blocking(move || {
+            let store = Store::open(&path).ok();
+            let store = store.filter(|store| !store.has_unfinished_restore())?;
+            store.list().ok()
+        });
+        match listed.await {
+            Some(copies) => Ok(copies),
+            None => helper.run(Job::Files(self.clone(), FileJob::List)).await,
+        }
+    }
+}
+
+impl FileJob {
+    /// Whether the job must wait for other jobs on the copies.
+    pub const fn needs_lock(&self) -> bool {
+        !matches!(self, Self::Survey)
+    }
+
+    /// Runs the job, and returns its result as JSON. `is_wanted` tells whether the daemon is still
+    /// waiting for it. Blocking.
+    pub fn run(
+        &self,
+        location: &Location,
+        adapter: &Adapter,
+        is_wanted: impl Fn() -> bool,
+    ) -> Result<Value, Unknown> {
+        // A database that has never run has no directory.
+        if matches!(self, Self::List) && !location.path.exists() {
+            return Ok(json!([]));
+        }
+        let data = location.open()?;
+        let store = || Store::create(&data).map_err(io_failure);
+        let model_files = adapter.model_files();
+        let result = match self {
+            Self::Survey => adapter.survey(&data).map(|survey| json!(survey)),
+            Self::List => store()?.list().map(|copies| json!(copies)),
+            Self::CheckRoom { copies } => {
+                return check_room(&data, &store()?, *copies).map(|()| Value::Null);
+            }
+            Self::Save { id, kind, binary } => {
+                let store = store()?;
+                if store.files_of(id).is_err() {
+                    check_room(&data, &store, 1)?;
+                }
+                let saved = store.save(&data, id, (*kind, *binary), is_wanted);
+                saved.map(|()| Value::Null)
+            }
+            Self::Changes(copy) => {
+                let store = store()?;
+                let paths = store.files_of(copy).and_then(|it| data.differences(&it));
+                let model_of = |path: &PathBuf| model_of(&model_files, path);
+                paths.map(|paths| json!(paths.iter().map(model_of).collect::<BTreeSet<_>>()))
+            }
+            Self::Restore { copy, models } => {
+                let restores = |path: &Path| {
+                    let models = models.as_ref();
+                    models.is_none_or(|models| models.contains(model_of(&model_files, path)))
+                };
+                let store = store()?;
+                let restored = store.files_of(copy).and_then(|it| data.restore(&it, &restores));
+                restored.map(|()| Value::Null)
+            }
+            Self::Delete(copy) => store()?.delete(copy).map(|()| Value::Null),
+            Self::RemoveScratch => store()?.remove_scratch().map(|()| Value::Null),
+        };
+        result.map_err(io_failure)
+    }
+}
+
+/// Returns the model that a path in the data directory belongs to.
+pub fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path: &Path) -> &'a str {
+    let mut models = model_files.iter();
+    let model = models.find(|(_, files)| files.iter().any(|file| path.starts_with(file)));
+    model.map_or(OTHER_FILES, |(model, _)| model)
+}
+
+/// Fails unless this many copies of the live data fit.
+pub fn check_room(data: &DataDir, store: &Store, copies: u64) -> Result<(), Unknown> {
+    store.remove_scratch().map_err(io_failure)?;
+    if store.supports_reflinks() {
+        return Ok(());
+    }
+    let bytes = data.disk_usage().map_err(io_failure)?;
+    let needed_bytes = bytes.saturating_mul(copies).saturating_add(RESERVE_BYTES);
+    let free = free_space(data.path()).map_err(|error| Unknown::failed(error.to_string()))?;
+    if free.bytes >= needed_bytes {
+        return Ok(());
+    }
+    Err(Unknown::NoRoom {
+        needed_bytes,
+        free_bytes: free.bytes,
+    })
+}

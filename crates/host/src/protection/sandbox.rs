@@ -1,0 +1,198 @@
+//! The private namespaces in which a trial runs.
+//!
+//! The scratch copy is mounted over the real data directory, and the network has only a loopback
+//! device. A binary therefore runs with its real arguments, and cannot reach peers, clients or live
+//! data. The private PID namespace makes the kernel kill it if the helper dies.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::data::unknown::Unknown;
+use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
+use tokio::process::Command;
+
+use super::helper::{run_tool, tool_command};
+use super::io_failure;
+use crate::copies::{SCRATCH, Store};
+use crate::files::{self, io_context};
+use crate::process::proc;
+use crate::session::{Owner, as_user};
+
+/// A private tmpfs for binaries and logs. A binary must not run from its install path, or the
+/// daemon could mistake it for the live database.
+pub const PRIVATE_TMPFS: &str = "/dev/shm";
+
+/// The restrictions that a process manager has put on the database, and that a trial repeats.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Confinement {
+    /// The database's mount points. Both are empty if none is read-only.
+    read_only: BTreeSet<PathBuf>,
+    writable: BTreeSet<PathBuf>,
+    no_new_privileges: bool,
+}
+
+impl Confinement {
+    /// Reads the restrictions of a running process.
+    pub fn of(pid: u32) -> Self {
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+        let mut confinement = Self {
+            no_new_privileges: status.lines().any(|line| line == "NoNewPrivs:\t1"),
+            ..Self::default()
+        };
+        let process = procfs::process::Process::new(pid.cast_signed());
+        let mounts = process.and_then(|process| process.mountinfo());
+        for mount in mounts.into_iter().flatten() {
+            let path = mount.mount_point;
+            if ["/proc", "/sys", "/dev"].iter().any(|it| path.starts_with(it)) {
+                continue;
+            }
+            // A later mount hides an earlier one at the same place.
+            confinement.read_only.remove(&path);
+            confinement.writable.remove(&path);
+            match mount.mount_options.contains_key("ro") {
+                true => confinement.read_only.insert(path),
+                false => confinement.writable.insert(path),
+            };
+        }
+        if confinement.read_only.is_empty() {
+            confinement.writable.clear();
+        }
+        confinement
+    }
+
+    /// Makes the same directories read-only. A mount point that exists only for the database, such
+    /// as that of its credentials, is skipped.
+    async fn restrict_mounts(&self) {
+        let all = self.read_only.union(&self.writable);
+        for path in all.filter(|path| path.parent().is_some() && path.is_dir()) {
+            let _ = run_tool(tool_command("mount").arg("--rbind").args([path, path])).await;
+        }
+        for path in self.read_only.iter().filter(|path| path.is_dir()) {
+            let options = ["-o", "remount,bind,ro"];
+            let _ = run_tool(tool_command("mount").args(options).arg(path)).await;
+        }
+    }
+}
+
+/// Checks that this host allows the namespaces and mounts that a trial needs.
+pub async fn probe() -> Result<(), Unknown> {
+    let script = "ip link set lo up && mount -t tmpfs tmpfs /dev/shm";
+    let probed = run_tool(unshare().args(["sh", "-c", script])).await;
+    probed.map_err(Unknown::unavailable)
+}
+
+/// Builds the `unshare` command that creates the private namespaces.
+pub fn unshare() -> Command {
+    let mut command = tool_command("unshare");
+    if !geteuid().is_root() {
+        command.arg("--map-root-user");
+    }
+    command.args([
+        "--mount",
+        "--net",
+        "--ipc",
+        "--pid",
+        "--fork",
+        "--kill-child",
+    ]);
+    command
+}
+
+/// Sets up the network and the mounts. Runs inside the namespaces.
+pub async fn isolate(
+    data_dir: &Path,
+    owner: Option<&Owner>,
+    confinement: &Confinement,
+) -> Result<(), Unknown> {
+    let run = async |command: &mut Command| run_tool(command).await.map_err(Unknown::unavailable);
+    run(tool_command("ip").args(["link", "set", "lo", "up"])).await?;
+    // Makes every address local, so the database can bind the one in its arguments.
+    run(tool_command("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
+    // The rest is best effort: the host may lack IPv6, or /proc may be read-only.
+    let _ = run(tool_command("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"])).await;
+    let _ = fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
+    let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
+    // If memory runs out, the kernel kills the rehearsal before the live database.
+    let _ = fs::write("/proc/self/oom_score_adj", "1000");
+
+    let resolved = data_dir.canonicalize();
+    let resolved = resolved.map_err(io_context("resolve", data_dir));
+    let resolved = resolved.map_err(io_failure)?;
+    confinement.restrict_mounts().await;
+    let store = Store::open(&resolved).map_err(io_failure)?;
+    // systemd keeps the directory of a `DynamicUser=` service below one that only root may enter,
+    // and replaces that one for the service. Do the same.
+    let is_closed = |path: &&Path| as_user(owner, || fs::metadata(path.join("."))).is_err();
+    if let Some(closed) = resolved.ancestors().skip(1).filter(is_closed).last() {
+        let options = ["-t", "tmpfs", "-o", "mode=755", "tmpfs"];
+        run(tool_command("mount").args(options).arg(closed)).await?;
+        let created = files::create_public_dirs(&resolved);
+        created.map_err(|error| io_failure(io_context("create", &resolved)(error)))?;
+    }
+    // The relative path cannot be redirected by renaming the store.
+    let mut mount = tool_command("mount");
+    mount.current_dir(store.root().map_err(io_failure)?);
+    run(mount.args(["--no-canonicalize", "--bind", SCRATCH]).arg(&resolved)).await?;
+    if !confinement.read_only.is_empty() {
+        let options = ["-o", "remount,bind,rw"];
+        run(tool_command("mount").args(options).arg(&resolved)).await?;
+    }
+    run(tool_command("mount").args(["-t", "tmpfs", "tmpfs", PRIVATE_TMPFS])).await?;
+    if confinement.no_new_privileges {
+        let set = rustix::thread::set_no_new_privs(true);
+        set.map_err(|errno| Unknown::unavailable(format!("cannot drop privileges: {errno}")))?;
+    }
+    Ok(())
+}
+
+/// Returns the memory that a trial can use, within the limits of this process's control groups.
+pub fn available_memory() -> Option<u64> {
+    let group = proc::control_group(std::process::id()).unwrap_or_default();
+    let root = Path::new("/sys/fs/cgroup");
+    let group = root.join(group.trim_start_matches('/'));
+    let groups = group.ancestors().take_while(|group| group.starts_with(root));
+    let limits = groups.filter_map(free_in_group);
+    limits
+        .chain(read_kilobytes("/proc/meminfo", "MemAvailable:"))
+        .min()
+}
+
+/// Returns what a control group with a memory limit has left. Cached files do not count as used.
+fn free_in_group(group: &Path) -> Option<u64> {
+    let read = |name| fs::read_to_string(group.join(name)).ok();
+    let number = |text: &str| text.trim().parse::<u64>().ok();
+    let (limit, used) = (number(&read("memory.max")?)?, number(&read("memory.current")?)?);
+    let stat = read("memory.stat")?;
+    let cached = stat.lines().filter_map(|line| {
+        let (name, bytes) = line.split_once(' ')?;
+        number(bytes).filter(|_| name == "active_file" || name == "inactive_file")
+    });
+    Some(limit.saturating_sub(used.saturating_sub(cached.sum())))
+}
+
+/// Reads a size from a `/proc` file, and returns it in bytes.
+pub fn read_kilobytes(path: &str, label: &str) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    let value = text.lines().find_map(|line| line.strip_prefix(label))?;
+    Some(value.split_whitespace().next()?.parse::<u64>().ok()? * 1024)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn control_group_limit_counts_cached_files_as_free() {
+        let group = tempfile::tempdir().unwrap();
+        let write = |name, text| fs::write(group.path().join(name), text).unwrap();
+        write("memory.current", "900\n");
+        write("memory.stat", "anon 600\ninactive_file 200\nactive_file 100\n");
+        write("memory.max", "max\n");
+        assert_eq!(free_in_group(group.path()), None);
+        write("memory.max", "1000\n");
+        assert_eq!(free_in_group(group.path()), Some(400));
+    }
+}

@@ -1,0 +1,381 @@
+//! Implements the core's `DataHost` on this machine, for one step of the data checks.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::facts::{Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
+use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::records::Records;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::DataTask;
+use serde::de::DeserializeOwned;
+use tokio::sync::MutexGuard;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::file_jobs::{FileJob, Location};
+use super::helper::Job;
+use super::sandbox::Confinement;
+use super::state::State;
+use super::trial::{self, Step, TrialJob};
+use super::{Protector, io_failure};
+use crate::adapter::aegis::survey::Survey;
+use crate::binary::install::start_lock;
+use crate::boot_clock;
+use crate::files::run_blocking;
+use crate::process::launch::Launch;
+use crate::process::{ProcessIdentity, RunningProcess, proc};
+
+/// How long a settled count takes. Aegis retries an outgoing replicated write for 0.6 s, so waiting
+/// for longer before the stop lets those writes finish.
+const SETTLE_DURATION: Duration = Duration::from_secs(1);
+/// How long a count is retried. With a few hundred megabytes, Aegis stalls for up to 14 s at times.
+const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// How long a count is retried while a route returns an error.
+const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Exclusive access to the state of the data checks.
+pub struct Session<'a> {
+    pub(super) protector: &'a Protector,
+    pub(super) state: State,
+    /// The state as it is on disk.
+    stored: State,
+    /// The database's process, when it was last looked for.
+    running: Option<ProcessIdentity>,
+    _lock: MutexGuard<'a, ()>,
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "copies expire by the host's clock, as their files are dated by it"
+)]
+pub fn unix_ms() -> u64 {
+    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH);
+    elapsed.map_or(0, |it| u64::try_from(it.as_millis()).unwrap_or(u64::MAX))
+}
+
+impl<'a> Session<'a> {
+    pub async fn open(protector: &'a Protector) -> Result<Self, Unknown> {
+        Self::load_with(protector, protector.memory.lock.lock().await).await
+    }
+
+    /// Returns `None` while another step is running.
+    pub async fn try_open(protector: &'a Protector) -> Option<Result<Self, Unknown>> {
+        let lock = protector.memory.lock.try_lock().ok()?;
+        Some(Self::load_with(protector, lock).await)
+    }
+
+    async fn load_with(protector: &'a Protector, lock: MutexGuard<'a, ()>) -> Result<Self, Unknown> {
+        let state = State::load(&protector.helper).await?;
+        let session = Self {
+            protector,
+            stored: state.clone(),
+            state,
+            running: None,
+            _lock: lock,
+        };
+        session.publish();
+        Ok(session)
+    }
+
+    /// Persists the state if it has changed.
+    pub(super) async fn persist(&mut self) -> Result<(), Unknown> {
+        if self.state != self.stored {
+            self.state.save(&self.protector.helper).await?;
+            self.stored = self.state.clone();
+            self.publish();
+        }
+        Ok(())
+    }
+
+    fn publish(&self) {
+        let (memory, records) = (&self.protector.memory, &self.stored.records);
+        memory.status.send_replace(records.status());
+        let next_expiry = Some(records.next_expiry_unix_ms);
+        memory.next_expiry.send_replace(next_expiry);
+    }
+
+    /// Returns where the data is, if that is known.
+    pub(super) fn location(&self) -> Option<Location> {
+        let protector = self.protector;
+        Location::find(&protector.adapter, protector.data_dir.as_ref(), self.state.last_launch())
+    }
+
+    pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, Unknown> {
+        let location = self.location();
+        let location = location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?;
+        self.protector.helper.run(Job::Files(location, job)).await
+    }
+
+    async fn survey(&self) -> Result<Option<Survey>, Unknown> {
+        match self.location() {
+            Some(_) if self.protector.adapter.surveys_files() => self.file_job(FileJob::Survey).await,
+            _ => Ok(None),
+        }
+    }
+
+    /// Returns the tables and collections that earlier readings had.
+    fn known_items(&self) -> BTreeSet<String> {
+        let records = &self.state.records;
+        let origin = records.restart.as_ref().and_then(|it| it.origin.reading.as_ref());
+        let readings = origin.map(|(reading, _)| reading).into_iter();
+        readings
+            .chain(&records.last_reading)
+            .flat_map(trial::item_names)
+            .collect()
+    }
+
+    /// Counts the live database, and retries while it stalls or returns errors.
+    async fn count_patiently(&self) -> Result<Reading, Unknown> {
+        let (adapter, began) = (&self.protector.adapter, Instant::now());
+        loop {
+            let counted = adapter.count().await;
+            let limit = match &counted {
+                Ok(reading) if reading.refused().next().is_none() => Duration::ZERO,
+                Err(Unknown::NoResponse { .. }) if self.running.is_some_and(|it| it.is_running()) => {
+                    STALL_TIMEOUT
+                }
+                Err(why) if !why.may_pass() => Duration::ZERO,
+                _ => ERROR_TIMEOUT,
+            };
+            if began.elapsed() >= limit {
+                return counted;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Returns the trial step that runs `binary` as it would really be started, or `None` if the
+    /// binary is not on this host.
+    async fn step(&self, task: &DataTask, binary: Digest) -> Result<Option<Step>, Unknown> {
+        let read_launch = self.protector.configured_launch.clone();
+        let configured = run_blocking(move || read_launch()).await;
+        let last = self.state.last_launch();
+        let data_dir_of = |launch| {
+            let protector = self.protector;
+            Location::find(&protector.adapter, protector.data_dir.as_ref(), launch).map(|it| it.path)
+        };
+        let is_same_directory = |launch| data_dir_of(Some(launch)) == data_dir_of(last);
+        // Only the built-in supervisor has settings for each binary.
+        let launch = match &configured {
+            Some(configured) if binary == task.target && !task.is_rollback => {
+                if !is_same_directory(configured) {
+                    let why = "the configured data directory is not the one in use";
+                    return Err(Unknown::unavailable(why));
+                }
+                Some(configured)
+            }
+            Some(configured) => {
+                let own = self.state.launch_of(binary);
+                let own = own.filter(|launch| is_same_directory(launch));
+                own.or(last).or(Some(configured))
+            }
+            None => last,
+        };
+        let why = "this host has never seen how the database is started";
+        let mut launch: Launch = launch.ok_or_else(|| Unknown::unavailable(why))?.clone();
+        // Settings that name no user must not make the trial run as the daemon's.
+        launch.owner = launch.owner.or_else(|| last?.owner.clone());
+        let release = self.find_release(binary).await;
+        Ok(release.map(|release| Step { release, launch }))
+    }
+
+    async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
+        let (install, digests) = (self.protector.install.clone(), self.protector.memory.digests.clone());
+        let directories = match install.releases_dir() {
+            Some(releases) => vec![releases.to_owned()],
+            None => self.protector.binaries.clone(),
+        };
+        run_blocking(move || {
+            let mut stored = directories.iter().map(|it| it.join(binary.to_string()));
+            stored.find(|path| path.exists()).or_else(|| {
+                let is_installed = digests.hash_path(install.program()).ok() == Some(binary);
+                is_installed.then(|| install.swap_path().to_owned())
+            })
+        })
+        .await
+    }
+}
+
+impl DataHost for Session<'_> {
+    fn unix_ms(&self) -> u64 {
+        unix_ms()
+    }
+
+    async fn load(&mut self) -> Result<Records, Unknown> {
+        Ok(self.stored.records.clone())
+    }
+
+    async fn store(&mut self, records: &Records) -> Result<(), Unknown> {
+        self.state.records = records.clone();
+        self.persist().await
+    }
+
+    async fn process(&mut self) -> Result<Process, Unknown> {
+        let protector = self.protector;
+        let running = RunningProcess::find(&*protector.process, &protector.memory.digests).await;
+        let running = running.map_err(|error| Unknown::failed(error.to_string()))?;
+        self.running = running.map(|running| running.identity);
+        let Some(RunningProcess { identity, digest }) = running else {
+            let (digests, install) = (protector.memory.digests.clone(), protector.install.clone());
+            let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
+            return Ok(Process::Stopped { installed });
+        };
+        // The settings of a process that is not verified yet may be what is wrong with it.
+        let restart = self.state.records.restart.as_ref();
+        let is_verified = restart.is_none_or(|restart| restart.started.is_none());
+        if is_verified || self.state.launch_of(digest).is_none() {
+            let launch = Launch::from_pid(identity.pid);
+            let why = "cannot read the arguments of the database's process";
+            let launch = launch.ok_or_else(|| Unknown::failed(why))?;
+            self.state.record_launch(digest, launch);
+            self.state.confinement = Confinement::of(identity.pid);
+            self.persist().await?;
+        }
+        Ok(Process::Running(digest))
+    }
+
+    fn layout(&self) -> Layout {
+        let adapter = &self.protector.adapter;
+        let is_in_memory = adapter.is_in_memory_without_data_dir() && self.state.last_launch().is_some();
+        Layout {
+            storage: match self.location() {
+                Some(_) => Storage::Directory,
+                None if is_in_memory => Storage::Memory,
+                None => Storage::Unknown,
+            },
+            restorable: adapter.model_files().into_keys().collect(),
+            in_memory: adapter.models_in_memory(),
+        }
+    }
+
+    async fn is_countable(&mut self) -> Option<bool> {
+        self.protector.adapter.is_countable().await
+    }
+
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
+        let (adapter, began) = (&self.protector.adapter, Instant::now());
+        let mut reading = self.count_patiently().await;
+        if sampling == Sampling::Settled {
+            sleep_until(began + SETTLE_DURATION).await;
+            let (first, mut second) = (reading?, self.count_patiently().await?);
+            second.changing = first.differences(&second);
+            reading = Ok(second);
+        }
+        let mut reading = reading?;
+        // A database that is still loading its data would count too little.
+        let deadline = Instant::now() + ERROR_TIMEOUT;
+        loop {
+            let health = adapter.health().await;
+            if health.healthy {
+                break;
+            } else if Instant::now() >= deadline {
+                let detail = health.detail;
+                return Err(Unknown::Unhealthy { detail });
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        if let Some(survey) = self.survey().await? {
+            let known = self.known_items();
+            adapter.complete(&mut reading, &survey, &known).await?;
+        }
+        Ok(reading)
+    }
+
+    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown> {
+        let Some(survey) = self.survey().await? else {
+            return Ok(self.protector.adapter.models_in_memory());
+        };
+        let started_ms = self.running.and_then(|it| proc::start_ms(it.pid));
+        let age_ms = boot_clock::now_ms().saturating_sub(started_ms.unwrap_or(0));
+        Ok(survey.written_since(unix_ms().saturating_sub(age_ms)))
+    }
+
+    async fn check_write_store(&mut self) -> Result<(), Unknown> {
+        self.check_listener().await
+    }
+
+    async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
+        self.start_listener().await
+    }
+
+    fn fence(&mut self) -> Option<Fence> {
+        self.protector.control().fence()
+    }
+
+    async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
+        let (mut steps, mut absent) = (Vec::new(), None);
+        for &binary in &trial.binaries {
+            let why = format!("binary {} is not on this host", binary.short());
+            match self.step(task, binary).await? {
+                Some(step) => steps.push(step),
+                None if binary == task.target => return Err(Unknown::unavailable(why)),
+                None => {
+                    absent = Some(Err(format!("cannot be started: {why}")));
+                    break;
+                }
+            }
+        }
+        let mut outcome = TrialOutcome::default();
+        if !steps.is_empty() {
+            let location = self.location();
+            let job = TrialJob {
+                location: location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?,
+                files: trial.files.clone(),
+                steps,
+                digests: trial.digests.clone(),
+                known_items: self.known_items(),
+                confinement: self.state.confinement.clone(),
+                address: super::replay::resolve_one(&self.protector.address).await?,
+                memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
+                start_timeout: task.start_timeout,
+                stop_timeout: task.stop_timeout,
+            };
+            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+        }
+        if outcome.steps.iter().all(Result::is_ok) {
+            outcome.steps.extend(absent);
+        }
+        Ok(outcome)
+    }
+
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
+        match self.location() {
+            Some(location) => location.list(&self.protector.helper).await,
+            None => Ok(Vec::new()),
+        }
+    }
+
+    async fn check_room(&mut self, copies: u64) -> Result<(), Unknown> {
+        self.file_job(FileJob::CheckRoom { copies }).await
+    }
+
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
+        let (id, binary) = (id.clone(), Some(binary));
+        self.file_job(FileJob::Save { id, kind, binary }).await
+    }
+
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
+        self.file_job(FileJob::Changes(copy.clone())).await
+    }
+
+    async fn restore(
+        &mut self,
+        copy: &CopyId,
+        models: Option<&BTreeSet<String>>,
+    ) -> Result<(), Unknown> {
+        let install = self.protector.install.clone();
+        let locked = run_blocking(move || start_lock::lock(&install)).await;
+        locked.map_err(io_failure)?;
+        let (copy, models) = (copy.clone(), models.cloned());
+        self.file_job(FileJob::Restore { copy, models }).await
+    }
+
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {
+        self.file_job(FileJob::Delete(copy.clone())).await
+    }
+}

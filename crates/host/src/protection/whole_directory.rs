@@ -1,0 +1,145 @@
+//! Implements `roll --back-up-data`: a copy of the data directory that a rollback restores in full.
+//! It needs no counts, so it also works for a database that cannot provide any.
+//!
+//! The copy is labelled with the binary that wrote it, and is restored when a rollback starts that
+//! binary. It is deleted once that binary runs again.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
+use aegis_updates_core::data::host::{DataHost, Process};
+use aegis_updates_core::data::procedure;
+use aegis_updates_core::data::reasons::Hold;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::{DataCopy, DataTask, Failure};
+use tokio::time::timeout;
+
+use super::Protector;
+use super::file_jobs::FileJob;
+use super::session::Session;
+
+/// One copy is made per plan, however often the start is retried.
+pub fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {
+    Ok(parse_id(format!("{}-{}", copy.plan, copy.binary))?)
+}
+
+fn parse_id(text: String) -> Result<CopyId, Unknown> {
+    CopyId::try_from(text).map_err(|error| Unknown::failed(error.to_string()))
+}
+
+impl Protector {
+    /// Checks that the copy fits, and also the files that its restore would replace.
+    pub async fn check_whole_copy(&self) -> Result<(), Failure> {
+        let check = async {
+            let mut session = Session::open(self).await?;
+            session.process().await?;
+            let records = session.load().await?;
+            procedure::check_room(&mut session, &records, 2).await
+        };
+        check.await.map_err(|why| Hold::Failed(why).into())
+    }
+
+    /// Whether a copy must be restored before this binary starts. If that is unknown, it must.
+    pub async fn has_whole_copy(&self, binary: Digest) -> bool {
+        let copy = async { Session::open(self).await?.whole_copy_of(binary).await };
+        !matches!(copy.await, Ok(None))
+    }
+
+    /// Deletes the copies that no rollback can use, if `good` is running. The current data is valid
+    /// for that binary, so its own copy must never be restored.
+    pub async fn retire_whole_copies(&self, good: Digest) -> Result<(), Failure> {
+        let retire = async {
+            let mut session = Session::open(self).await?;
+            let copies = session.whole_copies().await?;
+            let reachable = Reachable {
+                running: good,
+                rollback_target: None,
+                is_irreversible: false,
+            };
+            let unusable = expiry::unusable(&copies, reachable, &expiry::Retained::new());
+            if unusable.is_empty() || session.process().await? != Process::Running(good) {
+                return Ok(());
+            }
+            for copy in unusable {
+                session.delete(&copy).await?;
+            }
+            Ok(())
+        };
+        retire.await.map_err(|why| Hold::Failed(why).into())
+    }
+}
+
+impl Session<'_> {
+    async fn whole_copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
+        // `--back-up-data` requires a configured directory.
+        if self.protector.data_dir.is_none() {
+            return Ok(Vec::new());
+        }
+        let mut copies = self.copies().await?;
+        copies.retain(|copy| copy.kind == CopyKind::WholeDirectory);
+        Ok(copies)
+    }
+
+    async fn whole_copy_of(&mut self, binary: Digest) -> Result<Option<CopyId>, Unknown> {
+        let mut copies = self.whole_copies().await?.into_iter();
+        Ok(copies.rfind(|it| it.binary == Some(binary)).map(|it| it.id))
+    }
+
+    /// Checks, before the stop, that the files which this task's restore replaces can be saved.
+    pub(super) async fn check_whole_restore(&mut self, task: &DataTask) -> Result<(), Hold> {
+        if task.is_rollback && self.whole_copy_of(task.target).await?.is_some() {
+            let records = self.load().await?;
+            procedure::check_room(self, &records, 1).await?;
+        }
+        Ok(())
+    }
+
+    /// Copies the data of the stopped database.
+    pub(super) async fn save_whole(&mut self, id: &CopyId, copy: &DataCopy) -> Result<(), Unknown> {
+        // If an earlier plan's copy is still there, its binary has not run since. The files are then
+        // another release's, and must not take the place of that copy.
+        let save = match self.whole_copy_of(copy.binary).await? {
+            Some(earlier) if earlier != *id => self.save_replaced(id),
+            _ => {
+                let save = self.save(id, CopyKind::WholeDirectory, copy.binary);
+                return within(copy, save).await;
+            }
+        };
+        within(copy, save).await
+    }
+
+    /// Restores this binary's copy, if it has one, after saving the current files.
+    pub(super) async fn restore_whole(&mut self, binary: Digest) -> Result<(), Unknown> {
+        let Some(copy) = self.whole_copy_of(binary).await? else {
+            return Ok(());
+        };
+        self.save_replaced(&parse_id(format!("replaced-{copy}"))?)
+            .await?;
+        self.restore(&copy, None).await?;
+        tracing::warn!("restored the data directory from the copy made before the update");
+        self.delete(&copy).await
+    }
+
+    async fn save_replaced(&mut self, id: &CopyId) -> Result<(), Unknown> {
+        let until_ms = self.unix_ms().saturating_add(REPLACED_KEPT_MS);
+        let records = &mut self.state.records;
+        records.retained.entry(id.clone()).or_insert(Some(until_ms));
+        records.next_expiry_unix_ms.get_or_insert(until_ms);
+        self.persist().await?;
+        self.file_job(FileJob::Save {
+            id: id.clone(),
+            kind: CopyKind::Replaced,
+            binary: None,
+        })
+        .await
+    }
+}
+
+async fn within(
+    copy: &DataCopy,
+    save: impl Future<Output = Result<(), Unknown>>,
+) -> Result<(), Unknown> {
+    let timed_out = || format!("copying the data directory timed out after {}", copy.timeout);
+    let saved = timeout(copy.timeout.as_duration(), save).await;
+    saved.map_err(|_| Unknown::failed(timed_out()))?
+}
