@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::failure::Class;
 use aegis_updates_core::base::ids::{Generation, MemberId, NodeName, PlanId};
+use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::ca_rotation;
 use aegis_updates_core::fleet::ca_rotation::Phase;
 use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
@@ -98,6 +99,11 @@ fn reports() -> Vec<Report> {
         Report::Entered(Step::Draining),
         Report::Entered(Step::Soaking),
         Report::Noticed(Notice::Changed),
+        Report::Noticed(Notice::DataLost(LostData {
+            model: "vault".to_owned(),
+            records: None,
+            cause: LossCause::Restart,
+        })),
         Report::Noticed(Notice::ExternalChange { detail: detail() }),
         Report::Noticed(Notice::ActedIsolated { detail: detail() }),
     ];

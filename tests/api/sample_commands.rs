@@ -19,13 +19,14 @@ use aegis_updates_core::releases::quarantine::Revocation;
 use aegis_updates_core::scopes::Scope;
 use aegis_updates_core::state_machine::commands::plan::edit_plan::Source;
 use aegis_updates_core::state_machine::commands::{
-    AbortSnapshot, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change, ChangeSettings,
-    ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan, FormCluster, HoldRolls,
-    InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp, OpenMembership,
-    OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PutScope, QuarantineRelease,
-    RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot, ReplaceAdmin, RestoreBackups,
-    RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken, ScheduleRolls,
-    Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode, UpdateMetadata,
+    AbortSnapshot, AcknowledgeLoss, AdvanceEpoch, ApprovePlan, ApproveSnapshot, CancelPlan, Change,
+    ChangeSettings, ClearDrift, CloseMembership, Command, DropScope, EditPlan, ExecutePlan,
+    FormCluster, HoldRolls, InvalidateCache, LabelNode, LiftQuarantine, MarkNodeDown, MarkNodeUp,
+    OpenMembership, OverrideGate, PausePlan, ProposeSnapshot, PruneJournal, PutScope,
+    QuarantineRelease, RaiseVersion, RecordUpload, ReleaseHold, ReleaseSlot, ReplaceAdmin,
+    RestoreBackups, RestoreState, ResumePlan, RetryNode, RevokeToken, RollBackPlan, RotateToken,
+    ScheduleRolls, Settings, SkipNode, StartCaRotation, TrustRepository, UndrainNode,
+    UpdateMetadata,
 };
 use aegis_updates_testbed::in_process::fixtures::{
     join_token, joiner, node_name, repository, spec, token,
@@ -100,6 +101,7 @@ pub fn operator_commands() -> Vec<Command> {
     // Every node command. `ReleaseSlot` stops counting a node as being updated.
     for node in nodes() {
         commands.push(Command::ClearDrift(ClearDrift { node: node.clone() }));
+        commands.push(AcknowledgeLoss { node: node.clone() }.into());
         commands.push(MarkNodeUp { node: node.clone() }.into());
         for is_reachable in [false, true] {
             let node = node.clone();

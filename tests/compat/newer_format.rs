@@ -89,9 +89,9 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
         members: Vec::new(),
         token: token.trim().to_owned(),
     };
-    // Restore a minimal backup through `/records`. Cluster version 3 is too new, and version 2
+    // Restore a minimal backup through `/records`. Cluster version 4 is too new, and version 2
     // succeeds without an error code.
-    for (version, code) in [(3, json!("cluster_version")), (2, Value::Null)] {
+    for (version, code) in [(4, json!("cluster_version")), (2, Value::Null)] {
         let settings =
             json!({ "cluster": null, "version": version, "next_plan": 1, "cache_floor": 0 });
         let row = Base64::from(rmp_serde::to_vec_named(&settings).unwrap());

@@ -104,7 +104,7 @@ impl MixedCluster {
         // The newest cluster version that each build supports identifies it.
         let newest = match build {
             Build::Released => 1,
-            Build::Current => 2,
+            Build::Current => 3,
         };
         let member = self.address(name);
         let description = format!("{name} has rejoined with the {build:?} build");

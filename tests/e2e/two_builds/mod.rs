@@ -2,7 +2,7 @@
 //!
 //! Daemons are upgraded and downgraded host by host during rolls (rolling updates of the database).
 //! `cluster finalize` then raises the cluster version, which selects the data formats in use, from
-//! 1 to 2. After that, the released build must refuse to start.
+//! 1 to 3. After that, the released build must refuse to start.
 //!
 //! `cargo xtask upgrade` builds the release and runs this test.
 
@@ -112,7 +112,7 @@ async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
     wait_for_version(mixed, 1).await;
 }
 
-/// Upgrades every daemon and finalizes the cluster at version 2.
+/// Upgrades every daemon and finalizes the cluster at version 3.
 async fn finalize(mixed: &mut MixedCluster) {
     for name in NAMES {
         mixed.replace_daemon(name, Build::Current).await;
@@ -131,12 +131,12 @@ async fn finalize(mixed: &mut MixedCluster) {
         })
         .await;
     mixed
-        .ensure(raised["version"] == 2, &format!("raised: {raised}"))
+        .ensure(raised["version"] == 3, &format!("raised: {raised}"))
         .await;
-    wait_for_version(mixed, 2).await;
+    wait_for_version(mixed, 3).await;
     // Finalizing again is a no-op, and lowering the version is rejected.
     let repeated = mixed
-        .post_until_available("n2", "/cluster/finalize", &json!({ "version": 2 }))
+        .post_until_available("n2", "/cluster/finalize", &json!({ "version": 3 }))
         .await;
     let unchanged = repeated.status == 200 && repeated.body["changed"] == false;
     mixed
@@ -183,7 +183,7 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
         std::fs::remove_file(&marker).unwrap();
     }
     mixed.start("n2", Build::Current).await;
-    wait_for_version(mixed, 2).await;
+    wait_for_version(mixed, 3).await;
 }
 
 /// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast

@@ -86,6 +86,7 @@ pub async fn approve(session: &Session, id: &str, key: &Path) -> CommandResult {
             plan.revision,
             plan.kind,
             &plan.strategy.hooks,
+            plan.data_policy.as_ref(),
         ),
     };
     let signature = keys::signature(key, message.as_bytes());

@@ -56,6 +56,8 @@ pub const EDITS_KEPT: usize = 10;
 /// Labels per node. They are stored in the node's row, which is rewritten at each step of its
 /// update.
 pub const LABELS_MAX: usize = 16;
+/// Unacknowledged losses in a node's row. The journal has all of them.
+pub const LOSSES_MAX: usize = 16;
 /// A plan that is not started within this time expires.
 pub const PENDING_EXPIRY: Millis = Millis::seconds(7 * 86_400);
 /// How long a state snapshot may block writes. Members respond within milliseconds, and blocked

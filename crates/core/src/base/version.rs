@@ -36,6 +36,9 @@ impl Cluster {
     pub const FIRST: Self = Self(1);
     /// Adds the migration checkpoint entry, and format numbers that older builds reject.
     pub const SECOND: Self = Self(2);
+    /// Adds the record of lost data, the retry of a failed rollback, and the restore of a
+    /// data-directory copy.
+    pub const THIRD: Self = Self(3);
 }
 
 impl Default for Cluster {
@@ -48,7 +51,7 @@ impl Supported {
     /// The range that this build supports.
     pub const THIS_BUILD: Self = Self {
         oldest: Cluster::FIRST,
-        newest: Cluster::SECOND,
+        newest: Cluster::THIRD,
     };
 
     /// The range assumed for a daemon that does not report one.

@@ -13,6 +13,7 @@ const ID_LENGTH_MAX: usize = 100;
 /// The name of a data-directory copy on one host, such as `c-3`. It is safe to use as a file name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
 #[serde(try_from = "String")]
+#[schema(pattern = "^[a-z0-9-]{1,100}$", example = "c-3")]
 pub struct CopyId(String);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]

@@ -14,14 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
-use super::wait::ROLL_FORWARD_COMMAND;
 use super::wait_reasons::{Help, Wait, WaitKind};
-use super::{automatic, ca_rotation, down_hosts, mixed_versions, outage, wait_reasons};
+use super::{
+    automatic, ca_rotation, data_advice, degraded, down_hosts, mixed_versions, outage, wait_reasons,
+};
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::limits::HEALTH_AGE_MAX;
-use crate::base::quorum_math::majority;
 use crate::base::text::format_names;
+use crate::data::status::DataStatus;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::gates::Gate;
@@ -59,6 +60,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     let nodes = state.nodes.values();
     let nodes = nodes.filter(|node| !reported.contains(node.name.as_str()));
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
+    data_advice::add_waits(state, view, &mut waits);
     // Add cluster-wide conditions.
     waits.extend(ca_rotation::wait(state, view));
     waits.extend(state.snapshots.open().filter_map(backup_wait));
@@ -86,7 +88,8 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     // Adjust the suggested commands so that each would be accepted.
     apply_no_return(state, &mut waits);
     suggest_restore(state, &mut waits);
-    add_degraded_flags(state, view, &mut waits);
+    data_advice::add_rollback_flags(view, &mut waits);
+    degraded::add_flags(state, view, &mut waits);
     outage::escalate_stuck_waits(view, &mut waits);
     waits.splice(0..0, outage::wait(state, view));
     down_hosts::suggest_mark_down(state, view, &mut waits);
@@ -172,31 +175,6 @@ fn suggest_restore(state: &State, waits: &mut [Wait]) {
                 "to restore the database backups, losing newer writes",
                 plan.id,
             ));
-        }
-    }
-}
-
-/// Adds the flags that a suggested roll-forward needs. It is an ordinary update, so the default
-/// checks would block it while several nodes are down.
-fn add_degraded_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
-    let helps = waits.iter_mut().flat_map(|wait| &mut wait.help);
-    for help in helps.filter(|help| help.command == ROLL_FORWARD_COMMAND) {
-        let down_count = view
-            .hosts
-            .values()
-            .filter(|host| host.fresh_health() == Some(false))
-            .count();
-        let remaining_count = state.nodes.len().saturating_sub(down_count);
-        if remaining_count < majority(state.nodes.len()) {
-            help.command += &format!(" --min-available {remaining_count} --allow-downtime");
-        }
-        let slot_holder_count = state
-            .nodes
-            .values()
-            .filter(|node| node.slot.is_some())
-            .count();
-        if slot_holder_count > 1 {
-            help.command += &format!(" --max-unavailable {slot_holder_count}");
         }
     }
 }
@@ -343,9 +321,21 @@ fn database_down_wait(
             command: format!("aegis-updates rollback {}", plan.id),
         }],
         Some(_) => Vec::new(),
-        None if sample.remarks.problem.is_some() => Vec::new(),
+        // A rollback cannot repair a problem of the host, but it can repair one of the data.
+        None if sample.remarks.problem.is_some()
+            && sample.remarks.data == DataStatus::default() =>
+        {
+            Vec::new()
+        }
         None => mixed_versions::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
+    if state.active_plan().is_none()
+        && !sample.remarks.data.rollback_loses.is_empty()
+        && degraded::can_start_plan(state, view)
+    {
+        let when = "if you have a fixed release, to keep all data";
+        wait = wait.help(when, "aegis-updates roll VERSION");
+    }
     // The release is not necessarily the cause of the failure.
     remedies.into_iter().fold(wait, |wait, help| {
         let when = format!("if the release is the cause, {}", help.when);
@@ -367,7 +357,8 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
             "the plan needs {count} approvals from other approvers to start"
         )),
     };
-    let node_waits = urgent.map(|wait| wait.detail);
+    let losses = state.nodes.values().filter_map(data_advice::lost_wait);
+    let node_waits = urgent.chain(losses).map(|wait| wait.detail);
     let settings = changed_settings(state, view)
         .map(|(name, changes)| format!("{name} will restart with changed settings: {changes}"));
     let warnings = approval_warning.into_iter().chain(node_waits);

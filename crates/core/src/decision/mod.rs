@@ -14,7 +14,9 @@
 pub mod attention;
 pub mod automatic;
 pub mod ca_rotation;
+pub mod data_advice;
 pub mod decide;
+mod degraded;
 pub mod down_hosts;
 pub mod gates;
 pub mod handoff;

@@ -215,7 +215,8 @@ fn suggest_skipping_backups(wait: Wait, plan: &Plan, is_blocked: bool) -> Wait {
     }
 }
 
-fn resume_command(plan: &Plan) -> String {
+/// Returns the command that resumes the plan in its current direction.
+pub(super) fn resume_command(plan: &Plan) -> String {
     let id = plan.id;
     match plan.status {
         // After a loss of quorum, the operator must choose the direction.

@@ -16,6 +16,7 @@ use super::label::Label;
 use super::observation::{Database, IntentResult};
 use crate::base::digest::Digest;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId};
+use crate::data::status::LostData;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Node {
@@ -68,6 +69,9 @@ pub struct Node {
     /// host keeps it out of rotation meanwhile.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub marked_down: Option<MarkedDown>,
+    /// The losses that no operator has accepted or acknowledged, one per model and cause.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub losses: Vec<LostData>,
 }
 
 /// An operator's statement that a host is down until further notice.

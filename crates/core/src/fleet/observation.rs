@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, NodeName};
+use crate::data::status::LostData;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 use crate::plans::version;
@@ -129,6 +130,8 @@ pub enum Notice {
     ActedIsolated { detail: String },
     /// The database's health, digest or version changed.
     Changed,
+    /// The node lost data without an operator's consent. Needs cluster version 3.
+    DataLost(LostData),
 }
 
 impl IntentResult {

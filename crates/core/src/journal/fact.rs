@@ -26,6 +26,7 @@ use crate::base::duration::format_duration;
 use crate::base::failure::Class;
 use crate::base::ids::{Generation, MemberId, NodeName, PlanId, SnapshotId};
 use crate::base::version;
+use crate::data::status::LostData;
 use crate::fleet::ca_rotation::Phase;
 use crate::fleet::intent::{Evidence, OthersHealthy, PermitKind};
 use crate::fleet::observation::Database;
@@ -292,6 +293,11 @@ say!("plan {plan}: check `{gate}` was overridden")
         about node => say!("{node} acted while isolated from the cluster: {detail}");
     DriftCleared { node: NodeName }
         about node => say!("the external change to {node} was accepted");
+    /// The node lost data without an operator's consent.
+    DataLost { node: NodeName, loss: LostData }
+        about node => say!("DATA LOST on {node}: {loss}");
+    LossAcknowledged { node: NodeName, losses: Vec<LostData> }
+        about node => say!("the loss of data on {node} was acknowledged");
     /// An operator changed the drain to end in `after_ms`, where 0 means now.
     Undrained { plan: PlanId, node: NodeName, #[serde(default)] after_ms: u64 }
         about (plan, node) => Some(describe_drain_end(node, *after_ms));

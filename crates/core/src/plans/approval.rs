@@ -47,14 +47,15 @@ pub fn statement(
     )
 }
 
-/// Like `statement`, for a plan without a release: a restart or drain that runs `hooks`, or a
-/// rollback that restores database backups.
+/// Like `statement`, for a plan without a release: a restart or drain that runs `hooks`, a restart
+/// that restores a data-directory copy, or a rollback that restores database backups.
 pub fn maintenance_statement(
     cluster: &str,
     plan: PlanId,
     revision: u64,
     kind: Kind,
     hooks: &[NodeName],
+    data: Option<&DataPolicy>,
 ) -> String {
     let action = match kind {
         Kind::Update => "update",
@@ -66,7 +67,11 @@ pub fn maintenance_statement(
         .iter()
         .flat_map(|hook| ["hook ", hook.as_str(), "\n"])
         .collect();
+    // Members at cluster version 2 verify the statement without these lines.
+    let data = data.filter(|data| data.restore_copy.is_some());
+    let data = data.map(DataPolicy::statement_lines).unwrap_or_default();
+    let data: String = data.into_iter().map(|line| line + "\n").collect();
     format!(
-        "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\naction {action}\n{hooks}"
+        "aegis-updates: I approve\ncluster {cluster}\nplan {plan}\nrevision {revision}\naction {action}\n{hooks}{data}"
     )
 }

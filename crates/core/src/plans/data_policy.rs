@@ -10,13 +10,15 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::base::version::Cluster;
+use crate::data::copy::CopyId;
 
 /// A pseudo data model for the writes that peers replicate to a node while it is down. Operators
 /// list it in `accept_loss` if a host cannot store those writes.
 pub const REPLICATED_WRITES: &str = "replicated-writes";
 
 const MODELS_MAX: usize = 32;
-const MODEL_NAME_MAX: usize = 40;
+/// The longest name of a data model.
+pub const MODEL_NAME_MAX: usize = 40;
 
 /// The data checks that a plan runs and the losses that it accepts. By default, every check runs
 /// and no loss is accepted.
@@ -29,8 +31,12 @@ pub struct DataPolicy {
     pub skip_rehearsal: bool,
     /// The plan ends after the rehearsal and restarts no node.
     pub rehearse_only: bool,
-    /// The rollback is automatic, so losses are reported and never block it.
+    /// Marks a rollback as automatic. It accepts no loss.
     pub recovery: bool,
+    /// The data-directory copy from which a restart of one node restores the models in
+    /// `accept_loss`. The host keeps the replaced files as a new copy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_copy: Option<CopyId>,
 }
 
 impl DataPolicy {
@@ -66,7 +72,9 @@ impl DataPolicy {
 
     /// Returns the lowest cluster protocol version in which a Raft command may carry this policy.
     pub fn min_cluster_version(&self) -> Cluster {
-        if self.is_default() {
+        if self.restore_copy.is_some() {
+            Cluster::THIRD
+        } else if self.is_default() {
             Cluster::FIRST
         } else {
             Cluster::SECOND
@@ -85,6 +93,8 @@ impl DataPolicy {
             .collect();
         lines.extend(self.skip_rehearsal.then(|| "skip-rehearsal".to_owned()));
         lines.extend(self.rehearse_only.then(|| "rehearse-only".to_owned()));
+        let copy = self.restore_copy.as_ref();
+        lines.extend(copy.map(|copy| format!("restore-copy {copy}")));
         lines
     }
 }

@@ -7,7 +7,7 @@ use semver::Version;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::data_policy::DataPolicy;
+use super::data_policy::{DataPolicy, REPLICATED_WRITES};
 use super::strategy::Strategy;
 use crate::base::digest::Digest;
 use crate::base::ids::NodeName;
@@ -125,7 +125,38 @@ pub struct Spec {
     pub data: DataPolicy,
 }
 
+/// Why a plan cannot restore a data-directory copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidRestore {
+    #[error("only a restart can restore a copy")]
+    NotARestart,
+    #[error("a copy belongs to one node, so select exactly one with `--nodes` (`nodes`)")]
+    NotOneNode,
+    #[error("name the models to restore from the copy with `--accept-loss` (`accept_loss`)")]
+    NoModel,
+}
+
 impl Spec {
+    /// Checks that a plan that restores a copy restarts exactly one node, and names a model.
+    pub fn check_restore(&self) -> Result<(), InvalidRestore> {
+        if self.data.restore_copy.is_none() {
+            Ok(())
+        } else if self.kind() != Kind::Restart || self.data.rehearse_only {
+            Err(InvalidRestore::NotARestart)
+        } else if self.nodes.as_ref().is_none_or(|nodes| nodes.len() != 1) {
+            Err(InvalidRestore::NotOneNode)
+        } else if self
+            .data
+            .accept_loss
+            .iter()
+            .all(|it| it == REPLICATED_WRITES)
+        {
+            Err(InvalidRestore::NoModel)
+        } else {
+            Ok(())
+        }
+    }
+
     pub const fn kind(&self) -> Kind {
         match (&self.release, self.drain_ms) {
             (Some(_), _) => Kind::Update,

@@ -1,9 +1,9 @@
 //! Counts a plan's approvals and checks that it has enough to start.
 //!
 //! The cluster settings require a number of approvals. A scope (a named group of nodes) can also
-//! require specific approvers. Updates, named hooks and restores of database backups need approval.
-//! An ordinary rollback never waits for an approver. See invariant I16 in
-//! `docs/internals/invariants.md`.
+//! require specific approvers. Updates, named hooks and restores of database backups or
+//! data-directory copies need approval. An ordinary rollback never waits for an approver. See
+//! invariant I16 in `docs/internals/invariants.md`.
 
 use std::collections::BTreeSet;
 
@@ -13,6 +13,7 @@ use crate::access::principal::Principal;
 use crate::base::limits::APPROVAL_TTL;
 use crate::base::version::Cluster;
 use crate::plans::approval::Approval;
+use crate::plans::data_policy::DataPolicy;
 use crate::plans::plan::Plan;
 use crate::plans::spec::Kind;
 use crate::plans::strategy::Strategy;
@@ -40,7 +41,9 @@ pub fn applies_to(state: &State, kind: Kind, strategy: &Strategy) -> bool {
 fn needs_approval(state: &State, plan: &Plan) -> bool {
     let restores_backups =
         || plan.is_rollback_plan() && plan.nodes.values().any(|node| node.backup.is_some());
+    let restores_copy = |data: &DataPolicy| data.restore_copy.is_some();
     applies_to(state, plan.kind, &plan.strategy)
+        || plan.data.as_ref().is_some_and(restores_copy)
         || (state.head.version >= Cluster::SECOND && restores_backups())
 }
 

@@ -10,7 +10,10 @@ use super::refusal::Refusal;
 use super::state::State;
 use super::transitions::transition_plan;
 use crate::base::ids::{NodeName, PlanId};
-use crate::plans::data_policy::DataPolicy;
+use crate::base::limits::LOSSES_MAX;
+use crate::data::status::LostData;
+use crate::journal::fact::Fact;
+use crate::plans::data_policy::{DataPolicy, MODEL_NAME_MAX};
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
 
@@ -28,7 +31,7 @@ pub fn policy(plan: &Plan, node: &NodeName, is_rolling_back: bool) -> Option<Dat
         .filter(|_| plan.backup_to_restore(node).is_none())?;
     Some(match (is_rolling_back, plan.is_manual_rollback) {
         (false, _) => policy.clone(),
-        // A loss that was accepted for the update is not accepted for its rollback.
+        // A rollback inherits neither the plan's accepted losses nor its copy to restore.
         (true, true) => plan.rollback_data.clone().unwrap_or_default(),
         (true, false) => DataPolicy::recovery(),
     })
@@ -64,6 +67,42 @@ pub fn record(
         plan.detail = Some(format!(
             "{node} is missing replicated writes, because its write store was full"
         ));
+        Ok(())
+    })
+}
+
+/// Records a loss that no operator accepted, and pauses the node's update or restart so that no
+/// other node suffers the same loss. A rollback continues.
+pub fn record_loss(
+    state: &mut State,
+    context: &mut Context<'_>,
+    name: &NodeName,
+    loss: &LostData,
+) -> Result<(), Refusal> {
+    let loss = LostData {
+        model: loss.model.chars().take(MODEL_NAME_MAX).collect(),
+        ..*loss
+    };
+    let losses = &mut state.node_mut(name)?.losses;
+    let is_same = |other: &&mut LostData| other.model == loss.model && other.cause == loss.cause;
+    if let Some(earlier) = losses.iter_mut().find(is_same) {
+        let counts = earlier.records.zip(loss.records);
+        earlier.records = counts.map(|(earlier, new)| earlier.saturating_add(new));
+    } else if losses.len() < LOSSES_MAX {
+        losses.push(loss.clone());
+    }
+    let node = name.clone();
+    context.facts.push(Fact::DataLost { node, loss });
+    let plan = state.active_plan_of(name);
+    let Some(plan) = plan.filter(|plan| plan.is_advancing() && plan.can_roll_back()) else {
+        return Ok(());
+    };
+    let id = plan.id;
+    transition_plan(state, context, id, |plan| {
+        // `false`: quorum was not lost.
+        plan.pause(false)?;
+        // The wait code, because stored wording can never change. The node's row has the figures.
+        plan.detail = Some(format!("data_lost ({name})"));
         Ok(())
     })
 }

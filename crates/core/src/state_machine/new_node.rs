@@ -57,6 +57,7 @@ pub fn insert_node(state: &mut State, name: &NodeName, member: MemberId, new_nod
         accepted_digest: None,
         cutover: None,
         marked_down: None,
+        losses: Vec::new(),
     };
     state.nodes.insert(node);
 }

@@ -244,6 +244,7 @@ fn node(number: u64) -> Node {
         accepted_digest: None,
         cutover: None,
         marked_down: None,
+        losses: Vec::new(),
     }
 }
 

@@ -7,6 +7,7 @@ mod fixture;
 mod permit;
 
 mod attention;
+mod data_advice;
 mod gates;
 
 mod deadlines;

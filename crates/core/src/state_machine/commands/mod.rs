@@ -26,9 +26,9 @@ use self::cluster::{
 };
 pub use self::node::grant::Purpose;
 use self::node::{
-    accept_permit, arm_node, clear_drift, fail_node, grant, handle_unreachable, label_node,
-    mark_down, observe, record_unreachable, release_slot, retry_node, revert_node, skip_node,
-    undrain_node,
+    accept_permit, acknowledge_loss, arm_node, clear_drift, fail_node, grant, handle_unreachable,
+    label_node, mark_down, observe, record_unreachable, release_slot, retry_node, revert_node,
+    skip_node, undrain_node,
 };
 use self::plan::{
     approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
@@ -203,6 +203,7 @@ commands! {
     handle_unreachable::HandleUnreachable as "GiveUpNode",
     record_unreachable::RecordUnreachable as "NoteCutOff",
     record_quorum_loss::RecordQuorumLoss as "LoseQuorum",
+    acknowledge_loss::AcknowledgeLoss,
 }
 
 impl Apply for Command {

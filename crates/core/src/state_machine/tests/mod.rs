@@ -12,6 +12,8 @@ mod drain;
 mod edits;
 mod hard_fork;
 mod holds;
+mod lost_data;
+mod rollback_retry;
 
 mod admins;
 

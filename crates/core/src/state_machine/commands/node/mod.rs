@@ -2,6 +2,7 @@
 //! reports and permit requests, and operator actions such as skip, retry, arm and label.
 
 pub mod accept_permit;
+pub mod acknowledge_loss;
 pub mod arm_node;
 pub mod clear_drift;
 pub mod fail_node;

@@ -31,6 +31,7 @@ impl Apply for Observation {
     fn min_cluster_version(&self) -> Cluster {
         match self.report {
             Report::Data { .. } => Cluster::SECOND,
+            Report::Noticed(Notice::DataLost(_)) => Cluster::THIRD,
             _ => Cluster::FIRST,
         }
     }
@@ -323,8 +324,8 @@ fn free_slot(
     Ok(())
 }
 
-/// Records an event that the host reported on its own initiative. An external change pauses the
-/// node's active plan.
+/// Records an event that the host reported on its own initiative. An external change or a loss of
+/// data pauses the node's active plan.
 fn record_notice(
     state: &mut State,
     context: &mut Context<'_>,
@@ -334,6 +335,7 @@ fn record_notice(
     match notice {
         // Only the database's status changed, and the caller has stored it.
         Notice::Changed => {}
+        Notice::DataLost(loss) => data_checks::record_loss(state, context, name, loss)?,
         // The host acted on its own, without a quorum or outside any plan.
         Notice::ActedIsolated { detail } => {
             context.facts.push(Fact::ActedIsolated {

@@ -91,6 +91,7 @@ impl Apply for ApprovePlan {
                 plan.revision,
                 plan.kind,
                 &plan.strategy.hooks,
+                data,
             ),
             statement => statement.unwrap_or_default(),
         };

@@ -44,7 +44,7 @@ impl Apply for Spec {
         } = self;
         let strategy = strategy.clone().normalized();
         let kind = self.kind();
-        if approvals::applies_to(state, kind, &strategy) {
+        if approvals::applies_to(state, kind, &strategy) || data.restore_copy.is_some() {
             approvals::check_creator(state, context.actor)?;
         }
         check_request(state, release.as_ref(), nodes.as_ref(), &strategy)?;

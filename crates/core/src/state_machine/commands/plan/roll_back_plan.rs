@@ -220,15 +220,55 @@ pub fn newest_update(state: &State) -> Option<&Plan> {
 }
 
 /// Returns the previous binary (the rollback target) of each node that is still on the plan's
-/// binary. Returns no nodes if the release is past its point of no return.
+/// binary, or whose rollback failed. Returns no nodes if the release is past its point of no
+/// return.
 pub fn targets(state: &State, ended_plan: &Plan) -> BTreeMap<NodeName, Binary> {
     if no_return::check(state, ended_plan).is_err() {
         return BTreeMap::new();
     }
-    targets_unchecked(state, ended_plan)
+    let mut targets = targets_unchecked(state, ended_plan);
+    let retry = |name: &NodeName| {
+        let target = failed_rollback_target(state, ended_plan, name)?;
+        Some((name.clone(), target.clone()))
+    };
+    targets.extend(ended_plan.nodes.keys().filter_map(retry));
+    targets
 }
 
-/// Like `targets`, but ignores the point of no return.
+/// Returns the node's rollback target if a rollback of `update` installed it, but failed to return
+/// the node to service.
+///
+/// Such a node no longer runs the release, so without this rule no rollback could retry it. Members
+/// below cluster version 3 do not select it.
+pub fn failed_rollback_target<'a>(
+    state: &State,
+    update: &'a Plan,
+    name: &NodeName,
+) -> Option<&'a Binary> {
+    let node = state.nodes.get(name)?;
+    let is_out_of_service =
+        node.slot.is_some() && (node.database.drained || !node.database.healthy);
+    if state.head.version < Cluster::THIRD
+        || !is_out_of_service
+        || state.active_plan_of(name).is_some()
+    {
+        return None;
+    }
+    let target = update.nodes.get(name)?.rollback_target.as_ref()?;
+    let is_installed = node.database.digest.or(node.database.installed) == Some(target.digest);
+    let is_newest = newest_update_of(state, name)?.id == update.id;
+    let has_other_binary = update.target_of(name)?.digest != target.digest;
+    (is_installed && is_newest && has_other_binary).then_some(target)
+}
+
+/// Returns the newest update that took this node out of service.
+fn newest_update_of<'a>(state: &'a State, name: &NodeName) -> Option<&'a Plan> {
+    let mut plans = state.plans.values().rev();
+    plans.find(|plan| plan.is_update() && plan.nodes.get(name).is_some_and(|node| node.permitted))
+}
+
+/// Returns the rollback target of each node that is still on the plan's binary, even past the point
+/// of no return.
 ///
 /// A node is selected by its running binary, then by its installed binary, and if neither is known,
 /// by its status in the plan.

@@ -16,7 +16,9 @@ use crate::plans::window::Window;
 use crate::releases::quarantine::Quarantine;
 use crate::scopes::RollbackPreference;
 use crate::state_machine::apply::Context;
-use crate::state_machine::commands::plan::roll_back_plan::{start_rollback_plan, targets};
+use crate::state_machine::commands::plan::roll_back_plan::{
+    failed_rollback_target, start_rollback_plan, targets,
+};
 use crate::state_machine::commands::{Apply, Proposer};
 use crate::state_machine::plan_start::check_no_active_plan;
 use crate::state_machine::refusal::Refusal;
@@ -110,7 +112,8 @@ fn eligible_nodes(state: &State, plan: &Plan) -> Vec<NodeName> {
     if !installed_revoked || !plan.nodes_losing_writes(&Scope::All).is_empty() {
         return Vec::new();
     }
-    let targets = targets(state, plan);
+    let mut targets = targets(state, plan);
+    targets.retain(|name, _| failed_rollback_target(state, plan, name).is_none());
     if targets
         .values()
         .any(|previous_binary| is_revoked(&previous_binary.digest))

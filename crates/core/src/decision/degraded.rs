@@ -1,0 +1,72 @@
+//! Adds the flags without which a suggested `roll` or `restart` would be rejected or blocked,
+//! because the cluster has a single node or several nodes are out of service.
+//!
+//! A *slot* is a node's share of the limit on how many nodes may be out of service at once.
+
+use super::wait::{ROLL_FORWARD_COMMAND, Wait, WaitKind};
+use crate::base::quorum_math::majority;
+use crate::fleet::node::Node;
+use crate::fleet::view::{ClusterView, Host};
+use crate::plans::strategy::Strategy;
+use crate::state_machine::state::State;
+use crate::state_machine::validation::check_budget;
+
+/// Adds the flags to each suggested command that starts an update or a restart.
+pub fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
+    let strategy = strategy(state, view);
+    let is_accepted = can_start_plan(state, view);
+    for wait in waits {
+        // Only a repair justifies a lower limit. A single node needs its flag for every plan.
+        let is_repair = wait.kind == WaitKind::NeedsPerson && is_accepted;
+        for help in &mut wait.help {
+            let starts_plan = ["aegis-updates roll ", "aegis-updates restart "]
+                .iter()
+                .any(|start| help.command.starts_with(start));
+            if help.command == ROLL_FORWARD_COMMAND
+                || (starts_plan && (is_repair || state.nodes.len() == 1))
+            {
+                help.command += &flags(&strategy);
+            }
+        }
+    }
+}
+
+/// Returns whether the cluster accepts an update or a restart with these flags. It does not if the
+/// nodes without a slot are too few to form a majority of the voters.
+pub fn can_start_plan(state: &State, view: &ClusterView) -> bool {
+    check_budget(state, &strategy(state, view)).is_ok()
+}
+
+/// Returns the strategy with which a plan can start on the nodes that are out of service.
+fn strategy(state: &State, view: &ClusterView) -> Strategy {
+    let is_available = |node: &&Node| {
+        let health = view.hosts.get(&node.name).and_then(Host::fresh_health);
+        health != Some(false) && node.slot.is_none()
+    };
+    let node_count = state.nodes.len();
+    let available = state.nodes.values().filter(is_available).count();
+    let is_degraded = available < majority(node_count);
+    let slot_holders = state.nodes.values().filter(|node| node.slot.is_some());
+    Strategy {
+        min_available: u32::try_from(available)
+            .ok()
+            .filter(|_| is_degraded && node_count > 1),
+        allow_downtime: is_degraded || node_count == 1,
+        max_unavailable: u32::try_from(slot_holders.count().max(1)).unwrap_or(u32::MAX),
+        ..Strategy::default()
+    }
+}
+
+fn flags(strategy: &Strategy) -> String {
+    let mut flags = String::new();
+    if let Some(count) = strategy.min_available {
+        flags += &format!(" --min-available {count}");
+    }
+    if strategy.allow_downtime {
+        flags += " --allow-downtime";
+    }
+    if strategy.max_unavailable > 1 {
+        flags += &format!(" --max-unavailable {}", strategy.max_unavailable);
+    }
+    flags
+}
