@@ -10,11 +10,13 @@
 //! The other tests in this binary:
 //!
 //! - `scenarios` holds scripted runs in the same model.
+//! - `data_recovery` runs seeds in which the databases hold data.
 //! - `explorer` searches a smaller model exhaustively.
 //! - `fabricated` tests the invariant checks themselves.
 //! - `operator_recovery` follows the product's suggestions after each run.
 //! - `stored_text` checks that the state machine stays compatible with older releases.
 
+mod data_recovery;
 mod explorer;
 mod fabricated;
 mod operator_recovery;
@@ -33,6 +35,9 @@ const SEEDS_DEFAULT: u64 = 1_000;
 /// Runs with at least this many seeds must also meet the coverage minimums. The rarest status
 /// transition occurs about once in 600 seeds.
 const COVERAGE_SEEDS_MIN: u64 = 4_000;
+
+/// Derives a run from a seed, and runs it. The flag keeps the trace.
+type Simulate = fn(u64, bool) -> World;
 
 /// The result of one seed: its trace hash, its coverage and its failure report, if any.
 struct SeedResult {
@@ -55,7 +60,7 @@ fn simulate(seed: u64, keep_trace: bool) -> World {
 }
 
 /// Simulates a seed and summarizes the run.
-fn run(seed: u64, keep_trace: bool) -> SeedResult {
+fn run(simulate: Simulate, seed: u64, keep_trace: bool) -> SeedResult {
     let mut world = simulate(seed, keep_trace);
     let failure = world.oracle.violation().map(|violation| {
         let mut text = world.trace.tail().join("\n");
@@ -88,32 +93,9 @@ fn run(seed: u64, keep_trace: bool) -> SeedResult {
 }
 
 #[test]
-#[expect(
-    clippy::disallowed_methods,
-    reason = "only to report the test's duration"
-)]
 fn seeds() {
-    let started = std::time::Instant::now();
-    let default_count = env_number("SEEDS_USUAL", SEEDS_DEFAULT);
-    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", default_count));
-    let (coverage, failed) = run_all(from, count);
-    println!("{coverage}");
-    println!(
-        "{}",
-        coverage.summary_line(failed.len(), started.elapsed().as_secs())
-    );
-    let max_reports = env_number("FAILURES", 3) as usize;
-    let reports: Vec<String> = failed
-        .iter()
-        .take(max_reports)
-        .map(|seed| failure_report(*seed))
-        .collect();
-    assert!(
-        failed.is_empty(),
-        "{}\nfailed: {failed:?}",
-        reports.join("\n")
-    );
-    if count >= COVERAGE_SEEDS_MIN {
+    let coverage = run_seeds(simulate, "");
+    if coverage.seeds >= COVERAGE_SEEDS_MIN {
         println!("{}", coverage.describe_minimums());
         let missed = coverage.missed_minimums();
         assert!(
@@ -123,16 +105,51 @@ fn seeds() {
     }
 }
 
+#[test]
+fn recovery_with_data() {
+    run_seeds(data_recovery::simulate, " --data");
+}
+
+/// Runs the seeds that the environment selects, and fails on any violation. `flags` select the same
+/// kind of run in `cargo xtask simulate`.
+#[expect(
+    clippy::disallowed_methods,
+    reason = "only to report the test's duration"
+)]
+fn run_seeds(simulate: Simulate, flags: &str) -> Coverage {
+    let started = std::time::Instant::now();
+    let default_count = env_number("SEEDS_USUAL", SEEDS_DEFAULT);
+    let (from, count) = (env_number("FROM", 1), env_number("SEEDS", default_count));
+    let (coverage, failed) = run_all(simulate, from, count);
+    println!("{coverage}");
+    println!(
+        "{}",
+        coverage.summary_line(failed.len(), started.elapsed().as_secs())
+    );
+    let max_reports = env_number("FAILURES", 3) as usize;
+    let reports: Vec<String> = failed
+        .iter()
+        .take(max_reports)
+        .map(|seed| failure_report(simulate, *seed, flags))
+        .collect();
+    assert!(
+        failed.is_empty(),
+        "{}\nfailed: {failed:?}",
+        reports.join("\n")
+    );
+    coverage
+}
+
 /// Runs the seeds on all cores. Returns the total coverage, which does not depend on thread order,
 /// and the failed seeds.
-fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
+fn run_all(simulate: Simulate, from: u64, count: u64) -> (Coverage, Vec<u64>) {
     let workers = std::thread::available_parallelism().map_or(1, std::num::NonZero::get) as u64;
     let work = |worker: u64| {
         let mut coverage = Coverage::default();
         let mut failed = Vec::new();
         for seed in (from + worker..from + count).step_by(workers as usize) {
             // A panic in the product fails only this seed. The other seeds still run.
-            match std::panic::catch_unwind(|| run(seed, false)) {
+            match std::panic::catch_unwind(|| run(simulate, seed, false)) {
                 Ok(run) => {
                     coverage.add(&run.coverage);
                     failed.extend(run.failure.map(|_| seed));
@@ -160,9 +177,9 @@ fn run_all(from: u64, count: u64) -> (Coverage, Vec<u64>) {
 
 /// Reruns a failed seed with tracing on. Returns the end of its trace and the command that
 /// reproduces it.
-fn failure_report(seed: u64) -> String {
-    let repro_command = format!("again: cargo xtask simulate --seeds 1 --from {seed}");
-    match std::panic::catch_unwind(|| run(seed, true).failure) {
+fn failure_report(simulate: Simulate, seed: u64, flags: &str) -> String {
+    let repro_command = format!("again: cargo xtask simulate{flags} --seeds 1 --from {seed}");
+    match std::panic::catch_unwind(|| run(simulate, seed, true).failure) {
         Ok(Some(text)) => format!("{text}\n{repro_command}"),
         Ok(None) => format!("seed {seed} did not fail again"),
         Err(_) => format!("seed {seed}: panic: see above\n{repro_command}"),
@@ -174,7 +191,7 @@ fn same_seed_produces_same_trace() {
     let mut hashes = std::collections::BTreeSet::new();
     // Storing the trace (`true`) must not change it.
     for seed in 1..=20 {
-        let (once, twice) = (run(seed, false).hash, run(seed, true).hash);
+        let (once, twice) = (run(simulate, seed, false).hash, run(simulate, seed, true).hash);
         assert_eq!(once, twice, "seed {seed}");
         hashes.insert(once);
     }

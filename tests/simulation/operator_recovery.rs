@@ -9,12 +9,13 @@
 use aegis_updates_cli::Cli;
 use aegis_updates_core::decision::attention::explain;
 use aegis_updates_core::decision::wait_reasons::{Help, Wait, WaitKind};
+use aegis_updates_core::plans::data_policy::DataPolicy;
 use aegis_updates_core::plans::gates::Gate;
 use aegis_updates_core::plans::plan::{Direction, Status};
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
-    CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, MarkNodeDown,
+    AcknowledgeLoss, CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, MarkNodeDown,
     OpenMembership, OverrideGate, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
 };
 use aegis_updates_testbed::simulation::config::add_release;
@@ -43,7 +44,7 @@ const REPORT_TIMEOUT_MS: u64 = 70_000;
 
 /// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
 /// recovery failed. `first` is the command to start with.
-fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Result<usize, String> {
+pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Result<usize, String> {
     // The operator works alone, so plans must not need approvals.
     world.set_required_approvals(0);
     // Holds two items per command: the command, and what the leader was waiting for afterwards.
@@ -164,11 +165,23 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     let active_plan = world.oracle.state.active_plan().map(|plan| plan.id);
     let command = match words[1..] {
         ["rollback", id, "--restore"] => RestoreBackups { plan: plan(id)? }.into(),
-        ["rollback", id] => Command::RollBackPlan(RollBackPlan {
+        ["rollback", id, ref flags @ ..] => Command::RollBackPlan(RollBackPlan {
             plan: plan(id)?,
             nodes: None,
-            data: Default::default(),
+            data: data_policy(flags),
         }),
+        ["plan", "cancel", id] => CancelPlan { plan: plan(id)? }.into(),
+        ["node", "acknowledge-loss", name] => AcknowledgeLoss { node: node(name)? }.into(),
+        ["restart", "--nodes", names, ref flags @ ..] => {
+            let spec = Spec {
+                release: None,
+                drain_ms: None,
+                nodes: Some(names.split(',').map(node).collect::<Result<_, _>>()?),
+                strategy: world.config.strategy.clone(),
+                data: data_policy(flags),
+            };
+            return create_and_execute(world, spec);
+        }
         ["plan", "resume", id, ref direction_flags @ ..] => Command::ResumePlan(ResumePlan {
             plan: plan(id)?,
             direction: (direction_flags == ["--forward"]).then_some(Direction::Forward),
@@ -215,16 +228,31 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Reads the data flags of a command.
+fn data_policy(flags: &[&str]) -> DataPolicy {
+    let models = flags.iter().skip_while(|it| **it != "--accept-loss").nth(1);
+    let models = models.into_iter().flat_map(|models| models.split(','));
+    DataPolicy {
+        accept_loss: models.map(str::to_owned).collect(),
+        skip_rehearsal: flags.contains(&"--skip-rehearsal"),
+        ..DataPolicy::default()
+    }
+}
+
 /// Publishes a good release that can read the data of all earlier ones.
 fn publish_fixed_release(world: &mut World) -> Option<Release> {
     let catalog = &mut world.config.catalog;
     let data_format = catalog.values().map(|release| release.data_format).max()?;
     let sha256 = add_release(catalog, "9.0.0", Behaviour::Good, Default::default());
     catalog.get_mut(&sha256)?.data_format = data_format;
+    if let Some(data) = &mut world.config.data {
+        let format = data.conduct.values().map(|it| it.format).max()?;
+        data.conduct.entry(sha256).or_default().format = format;
+    }
     Some(Release {
         version: "9.0.0".parse().ok()?,
         sha256,
-        irreversible: true,
+        irreversible: world.config.data.is_none(),
         back_up_data: false,
         ..world.config.releases.first()?.clone()
     })
@@ -266,13 +294,17 @@ fn roll(world: &mut World, version: &str, flags: &[&str]) -> Result<(), String> 
         drain_ms: None,
         nodes: None,
         strategy,
-        data: Default::default(),
+        data: data_policy(flags),
     };
+    create_and_execute(world, spec)
+}
+
+fn create_and_execute(world: &mut World, spec: Spec) -> Result<(), String> {
     let plan_count = world.oracle.state.plans.len();
     world.submit("operator recovery", Command::CreatePlan(spec));
     let is_created = |world: &World| world.oracle.state.plans.len() > plan_count;
     if !world.run_until(5_000, is_created) {
-        return Err(format!("no plan was created for {version}"));
+        return Err("no plan was created".to_owned());
     }
     let created = world.oracle.state.plans.values().next_back();
     let (plan, status) = created

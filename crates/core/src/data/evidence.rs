@@ -36,7 +36,9 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let mut torn = first.torn.clone();
     if let Ok(reading) = evidence.target {
         evidence.unreadable = unreadable(facts, reading, &mut torn)?;
-        evidence.findings.extend(forecasts.then(|| forecast(first, reading)).flatten());
+        evidence
+            .findings
+            .extend(forecasts.then(|| forecast(first, reading)).flatten());
     }
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
@@ -45,7 +47,9 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     {
         return Err(Hold::NotRehearsed(Unknown::Torn { model }).into());
     }
-    evidence.unreadable.retain(|loss| !torn.contains(&loss.model));
+    evidence
+        .unreadable
+        .retain(|loss| !torn.contains(&loss.model));
     let torn = torn.into_iter().map(|model| Finding::Torn { model });
     evidence.findings.extend(torn);
     Ok(evidence)

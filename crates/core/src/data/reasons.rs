@@ -23,13 +23,21 @@ pub enum Hold {
         consent: Consent,
     },
     /// The host cannot store replicated writes while the database is down.
-    WouldMissWrites { why: Unknown, consent: Consent },
+    WouldMissWrites {
+        why: Unknown,
+        consent: Consent,
+    },
     /// The binary failed in a trial. `detail` is worded to follow "the database".
-    DoesNotStart { detail: String },
+    DoesNotStart {
+        detail: String,
+    },
     NotRehearsed(Unknown),
     NoSuchCopy(CopyId),
     /// The binary cannot read these parts of the copy that an operator chose.
-    UnreadableCopy { copy: CopyId, losses: Vec<Loss> },
+    UnreadableCopy {
+        copy: CopyId,
+        losses: Vec<Loss>,
+    },
     /// The restarted database lacks data.
     Missing(Vec<Loss>),
     /// The restarted database could not be counted.
@@ -68,9 +76,15 @@ pub enum Finding {
     /// What the old binary cannot read after the new one has run. Empty if it does not start.
     RollbackWouldLose(Vec<Loss>),
     RehearsalSkipped,
-    Torn { model: String },
-    NotCounted { models: Vec<String> },
-    NoSuchModel { model: String },
+    Torn {
+        model: String,
+    },
+    NotCounted {
+        models: Vec<String>,
+    },
+    NoSuchModel {
+        model: String,
+    },
     /// The live database could not be counted, so trials count its files.
     CountedInTrials(Unknown),
     NotCompared(Unknown),
@@ -184,7 +198,9 @@ impl fmt::Display for Finding {
             } => {
                 write!(f, "restored {} from copy {from}", join(models, ", "))?;
                 let replaced = replaced.as_ref();
-                replaced.map_or(Ok(()), |copy| write!(f, "; the replaced files are in {copy}"))
+                replaced.map_or(Ok(()), |copy| {
+                    write!(f, "; the replaced files are in {copy}")
+                })
             }
             Self::RollbackWouldLose(losses) => {
                 let problem = if losses.is_empty() {

@@ -123,7 +123,8 @@ impl Records {
     /// Whether files must be copied or restored before this binary starts.
     pub fn delays_start_of(&self, binary: Digest) -> bool {
         self.restart.as_ref().is_some_and(|restart| {
-            !restart.unfinished.is_empty() || restart.pending.is_some() && restart.task.target == binary
+            !restart.unfinished.is_empty()
+                || restart.pending.is_some() && restart.task.target == binary
         })
     }
 

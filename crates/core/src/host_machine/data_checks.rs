@@ -304,7 +304,12 @@ fn data_task(work: &Work) -> Option<DataTask> {
             is_rollback_plan,
             irreversible,
             ..
-        } => (target, *is_rollback_plan, *irreversible, Some(rollback_target.digest)),
+        } => (
+            target,
+            *is_rollback_plan,
+            *irreversible,
+            Some(rollback_target.digest),
+        ),
         Goal::Rollback { target, .. } => (target, true, false, None),
         Goal::Drain | Goal::Revert => return None,
     };

@@ -255,7 +255,11 @@ pub(super) fn succeed(context: &mut StepContext, work: &Work) -> Flow {
 }
 
 /// Returns the answer to report if the intent needs no action, which avoids a needless restart.
-pub(super) fn answer_if_satisfied(context: &StepContext, intent: &Intent, probe: &HealthProbe) -> Option<IntentResult> {
+pub(super) fn answer_if_satisfied(
+    context: &StepContext,
+    intent: &Intent,
+    probe: &HealthProbe,
+) -> Option<IntentResult> {
     // Only a restart can bring missing data back.
     if context.ledger.missing_data.is_some() {
         return None;

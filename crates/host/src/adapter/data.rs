@@ -84,7 +84,11 @@ impl Adapter {
 
     /// Hashes a model's records, regardless of their order and file format. Returns `None` if they
     /// cannot all be listed.
-    pub async fn content_digest(&self, model: &str, reading: &Reading) -> Result<Option<Digest>, Unknown> {
+    pub async fn content_digest(
+        &self,
+        model: &str,
+        reading: &Reading,
+    ) -> Result<Option<Digest>, Unknown> {
         match (self, reading.items(model)) {
             (Self::Aegis(aegis), Some(items)) => aegis.content_digest(model, items).await,
             _ => Ok(None),
@@ -96,14 +100,19 @@ impl Adapter {
         match self {
             Self::Aegis(_) => {
                 let owned = |(model, files): (&str, &[&str])| {
-                    (model.to_owned(), files.iter().map(ToString::to_string).collect())
+                    (
+                        model.to_owned(),
+                        files.iter().map(ToString::to_string).collect(),
+                    )
                 };
                 count::MODEL_FILES.map(owned).into()
             }
             Self::Http(http) => {
                 let counters = http.counters().iter();
                 let counters = counters.filter(|(_, counter)| !counter.files.is_empty());
-                counters.map(|(model, counter)| (model.clone(), counter.files.clone())).collect()
+                counters
+                    .map(|(model, counter)| (model.clone(), counter.files.clone()))
+                    .collect()
             }
         }
     }

@@ -43,10 +43,20 @@ impl Error {
             Self::UnexpectedStatus { status: 404, .. } => Unknown::NotCountable,
             // The server is busy, which says nothing about the route or the login.
             Self::NoResponse { .. }
-            | Self::UnexpectedStatus { status: 408 | 429, .. }
-            | Self::LoginRefused { status: 408 | 429 | 500.., .. } => Unknown::NoResponse { detail },
-            Self::UnexpectedStatus { status: 401 | 403, .. } if !has_credentials => Unknown::LoginRequired,
-            Self::UnexpectedStatus { status: 401 | 403, .. } | Self::LoginRefused { .. } => Unknown::LoginRefused,
+            | Self::UnexpectedStatus {
+                status: 408 | 429, ..
+            }
+            | Self::LoginRefused {
+                status: 408 | 429 | 500..,
+                ..
+            } => Unknown::NoResponse { detail },
+            Self::UnexpectedStatus {
+                status: 401 | 403, ..
+            } if !has_credentials => Unknown::LoginRequired,
+            Self::UnexpectedStatus {
+                status: 401 | 403, ..
+            }
+            | Self::LoginRefused { .. } => Unknown::LoginRefused,
             _ => Unknown::BadResponse { detail },
         }
     }

@@ -49,7 +49,11 @@ pub fn client(timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
 }
 
 /// Returns a client whose connections have this source address.
-pub fn client_from(source: Option<IpAddr>, timeout: Duration, trust: TlsTrust) -> Result<Client, Error> {
+pub fn client_from(
+    source: Option<IpAddr>,
+    timeout: Duration,
+    trust: TlsTrust,
+) -> Result<Client, Error> {
     http_client::builder(trust)
         .local_address(source)
         .redirect(Policy::none())

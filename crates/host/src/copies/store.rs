@@ -111,7 +111,11 @@ impl Store {
     }
 
     fn finish_format_2_restore(&self, data: &DataDir) -> Result<(), Error> {
-        let Some(directory) = self.format_2.as_ref().filter(|_| self.has_unfinished_restore()) else {
+        let Some(directory) = self
+            .format_2
+            .as_ref()
+            .filter(|_| self.has_unfinished_restore())
+        else {
             return Ok(());
         };
         let restoring = path_of(directory).join(FORMAT_2_RESTORING);
@@ -197,7 +201,8 @@ impl Store {
             let torn = match copy {
                 Some(id) => {
                     let saved = self.files_of(id)?.directory;
-                    duplicate(&saved, Path::new(""), scratch).map_err(io_context("copy", &saved))?;
+                    duplicate(&saved, Path::new(""), scratch)
+                        .map_err(io_context("copy", &saved))?;
                     Vec::new()
                 }
                 None => data.copy_to(scratch)?.torn,
@@ -254,7 +259,10 @@ impl Store {
             (&self.current, DIRECTORY),
             (&self.format_2, FORMAT_2_DIRECTORY),
         ] {
-            if let Some(Ok(rest)) = handle.as_ref().map(|it| error.path.strip_prefix(path_of(it))) {
+            if let Some(Ok(rest)) = handle
+                .as_ref()
+                .map(|it| error.path.strip_prefix(path_of(it)))
+            {
                 error.path = self.data_dir.join(name).join(rest);
             }
         }

@@ -48,7 +48,8 @@ impl Executor {
     /// If files are copied or restored before the installed binary starts, this takes the start
     /// lock. The swap normally has, but a restart or a retry installs nothing.
     pub(super) async fn hold_start(&self) -> Result<bool, Failure> {
-        let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await) else {
+        let (Some(protector), Ok(Some(installed))) = (&self.protector, self.installed().await)
+        else {
             return Ok(false);
         };
         if protector.delays_start_of(installed).await {
@@ -63,7 +64,8 @@ impl Executor {
         let Some(protector) = &self.protector else {
             return false;
         };
-        protector.delays_start_of(binary).await || has_permit && protector.has_whole_copy(binary).await
+        protector.delays_start_of(binary).await
+            || has_permit && protector.has_whole_copy(binary).await
     }
 
     /// Removes the installed binary's execute permission, until the next start restores it.

@@ -209,12 +209,13 @@ impl Executor {
                     .or(probe.manager.problem.clone())
                     .or_else(|| self.hook_runner.problem(ledger.step()))
                     .or_else(|| switch.stale_poll_warning()),
-                rehearsal: self
+                rehearsal: self.protector.as_ref().and_then(Protector::last_rehearsal),
+                daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+                data: self
                     .protector
                     .as_ref()
-                    .and_then(Protector::last_rehearsal),
-                daemon_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
-                data: self.protector.as_ref().map(Protector::status).unwrap_or_default(),
+                    .map(Protector::status)
+                    .unwrap_or_default(),
             },
         }
     }

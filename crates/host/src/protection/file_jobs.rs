@@ -138,7 +138,9 @@ impl FileJob {
                     models.is_none_or(|models| models.contains(model_of(&model_files, path)))
                 };
                 let store = store()?;
-                let restored = store.files_of(copy).and_then(|it| data.restore(&it, &restores));
+                let restored = store
+                    .files_of(copy)
+                    .and_then(|it| data.restore(&it, &restores));
                 restored.map(|()| Value::Null)
             }
             Self::Delete(copy) => store()?.delete(copy).map(|()| Value::Null),

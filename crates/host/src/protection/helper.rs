@@ -104,7 +104,12 @@ impl Helper {
             match result.map_err(io_failure)? {
                 Some(result) => return result.content,
                 None if attempts_left > 0 => {}
-                None => return Err(Unknown::failed(describe_failure("the helper process", &output))),
+                None => {
+                    return Err(Unknown::failed(describe_failure(
+                        "the helper process",
+                        &output,
+                    )));
+                }
             }
         }
     }
@@ -132,11 +137,12 @@ impl Helper {
             let job = read(&path);
             files::remove_durably(&path).map_err(io_failure)?;
             if let Ok(Job::Trial(trial)) = job {
-                let (helper, job) = (self.clone(), Job::Files(trial.location, FileJob::RemoveScratch));
-                // The removal waits for the old trial to end, so run it in the background.
-                tokio::spawn(
-                    async move { helper.run::<()>(job).await },
+                let (helper, job) = (
+                    self.clone(),
+                    Job::Files(trial.location, FileJob::RemoveScratch),
                 );
+                // The removal waits for the old trial to end, so run it in the background.
+                tokio::spawn(async move { helper.run::<()>(job).await });
             }
         }
         Ok(())
@@ -232,7 +238,10 @@ pub async fn execute(
             to_json(trial::run(&trial, adapter, || is_wanted(path)).await)
         }
         Job::Files(location, job) => {
-            let _lock = job.needs_lock().then(|| lock_copies(directory)).transpose()?;
+            let _lock = job
+                .needs_lock()
+                .then(|| lock_copies(directory))
+                .transpose()?;
             // A later daemon may have started the database while this job waited for the lock.
             if !is_wanted(path) {
                 return Ok(());

@@ -156,7 +156,9 @@ impl Protector {
     /// files have to be copied or restored first. If that is unknown, it must.
     pub async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.helper).await;
-        state.ok().is_none_or(|it| it.records.delays_start_of(binary))
+        state
+            .ok()
+            .is_none_or(|it| it.records.delays_start_of(binary))
     }
 
     /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`

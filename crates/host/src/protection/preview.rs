@@ -57,9 +57,14 @@ impl DataPreview {
         match self.adapter.probe_count().await {
             Ok(()) => {}
             Err(Unknown::NotCountable) => {
-                return vec![format!("data is not checked: {}", self.adapter.why_uncountable())];
+                return vec![format!(
+                    "data is not checked: {}",
+                    self.adapter.why_uncountable()
+                )];
             }
-            Err(why) => warnings.push(format!("data is counted on copies, which takes longer, because {why}")),
+            Err(why) => warnings.push(format!(
+                "data is counted on copies, which takes longer, because {why}"
+            )),
         }
         if let Err(why) = self.helper.run::<()>(Job::ProbeSandbox).await {
             warnings.push(format!(

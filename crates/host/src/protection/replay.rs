@@ -66,13 +66,18 @@ impl Session<'_> {
                 self.state.hold = Some(WriteHold { listener, row_gaps });
                 self.persist().await?;
             }
-            protector.memory.is_listener_idle.store(false, Ordering::Relaxed);
+            protector
+                .memory
+                .is_listener_idle
+                .store(false, Ordering::Relaxed);
             control.hold().map_err(Unknown::failed)?;
             let is_ready = |control: &Control| {
                 control.is_intercepting_writes()
                     && (!settings.refuses_clients || control.fence().is_some())
             };
-            protector.await_listener(&settings, START_TIMEOUT, is_ready).await
+            protector
+                .await_listener(&settings, START_TIMEOUT, is_ready)
+                .await
         };
         match start.await {
             Err(why) if settings.peers.is_empty() => {
@@ -98,7 +103,9 @@ impl Session<'_> {
         if !hold.listener.peers.is_empty() {
             let report = control.report().map_err(Unknown::failed)?;
             outcome.notes = report.notes(&control.skipped_directory());
-            outcome.notes.extend(protector.new_row_gaps(&hold.row_gaps).await);
+            outcome
+                .notes
+                .extend(protector.new_row_gaps(&hold.row_gaps).await);
             (outcome.pause, outcome.lost) = (report.dropped > 0, report.lost());
         }
         self.state.hold = None;

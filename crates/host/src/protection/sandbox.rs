@@ -46,7 +46,10 @@ impl Confinement {
         let mounts = process.and_then(|process| process.mountinfo());
         for mount in mounts.into_iter().flatten() {
             let path = mount.mount_point;
-            if ["/proc", "/sys", "/dev"].iter().any(|it| path.starts_with(it)) {
+            if ["/proc", "/sys", "/dev"]
+                .iter()
+                .any(|it| path.starts_with(it))
+            {
                 continue;
             }
             // A later mount hides an earlier one at the same place.
@@ -112,7 +115,8 @@ pub async fn isolate(
     // Makes every address local, so the database can bind the one in its arguments.
     run(tool_command("ip").args(["route", "add", "local", "0.0.0.0/0", "dev", "lo"])).await?;
     // The rest is best effort: the host may lack IPv6, or /proc may be read-only.
-    let _ = run(tool_command("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"])).await;
+    let _ =
+        run(tool_command("ip").args(["-6", "route", "add", "local", "::/0", "dev", "lo"])).await;
     let _ = fs::write("/proc/sys/net/ipv6/ip_nonlocal_bind", "1");
     let _ = fs::write("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0");
     // If memory runs out, the kernel kills the rehearsal before the live database.
@@ -135,7 +139,10 @@ pub async fn isolate(
     // The relative path cannot be redirected by renaming the store.
     let mut mount = tool_command("mount");
     mount.current_dir(store.root().map_err(io_failure)?);
-    run(mount.args(["--no-canonicalize", "--bind", SCRATCH]).arg(&resolved)).await?;
+    run(mount
+        .args(["--no-canonicalize", "--bind", SCRATCH])
+        .arg(&resolved))
+    .await?;
     if !confinement.read_only.is_empty() {
         let options = ["-o", "remount,bind,rw"];
         run(tool_command("mount").args(options).arg(&resolved)).await?;
@@ -153,7 +160,9 @@ pub fn available_memory() -> Option<u64> {
     let group = proc::control_group(std::process::id()).unwrap_or_default();
     let root = Path::new("/sys/fs/cgroup");
     let group = root.join(group.trim_start_matches('/'));
-    let groups = group.ancestors().take_while(|group| group.starts_with(root));
+    let groups = group
+        .ancestors()
+        .take_while(|group| group.starts_with(root));
     let limits = groups.filter_map(free_in_group);
     limits
         .chain(read_kilobytes("/proc/meminfo", "MemAvailable:"))
@@ -164,7 +173,10 @@ pub fn available_memory() -> Option<u64> {
 fn free_in_group(group: &Path) -> Option<u64> {
     let read = |name| fs::read_to_string(group.join(name)).ok();
     let number = |text: &str| text.trim().parse::<u64>().ok();
-    let (limit, used) = (number(&read("memory.max")?)?, number(&read("memory.current")?)?);
+    let (limit, used) = (
+        number(&read("memory.max")?)?,
+        number(&read("memory.current")?)?,
+    );
     let stat = read("memory.stat")?;
     let cached = stat.lines().filter_map(|line| {
         let (name, bytes) = line.split_once(' ')?;
@@ -189,7 +201,10 @@ mod tests {
         let group = tempfile::tempdir().unwrap();
         let write = |name, text| fs::write(group.path().join(name), text).unwrap();
         write("memory.current", "900\n");
-        write("memory.stat", "anon 600\ninactive_file 200\nactive_file 100\n");
+        write(
+            "memory.stat",
+            "anon 600\ninactive_file 200\nactive_file 100\n",
+        );
         write("memory.max", "max\n");
         assert_eq!(free_in_group(group.path()), None);
         write("memory.max", "1000\n");

@@ -69,7 +69,10 @@ impl<'a> Session<'a> {
         Some(Self::load_with(protector, lock).await)
     }
 
-    async fn load_with(protector: &'a Protector, lock: MutexGuard<'a, ()>) -> Result<Self, Unknown> {
+    async fn load_with(
+        protector: &'a Protector,
+        lock: MutexGuard<'a, ()>,
+    ) -> Result<Self, Unknown> {
         let state = State::load(&protector.helper).await?;
         let session = Self {
             protector,
@@ -102,18 +105,25 @@ impl<'a> Session<'a> {
     /// Returns where the data is, if that is known.
     pub(super) fn location(&self) -> Option<Location> {
         let protector = self.protector;
-        Location::find(&protector.adapter, protector.data_dir.as_ref(), self.state.last_launch())
+        Location::find(
+            &protector.adapter,
+            protector.data_dir.as_ref(),
+            self.state.last_launch(),
+        )
     }
 
     pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, Unknown> {
         let location = self.location();
-        let location = location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?;
+        let location =
+            location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?;
         self.protector.helper.run(Job::Files(location, job)).await
     }
 
     async fn survey(&self) -> Result<Option<Survey>, Unknown> {
         match self.location() {
-            Some(_) if self.protector.adapter.surveys_files() => self.file_job(FileJob::Survey).await,
+            Some(_) if self.protector.adapter.surveys_files() => {
+                self.file_job(FileJob::Survey).await
+            }
             _ => Ok(None),
         }
     }
@@ -121,7 +131,10 @@ impl<'a> Session<'a> {
     /// Returns the tables and collections that earlier readings had.
     fn known_items(&self) -> BTreeSet<String> {
         let records = &self.state.records;
-        let origin = records.restart.as_ref().and_then(|it| it.origin.reading.as_ref());
+        let origin = records
+            .restart
+            .as_ref()
+            .and_then(|it| it.origin.reading.as_ref());
         let readings = origin.map(|(reading, _)| reading).into_iter();
         readings
             .chain(&records.last_reading)
@@ -136,7 +149,9 @@ impl<'a> Session<'a> {
             let counted = adapter.count().await;
             let limit = match &counted {
                 Ok(reading) if reading.refused().next().is_none() => Duration::ZERO,
-                Err(Unknown::NoResponse { .. }) if self.running.is_some_and(|it| it.is_running()) => {
+                Err(Unknown::NoResponse { .. })
+                    if self.running.is_some_and(|it| it.is_running()) =>
+                {
                     STALL_TIMEOUT
                 }
                 Err(why) if !why.may_pass() => Duration::ZERO,
@@ -157,7 +172,8 @@ impl<'a> Session<'a> {
         let last = self.state.last_launch();
         let data_dir_of = |launch| {
             let protector = self.protector;
-            Location::find(&protector.adapter, protector.data_dir.as_ref(), launch).map(|it| it.path)
+            Location::find(&protector.adapter, protector.data_dir.as_ref(), launch)
+                .map(|it| it.path)
         };
         let is_same_directory = |launch| data_dir_of(Some(launch)) == data_dir_of(last);
         // Only the built-in supervisor has settings for each binary.
@@ -185,7 +201,10 @@ impl<'a> Session<'a> {
     }
 
     async fn find_release(&self, binary: Digest) -> Option<PathBuf> {
-        let (install, digests) = (self.protector.install.clone(), self.protector.memory.digests.clone());
+        let (install, digests) = (
+            self.protector.install.clone(),
+            self.protector.memory.digests.clone(),
+        );
         let directories = match install.releases_dir() {
             Some(releases) => vec![releases.to_owned()],
             None => self.protector.binaries.clone(),
@@ -241,7 +260,8 @@ impl DataHost for Session<'_> {
 
     fn layout(&self) -> Layout {
         let adapter = &self.protector.adapter;
-        let is_in_memory = adapter.is_in_memory_without_data_dir() && self.state.last_launch().is_some();
+        let is_in_memory =
+            adapter.is_in_memory_without_data_dir() && self.state.last_launch().is_some();
         Layout {
             storage: match self.location() {
                 Some(_) => Storage::Directory,
@@ -324,7 +344,8 @@ impl DataHost for Session<'_> {
         if !steps.is_empty() {
             let location = self.location();
             let job = TrialJob {
-                location: location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?,
+                location: location
+                    .ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?,
                 files: trial.files.clone(),
                 steps,
                 digests: trial.digests.clone(),

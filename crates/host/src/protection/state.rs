@@ -129,7 +129,10 @@ impl Stored {
                 copy: None,
             };
             let is_done = old.is_started && old.files_done;
-            let earlier_start = self.last_known.map(|it| it.binary).filter(|_| old.is_started);
+            let earlier_start = self
+                .last_known
+                .map(|it| it.binary)
+                .filter(|_| old.is_started);
             state.records.restart = Some(Restart {
                 started: is_done.then_some(old.task.target).or(earlier_start),
                 accepted: old.task.policy.accept_loss.clone(),

@@ -103,7 +103,9 @@ pub async fn run(
     let torn = store.fill_scratch(&data, copy).map_err(io_failure)?;
     let model_files = adapter.model_files();
     let torn = torn.iter().map(|path| model_of(&model_files, path));
-    let torn = torn.filter(|model| *model != OTHER_FILES).map(str::to_owned);
+    let torn = torn
+        .filter(|model| *model != OTHER_FILES)
+        .map(str::to_owned);
     let cancelled = async {
         while is_wanted() {
             sleep(POLL_INTERVAL * 5).await;
@@ -148,7 +150,10 @@ async fn enter_namespaces() -> Result<Steps, Unknown> {
         // Either this host allows no sandbox at all, or this one was killed.
         Err(_) => sandbox::probe()
             .await
-            .and(Err(Unknown::failed(describe_failure("the sandbox", &output)))),
+            .and(Err(Unknown::failed(describe_failure(
+                "the sandbox",
+                &output,
+            )))),
     }
 }
 
@@ -172,7 +177,11 @@ pub async fn run_isolated(
     std::io::Write::flush(&mut std::io::stdout()).map_err(|error| error.to_string())
 }
 
-async fn run_steps(trial: &TrialJob, adapter: &Adapter, install: &Install) -> Result<Steps, Unknown> {
+async fn run_steps(
+    trial: &TrialJob,
+    adapter: &Adapter,
+    install: &Install,
+) -> Result<Steps, Unknown> {
     let root = Owner {
         user: 0,
         group: 0,
@@ -219,7 +228,12 @@ async fn run_steps(trial: &TrialJob, adapter: &Adapter, install: &Install) -> Re
 }
 
 /// Places the step's release in `directory` and starts it, with its output in `directory/log`.
-async fn start(release_source: &Path, launch: &Launch, directory: &Path, install: &Install) -> Result<Child, String> {
+async fn start(
+    release_source: &Path,
+    launch: &Launch,
+    directory: &Path,
+    install: &Install,
+) -> Result<Child, String> {
     let start_error =
         |error: std::io::Error| format!("cannot start {}: {error}", release_source.display());
     let executable_mode = || Permissions::from_mode(0o755);
@@ -254,7 +268,11 @@ async fn start(release_source: &Path, launch: &Launch, directory: &Path, install
         .stdin(Stdio::null())
         .stdout(log.try_clone().map_err(start_error)?)
         .stderr(log);
-    session::set_new_session(&mut command, launch.limits, switchable(launch.owner.as_ref()));
+    session::set_new_session(
+        &mut command,
+        launch.limits,
+        switchable(launch.owner.as_ref()),
+    );
     session::spawn(&mut command).await.map_err(start_error)
 }
 
@@ -265,7 +283,11 @@ fn switchable(owner: Option<&Owner>) -> Option<&Owner> {
     owner.filter(|_| mode.is_ok_and(|mode| mode.trim() == "allow"))
 }
 
-async fn wait_until_healthy(child: &mut Child, limit: Millis, adapter: &Adapter) -> Result<(), String> {
+async fn wait_until_healthy(
+    child: &mut Child,
+    limit: Millis,
+    adapter: &Adapter,
+) -> Result<(), String> {
     let mut last_probe = String::new();
     let until_healthy = async {
         loop {

@@ -139,7 +139,12 @@ async fn within(
     copy: &DataCopy,
     save: impl Future<Output = Result<(), Unknown>>,
 ) -> Result<(), Unknown> {
-    let timed_out = || format!("copying the data directory timed out after {}", copy.timeout);
+    let timed_out = || {
+        format!(
+            "copying the data directory timed out after {}",
+            copy.timeout
+        )
+    };
     let saved = timeout(copy.timeout.as_duration(), save).await;
     saved.map_err(|_| Unknown::failed(timed_out()))?
 }

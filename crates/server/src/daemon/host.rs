@@ -23,7 +23,7 @@ use aegis_updates_host::process::{
 };
 use aegis_updates_host::session::{Owner, ResourceLimits};
 use aegis_updates_host::trust::Keyring;
-use aegis_updates_host::{adapter, files, json_file, supervisor};
+use aegis_updates_host::{adapter, files, json_file, protection, supervisor};
 
 use super::data_directory::DataDirectory;
 use super::supervisor_commands;

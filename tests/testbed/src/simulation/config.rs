@@ -12,6 +12,7 @@ use aegis_updates_core::plans::strategy::{
     OnHandoffFailure, OnNodeFailure, OnQuorumLoss, OnUnreachable, Order, Strategy,
 };
 
+use super::data::config::DataConfig;
 use super::invariants::checks_and_hooks::CheckOutcome;
 use super::random::Random;
 use super::world::host::{Behaviour, Catalog, Release};
@@ -43,9 +44,11 @@ pub struct WorldConfig {
     pub operator_intervenes: bool,
     /// Whether a database can serve clients before its peers have seen it rejoin.
     pub serves_alone: bool,
-    /// Whether the cluster is at version 2, which lets plans compare a node's data before and after
+    /// Whether the cluster is at the newest version, which lets plans compare a node's data before and after
     /// its update.
     pub checks_data: bool,
+    /// Gives the databases records. Without it, only the order of the data checks is simulated.
+    pub data: Option<DataConfig>,
     /// Whether the database has a leader of its own, and needs time to catch up after a start.
     pub replicates: bool,
     /// Whether the load balancer acknowledges readiness, so that the waits for it can end early.
@@ -121,6 +124,7 @@ impl WorldConfig {
             operator_intervenes: random.percent(50),
             serves_alone: random.percent(50),
             checks_data: false,
+data: None,
             replicates: false,
             balancer_acknowledges: false,
             colleagues: Vec::new(),
@@ -214,6 +218,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         colleagues: Vec::new(),
         failing_check: None,
         checks_data: false,
+data: None,
         replicates: false,
         balancer_acknowledges: false,
     }

@@ -2,6 +2,7 @@
 //! time, without I/O, and derives every random choice from a seed.
 //!
 //! - `world` models the members, hosts and clients.
+//! - `data` gives the databases records, and checks that recovery keeps them.
 //! - `faults` injects crashes, partitions and other faults.
 //! - `oracle` checks every log entry against the `invariants`.
 //! - `config` and `random` derive a run from its seed.
@@ -11,6 +12,7 @@
 
 pub mod config;
 pub mod coverage;
+pub mod data;
 pub mod faults;
 pub mod invariants;
 pub mod oracle;

@@ -76,7 +76,8 @@ async fn try_rehearse(
         check_room_for(host, records, &facts).await?;
     }
     let write_store = host.check_write_store().await;
-    let write_store = write_store.or_else(|why| without_write_store(records, &facts, why).map(drop));
+    let write_store =
+        write_store.or_else(|why| without_write_store(records, &facts, why).map(drop));
     let start = match (answer_and_decide(host, &mut facts).await, write_store) {
         (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if facts.earlier.is_none() => {
             records.is_uncountable = true;

@@ -178,8 +178,9 @@ fn expected(records: &Records, restart: &Restart, fence: Option<&Fence>) -> Vec<
         (None, None) => return parts,
     };
     for is_suspect in [false, true] {
-        let is_selected =
-            |model: &str| !restored.contains(model) && restart.suspect.contains(model) == is_suspect;
+        let is_selected = |model: &str| {
+            !restored.contains(model) && restart.suspect.contains(model) == is_suspect
+        };
         parts.push(Expected {
             reading: reading.only(is_selected),
             basis: match basis {
@@ -237,10 +238,14 @@ fn retain_lost_data(
             // The copy from before an update stays for its rollback.
             Finding::Accepted(loss)
                 if !in_memory.contains(&loss.model)
-                    && (restart.task.is_rollback || restart.task.target == restart.origin.binary) =>
+                    && (restart.task.is_rollback
+                        || restart.task.target == restart.origin.binary) =>
             {
                 let until_ms = host.unix_ms().saturating_add(REPLACED_KEPT_MS);
-                records.retained.entry(copy.clone()).or_insert(Some(until_ms));
+                records
+                    .retained
+                    .entry(copy.clone())
+                    .or_insert(Some(until_ms));
             }
             _ => {}
         }

@@ -118,7 +118,11 @@ impl Aegis {
 
     /// Hashes every record of a model, given its counts. Returns `None` if the API does not expose
     /// all of them.
-    pub async fn content_digest(&self, model: &str, items: &Items) -> Result<Option<Digest>, Unknown> {
+    pub async fn content_digest(
+        &self,
+        model: &str,
+        items: &Items,
+    ) -> Result<Option<Digest>, Unknown> {
         let mut sum = UnorderedDigest::default();
         match model {
             "keys" => sum.add("", self.list_keys().await?.digest),
@@ -163,7 +167,9 @@ impl Aegis {
         let response = self.send_with(Method::POST, address, "/api/v1/query", customize);
         match response.await.and_then(|it| it.require_success()?.json()) {
             Ok(body) => Ok(body["data"]["rows"][0][0].as_u64()),
-            Err(Error::UnexpectedStatus { status: 400 | 500, .. }) => Ok(None),
+            Err(Error::UnexpectedStatus {
+                status: 400 | 500, ..
+            }) => Ok(None),
             Err(error) => Err(self.unknown(error)),
         }
     }
@@ -208,7 +214,8 @@ impl Aegis {
         let path = "/api/v1/timeseries/metrics";
         let metrics = self.get(&self.settings.address, path).await?;
         let metrics = metrics.as_array();
-        let metrics = metrics.ok_or_else(|| bad_response("the response is not a list".to_owned()))?;
+        let metrics =
+            metrics.ok_or_else(|| bad_response("the response is not a list".to_owned()))?;
         let mut items = Items::new();
         for name in metrics.iter().filter_map(|metric| metric["name"].as_str()) {
             let query = json!({ "metric": name });
@@ -282,7 +289,8 @@ pub(super) fn with_count_options(request: RequestBuilder) -> RequestBuilder {
 fn select(columns: &str, name: &str) -> Option<Value> {
     let (database, table) = name.rsplit_once('/').unwrap_or(("default", name));
     let is_plain = table.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    is_plain.then(|| json!({ "sql": format!("SELECT {columns} FROM {table}"), "database": database }))
+    is_plain
+        .then(|| json!({ "sql": format!("SELECT {columns} FROM {table}"), "database": database }))
 }
 
 const fn bad_response(detail: String) -> Unknown {
@@ -305,7 +313,11 @@ fn named_counts(list: &Value, count_field: &str) -> Result<Items, Unknown> {
     let items = list
         .as_array()
         .and_then(|list| list.iter().map(entry).collect());
-    items.ok_or_else(|| bad_response(format!("the response is not a list of name and {count_field}")))
+    items.ok_or_else(|| {
+        bad_response(format!(
+            "the response is not a list of name and {count_field}"
+        ))
+    })
 }
 
 /// Percent-encodes a URL path segment.

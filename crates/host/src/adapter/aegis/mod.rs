@@ -105,7 +105,8 @@ pub struct Aegis {
 impl Aegis {
     pub fn new(settings: Settings, credentials: Option<Credentials>) -> Result<Self, Error> {
         let trust = || match &settings.ca_file {
-            Some(path) => request::trusted_certificates(path, settings.tls_name.as_deref()).map(TlsTrust::Custom),
+            Some(path) => request::trusted_certificates(path, settings.tls_name.as_deref())
+                .map(TlsTrust::Custom),
             None => Ok(TlsTrust::NoCertificates),
         };
         if !is_path_segment(&settings.node_id) {
@@ -116,7 +117,11 @@ impl Aegis {
         }
         Ok(Self {
             client: request::client(settings.timeout, trust()?)?,
-            fenced_client: request::client_from(Some(FENCE_SOURCE.into()), settings.timeout, trust()?)?,
+            fenced_client: request::client_from(
+                Some(FENCE_SOURCE.into()),
+                settings.timeout,
+                trust()?,
+            )?,
             scheme: if settings.ca_file.is_some() {
                 "https"
             } else {
@@ -143,11 +148,17 @@ impl Aegis {
     }
 
     fn credentials(&self) -> Option<Credentials> {
-        self.credentials.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
     }
 
     pub(super) fn set_credentials(&self, credentials: Option<Credentials>) {
-        *self.credentials.lock().unwrap_or_else(PoisonError::into_inner) = credentials;
+        *self
+            .credentials
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = credentials;
     }
 
     fn client_for(&self, address: &str) -> &Client {
@@ -332,7 +343,11 @@ impl Aegis {
     async fn log_in(&self, address: &str, credentials: &Credentials) -> Result<Secret, Error> {
         let url = self.url(address, "/api/v1/auth/login");
         let body = json!({ "username": credentials.username, "password": credentials.password });
-        let response = request::send(count::with_count_options(self.client_for(address).post(&url)).json(&body), &url).await?;
+        let response = request::send(
+            count::with_count_options(self.client_for(address).post(&url)).json(&body),
+            &url,
+        )
+        .await?;
         if !response.status.is_success() {
             return Err(Error::LoginRefused {
                 url,

@@ -64,14 +64,17 @@ impl Survey {
         let single_files = SINGLE_FILES.map(|(_, file)| file).into_iter();
         for name in single_files.chain([DEFAULT_DATABASE]) {
             let shape = open(data, name)?.as_ref().and_then(Shape::of);
-            survey.files.extend(shape.map(|shape| (name.to_owned(), shape)));
+            survey
+                .files
+                .extend(shape.map(|shape| (name.to_owned(), shape)));
         }
         survey.collections = json_files(data, "documents")?;
         for name in json_files(data, "databases")? {
             let path = format!("databases/{name}.json");
             if let Some(file) = open(data, &path)?.filter(|_| path != DEFAULT_DATABASE) {
                 let parsed = serde_json::from_reader::<_, DatabaseFile>(BufReader::new(file));
-                let count = |table: Table| (format!("{name}/{}", table.name), table.rows.len() as u64);
+                let count =
+                    |table: Table| (format!("{name}/{}", table.name), table.rows.len() as u64);
                 let tables = parsed.map(|parsed| parsed.tables.into_iter().map(count).collect());
                 survey.databases.insert(name, tables.ok());
             }
@@ -87,7 +90,10 @@ impl Survey {
     /// Returns the models in memory that have been written to since this time.
     pub fn written_since(&self, unix_ms: u64) -> BTreeSet<String> {
         let written = self.vault_written_unix_ms.filter(|at_ms| *at_ms >= unix_ms);
-        written.map(|_| VAULT_MODEL.to_owned()).into_iter().collect()
+        written
+            .map(|_| VAULT_MODEL.to_owned())
+            .into_iter()
+            .collect()
     }
 
     /// Records the files of the default database and of the other models that yielded nothing.
@@ -98,7 +104,8 @@ impl Survey {
                 continue;
             };
             // A table is listed even if it is empty.
-            let is_read = reading.has_records(model) || model == REPLICATED_MODEL && !items.is_empty();
+            let is_read =
+                reading.has_records(model) || model == REPLICATED_MODEL && !items.is_empty();
             let unread = match (is_read, shape.is_json) {
                 (false, false) => BTreeSet::from([name.to_owned()]),
                 // It may hold only keys with a TTL, or a form that this binary does not know.
@@ -107,9 +114,17 @@ impl Survey {
             };
             reading.unread_files.insert(model.to_owned(), unread);
         }
-        if let Some(listed) = reading.items("documents").filter(|_| !self.collections.is_empty()) {
-            let skipped = self.collections.iter().filter(|it| !listed.contains_key(*it));
-            let skipped = skipped.map(|name| format!("documents/{name}.json")).collect();
+        if let Some(listed) = reading
+            .items("documents")
+            .filter(|_| !self.collections.is_empty())
+        {
+            let skipped = self
+                .collections
+                .iter()
+                .filter(|it| !listed.contains_key(*it));
+            let skipped = skipped
+                .map(|name| format!("documents/{name}.json"))
+                .collect();
             reading.unread_files.insert("documents".to_owned(), skipped);
         }
     }
@@ -131,13 +146,18 @@ impl Aegis {
         for (database, tables) in &survey.databases {
             let mut counted = tables.clone().unwrap_or_default();
             let prefix = format!("{database}/");
-            for name in known_items.iter().filter(|it| tables.is_none() && it.starts_with(&prefix)) {
+            for name in known_items
+                .iter()
+                .filter(|it| tables.is_none() && it.starts_with(&prefix))
+            {
                 let rows = self.query_row_count(name).await?;
                 counted.extend(rows.map(|rows| (name.clone(), rows)));
             }
             let unread = reading.unread_files.entry(REPLICATED_MODEL.to_owned());
             let is_unread = tables.is_none() && counted.is_empty();
-            unread.or_default().extend(is_unread.then(|| format!("databases/{database}.json")));
+            unread
+                .or_default()
+                .extend(is_unread.then(|| format!("databases/{database}.json")));
             items.extend(counted);
         }
         Ok(())
@@ -174,8 +194,19 @@ fn json_files(data: &DataDir, directory: &str) -> Result<BTreeSet<String>, Error
     if !data.inspect(directory)?.is_some_and(|it| it.is_dir()) {
         return Ok(BTreeSet::new());
     }
-    let stem = |path: &Path| Some(path.file_name()?.to_str()?.strip_suffix(".json")?.to_owned());
-    Ok(data.list(directory)?.iter().filter_map(|it| stem(it)).collect())
+    let stem = |path: &Path| {
+        Some(
+            path.file_name()?
+                .to_str()?
+                .strip_suffix(".json")?
+                .to_owned(),
+        )
+    };
+    Ok(data
+        .list(directory)?
+        .iter()
+        .filter_map(|it| stem(it))
+        .collect())
 }
 
 #[cfg(test)]
@@ -192,7 +223,10 @@ mod tests {
             ("graph_store.json", "NCZL"),
             ("documents/plain.json", "[]"),
             ("documents/compressed.json", "NCZL"),
-            ("databases/shop.json", r#"{"tables":[{"name":"orders","rows":[{},{}]}]}"#),
+            (
+                "databases/shop.json",
+                r#"{"tables":[{"name":"orders","rows":[{},{}]}]}"#,
+            ),
             ("databases/ruined.json", "NCZL"),
         ] {
             let path = directory.path().join(name);
@@ -200,7 +234,10 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         let survey = Survey::read(&DataDir::open(directory.path(), None).unwrap()).unwrap();
-        assert_eq!(survey.databases["shop"], Some([("shop/orders".to_owned(), 2)].into()));
+        assert_eq!(
+            survey.databases["shop"],
+            Some([("shop/orders".to_owned(), 2)].into())
+        );
         assert_eq!(survey.databases["ruined"], None);
 
         let mut reading = Reading::default();

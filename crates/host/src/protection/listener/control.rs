@@ -156,7 +156,8 @@ impl Control {
     pub fn raise_fence(&self, number: u64) -> Result<(), String> {
         let listener = ProcessIdentity::from_pid(std::process::id());
         let text = serde_json::json!([listener, number]).to_string();
-        files::write_durably(&self.directory.join("fence"), text.as_bytes(), 0o600).map_err(describe)
+        files::write_durably(&self.directory.join("fence"), text.as_bytes(), 0o600)
+            .map_err(describe)
     }
 
     /// Ends the fence. It must be called before anything can write to the database.

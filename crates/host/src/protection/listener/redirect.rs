@@ -13,8 +13,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::{Child, ChildStdin};
 use tokio::time::{Instant, sleep};
 
-use super::{FENCE_SOURCE, Settings};
 use super::upstream::BYPASS_MARK;
+use super::{FENCE_SOURCE, Settings};
 use crate::protection::helper::{describe_failure, run_tool, tool_command};
 
 /// The netfilter hooks for connections from other hosts and from this host.
@@ -129,7 +129,9 @@ fn ruleset(table: &str, settings: &Settings, port: u16) -> String {
         commands.extend([
             format!("add chain {chain} {{ type filter hook input priority 0; }}"),
             format!("add rule {chain} iif lo ip saddr {FENCE_SOURCE} accept"),
-            format!("add rule {chain} meta mark != {BYPASS_MARK} {destination} reject with tcp reset"),
+            format!(
+                "add rule {chain} meta mark != {BYPASS_MARK} {destination} reject with tcp reset"
+            ),
         ]);
     }
     for chain in CHAINS {

@@ -57,7 +57,9 @@ pub fn describe_out_of_rotation(member: &Member, now_ms: u64) -> Option<String> 
     let work = member.agent.disk.work.as_ref();
     let failed_in_hard_fork =
         work.is_some_and(|work| work.intent.hard_fork && work.past_commit_point);
-    let out_of_rotation = (host.drained || !host.ready) && !failed_in_hard_fork;
+    // The data rules check that the data is really missing.
+    let lacks_data = !host.data.records.status().missing.is_empty();
+    let out_of_rotation = (host.drained || !host.ready) && !failed_in_hard_fork && !lacks_data;
     // A flapping database gets no traffic until it has been healthy for a while.
     let flaps = host.process.as_ref().is_some_and(Process::flaps) || member.crash_restarts > 1;
     (out_of_rotation && host.is_healthy(now_ms) && !flaps).then(|| {

@@ -15,7 +15,7 @@ use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::observation::{Database, Observation};
-use aegis_updates_core::fleet::view::Sample;
+use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{
     Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now,
     Process as Seen, advance,
@@ -492,7 +492,11 @@ impl World {
             disk_free_bytes: 1 << 40,
             generation: machine.ledger.newest_generation,
             step: machine.ledger.step(),
-            remarks: Default::default(),
+            remarks: Remarks {
+                problem: machine.ledger.missing_data.clone(),
+                data: member.host.data.records.status(),
+                ..Remarks::default()
+            },
         };
         let (wall_ms, applied) = (member.wall_ms(self.now), member.applied as u64);
         self.send(id, Message::Sample(sample, wall_ms, applied));

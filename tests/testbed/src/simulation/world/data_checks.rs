@@ -1,5 +1,5 @@
-//! Simulates the data checks that an update plan can request, and checks the invariant named
-//! `data`.
+//! Simulates the order of the data checks in a run without data, and checks the invariant named
+//! `data`. `recovery` runs the real checks.
 //!
 //! The invariant has two parts. A database is stopped only while the writes replicated to it are
 //! being stored for replay. Its node receives client traffic again (returns to rotation) only after
@@ -21,6 +21,9 @@ impl World {
         id: MemberId,
         effect: &DataEffect,
     ) -> Result<EffectOutput, Failure> {
+        if let Some(result) = self.run_data_check(id, effect) {
+            return result.map(EffectOutput::Data);
+        }
         let host = &mut self.member_mut(id).host;
         let mut outcome = DataOutcome::default();
         match effect {
@@ -51,6 +54,9 @@ impl World {
     /// node's readiness changes. Actions that a host takes without a quorum (`recovery`) are
     /// exempt.
     pub(super) fn check_data_invariant(&mut self, id: MemberId, is_stop: bool) {
+        if self.config.data.is_some() {
+            return;
+        }
         let member = self.member(id);
         // The ledger is the host's durable record of the update in progress.
         let ledger = &member.agent.disk;

@@ -339,7 +339,8 @@ impl World {
         host.installed = Some(digest);
         // If a copy of this binary's data exists, it must be restored before the binary starts.
         let awaits_data = host.copies.iter().any(|copy| copy.binary == digest);
-        host.locked = locked || (awaits_data && not_after_ms.is_some());
+        let is_delayed = host.data.records.delays_start_of(digest);
+        host.locked = locked || is_delayed || (awaits_data && not_after_ms.is_some());
         host.prepared = None;
         self.check_swap_permitted(id, digest);
         self.maybe_cut_power_before_start(id, digest);
@@ -478,6 +479,8 @@ impl World {
         }
         let host = &mut self.member_mut(id).host;
         host.supervised = false;
+        let is_delayed = |installed| host.data.records.delays_start_of(installed);
+        host.locked |= host.installed.is_some_and(is_delayed);
         let Some(process) = &mut host.process else {
             return Ok(EffectOutput::Nothing);
         };
@@ -488,6 +491,7 @@ impl World {
         }
         process.stopping = true;
         let run = process.run;
+        self.with_data(id, |it| it.host.data.check_stop());
         let isolated = self.member(id).agent.disk.recovery.is_some();
         let retries = self.config.strategy.deadlines.restart_retries;
         self.truth
@@ -514,6 +518,9 @@ impl World {
             return Ok(EffectOutput::Nothing);
         };
         let digest = *digest;
+        if self.member(id).host.process.is_none() {
+            self.prepare_files(id, digest)?;
+        }
         let restore_fails = restore.is_some() && self.in_fault_phase() && self.random.percent(40);
         let host = &mut self.member_mut(id).host;
         let lost_writes = host.prepare_data(digest, *launch, copy.as_ref());

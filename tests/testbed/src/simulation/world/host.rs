@@ -8,6 +8,8 @@ use aegis_updates_core::base::ids::PlanId;
 use aegis_updates_core::host_machine::{DataCopy, LaunchConfig};
 use aegis_updates_core::plans::spec::Binary;
 
+use crate::simulation::data::host::Data;
+
 /// How a release behaves once started.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Behaviour {
@@ -148,6 +150,8 @@ pub struct Host {
     pub writes: u64,
     pub copies: Vec<DataDirCopy>,
     pub data_checks: DataChecks,
+    /// Unused unless the run has data.
+    pub data: Data,
     pub process: Option<Process>,
     /// What `/ready` reports to load balancers.
     pub ready: bool,
@@ -184,6 +188,7 @@ impl Host {
             writes: 0,
             copies: Vec::new(),
             data_checks: Default::default(),
+            data: Data::filled(),
             process: None,
             ready: true,
             drained: false,
@@ -323,5 +328,6 @@ impl Host {
         self.process = None;
         self.ready = false;
         self.drained = false;
+        self.data.fence = None;
     }
 }

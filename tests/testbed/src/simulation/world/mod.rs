@@ -36,6 +36,7 @@ mod hooks;
 mod intruder;
 mod leader;
 mod operator;
+mod recovery;
 mod replication;
 
 use std::cmp::Reverse;
@@ -275,6 +276,7 @@ impl World {
                 self.step_raft();
                 self.truth.sample_hosts(&self.members, self.now);
                 self.step_clients();
+                self.step_data_clients();
                 let strategy = self.config.strategy.clone().normalized();
                 self.oracle
                     .check_disruption_budget(&self.truth, strategy.max_unavailable as usize);

@@ -81,7 +81,7 @@ impl World {
             && self.random.percent(25)
         {
             self.inject_rollback_fault();
-            let (nodes, data) = Default::default();
+            let (nodes, data) = (None, self.data_flags());
             let rollback = Command::RollBackPlan(RollBackPlan { plan, nodes, data });
             return self.submit("rollback of a final plan", rollback);
         }
@@ -231,7 +231,7 @@ impl World {
                 hard_fork: false,
                 ..self.config.strategy.clone()
             },
-            data: Default::default(),
+            data: self.data_flags(),
         };
         let label = match spec.drain_ms {
             Some(_) => "create a drain",
@@ -279,7 +279,7 @@ impl World {
             drain_ms: None,
             nodes: None,
             strategy,
-            data: Default::default(),
+            data: self.data_flags(),
         };
         self.submit(label, Command::CreatePlan(spec));
     }

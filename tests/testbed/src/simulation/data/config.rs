@@ -1,0 +1,97 @@
+//! Draws a simulated run in which the databases hold data.
+
+use std::collections::BTreeMap;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::plans::strategy::{OnNodeFailure, OnQuorumLoss};
+
+use super::database::{Conduct, Harm, STORED_MODELS};
+use crate::simulation::config::{WorldConfig, fixed_config};
+use crate::simulation::random::Random;
+use crate::simulation::world::host::Behaviour;
+
+/// The circumstances that are the same on every host.
+#[derive(Debug, Clone)]
+pub struct DataConfig {
+    /// What each release does to the files. The others keep them as they are.
+    pub conduct: BTreeMap<Digest, Conduct>,
+    pub can_refuse_clients: bool,
+    /// Some clients ignore the load balancer.
+    pub has_direct_clients: bool,
+    /// The daemons can log in to the database.
+    pub has_login: bool,
+    /// Clients store records in a model that exists only in memory.
+    pub uses_vault: bool,
+}
+
+impl Default for DataConfig {
+    fn default() -> Self {
+        Self {
+            conduct: BTreeMap::new(),
+            can_refuse_clients: true,
+            has_direct_clients: true,
+            has_login: true,
+            uses_vault: false,
+        }
+    }
+}
+
+impl DataConfig {
+    pub fn conduct_of(&self, binary: Digest) -> Conduct {
+        self.conduct.get(&binary).copied().unwrap_or_default()
+    }
+}
+
+/// Returns a cluster with two releases, either of which may fail or harm the data.
+pub fn generate(random: &mut Random) -> WorldConfig {
+    let mut config = fixed_config(if random.percent(30) { 1 } else { 3 });
+    let mut data = DataConfig {
+        conduct: BTreeMap::new(),
+        can_refuse_clients: random.percent(80),
+        has_direct_clients: random.percent(60),
+        has_login: random.percent(85),
+        uses_vault: random.percent(10),
+    };
+    let mut format = 0;
+    for release in &config.releases {
+        format += u8::from(random.percent(30));
+        let model = STORED_MODELS[random.between(0, 2) as usize];
+        let harm = [Harm::DropsRecords, Harm::DeletesFile, Harm::CorruptsFile];
+        let harm = harm[random.between(0, 2) as usize];
+        let conduct = Conduct {
+            format,
+            harm: random.percent(35).then_some((harm, model)),
+            shows_in_trials: random.percent(25),
+        };
+        data.conduct.insert(release.sha256, conduct);
+        let failures = [
+            Behaviour::CrashesAtStart,
+            Behaviour::DiesAfter { ms: 1_500 },
+            Behaviour::DiesAfter { ms: 4_000 },
+            Behaviour::WrongVersion,
+        ];
+        let failure = failures[random.between(0, 3) as usize];
+        // A trial does not show these failures. They begin at one host, after the others are done.
+        let first_host = random.between(0, config.hosts as u64 - 1) as usize;
+        let entry = config.catalog.get_mut(&release.sha256);
+        if let Some(entry) = entry.filter(|_| random.percent(35)) {
+            entry.overrides = (first_host..config.hosts).map(|it| (it, failure)).collect();
+        }
+    }
+    let strategy = &mut config.strategy;
+    strategy.allow_downtime = config.hosts == 1;
+    if random.percent(20) {
+        strategy.on_node_failure = OnNodeFailure::Pause;
+    }
+    if random.percent(60) {
+        strategy.on_quorum_loss = OnQuorumLoss::RollbackAll;
+    }
+    WorldConfig {
+        data: Some(data),
+        checks_data: true,
+        fault_rate: [0, 50, 100, 200][random.between(0, 3) as usize],
+        faults_end_ms: random.between(30, 60) * 1_000,
+        operator_intervenes: random.percent(60),
+        ..config
+    }
+}

@@ -1,0 +1,135 @@
+//! Models a database's files, what a release reads from them and does to them, and its clients.
+//!
+//! It follows Aegis. A binary starts healthy on a file that it cannot read, serves that model as
+//! empty, and overwrites the file at the first write. The vault exists only in memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::reading::{Count, Reading};
+
+use crate::simulation::random::Random;
+
+pub const STORED_MODELS: [&str; 3] = ["documents", "keys", "sql"];
+pub const VAULT: &str = "vault";
+/// The model whose file format releases change.
+const CONVERTED_MODEL: &str = "documents";
+/// A format that no release reads.
+const CORRUPT: u8 = u8::MAX;
+
+/// Values by key.
+pub type Rows = BTreeMap<u64, u64>;
+pub type Content = BTreeMap<&'static str, Rows>;
+pub type Directory = BTreeMap<&'static str, File>;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct File {
+    pub format: u8,
+    pub rows: Rows,
+}
+
+/// What a release does to the files at each start.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Conduct {
+    /// The newest format that it reads. It converts `CONVERTED_MODEL` to it.
+    pub format: u8,
+    pub harm: Option<(Harm, &'static str)>,
+    /// Whether it also harms a copy, so that a rehearsal can tell.
+    pub shows_in_trials: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Harm {
+    DropsRecords,
+    DeletesFile,
+    CorruptsFile,
+}
+
+impl Conduct {
+    /// Changes the files as a start does, and returns what the process then holds.
+    pub fn start(self, files: &mut Directory, is_trial: bool) -> Content {
+        match self.harm.filter(|_| self.shows_in_trials || !is_trial) {
+            Some((Harm::DeletesFile, model)) => drop(files.remove(model)),
+            Some((harm, model)) => {
+                if let Some(file) = files.get_mut(model) {
+                    file.rows.pop_first();
+                    if harm == Harm::CorruptsFile {
+                        (file.format, file.rows) = (CORRUPT, Rows::new());
+                    }
+                }
+            }
+            None => {}
+        }
+        if let Some(file) = files.get_mut(CONVERTED_MODEL) {
+            file.format = file.format.max(self.format);
+        }
+        let read = |model| {
+            let file = files.get(model).filter(|file| file.format <= self.format);
+            (model, file.map(|it| it.rows.clone()).unwrap_or_default())
+        };
+        let mut content: Content = STORED_MODELS.into_iter().map(read).collect();
+        content.insert(VAULT, Rows::new());
+        content
+    }
+
+    /// Writes a model's file, whatever it held.
+    pub fn write(self, files: &mut Directory, model: &'static str, rows: &Rows) {
+        if model != VAULT {
+            let format = self.format * u8::from(model == CONVERTED_MODEL);
+            let rows = rows.clone();
+            files.insert(model, File { format, rows });
+        }
+    }
+
+    /// Counts what a process holds, and compares that with its files as the Aegis adapter does.
+    pub fn count(self, content: &Content, files: &Directory, hashed: &BTreeSet<String>) -> Reading {
+        let mut reading = Reading::default();
+        for (&model, rows) in content {
+            let name = || model.to_owned();
+            let items = [(name(), rows.len() as u64)].into();
+            reading.models.insert(name(), Count::Exact(items));
+            if let Some(file) = files.get(model) {
+                let unread = (file.format > self.format).then(name);
+                reading.unread_files.insert(name(), unread.into_iter().collect());
+            }
+            if hashed.contains(model) {
+                let digest = Digest::of(format!("{rows:?}").as_bytes());
+                reading.digests.insert(name(), digest);
+            }
+        }
+        reading
+    }
+}
+
+/// One request of a client.
+#[derive(Debug, Clone, Copy)]
+pub enum Write {
+    Put { key: u64, value: u64 },
+    Delete { key: u64 },
+    DeleteAll,
+}
+
+impl Write {
+    /// Draws an insert, an update or a delete for a model that holds `rows`.
+    pub fn draw(random: &mut Random, rows: &Rows) -> Self {
+        let (new, value) = (random.next(), random.next());
+        let existing = rows.keys().next_back().copied().unwrap_or(new);
+        match random.between(0, 39) {
+            0 => Self::DeleteAll,
+            1..=12 => Self::Delete { key: existing },
+            13..=22 => Self::Put {
+                key: existing,
+                value,
+            },
+            _ => Self::Put { key: new, value },
+        }
+    }
+
+    pub fn apply(self, rows: &mut Rows) {
+        match self {
+            Self::Put { key, value } => drop(rows.insert(key, value)),
+            Self::Delete { key } => drop(rows.remove(&key)),
+            Self::DeleteAll => rows.clear(),
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! The model host on which the product's data checks run. In the fault phase each operation may
+//! fail, and the daemon may be killed at any of them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::facts::{Files, Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
+use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::records::Records;
+use aegis_updates_core::data::unknown::Unknown;
+use aegis_updates_core::host_machine::DataTask;
+
+use super::config::DataConfig;
+use super::database::{Content, Directory, File, Rows, STORED_MODELS, VAULT, Write};
+use super::rules::Promises;
+use crate::simulation::random::Random;
+use crate::simulation::world::host::Host;
+
+/// Everything about one host's data.
+#[derive(Debug, Clone, Default)]
+pub struct Data {
+    pub files: Directory,
+    /// What the newest process holds.
+    pub memory: Content,
+    pub copies: BTreeMap<CopyId, SavedCopy>,
+    pub records: Records,
+    /// Clients are to be refused, until the next replay.
+    pub wants_fence: bool,
+    pub fence: Option<Fence>,
+    pub fences_raised: u64,
+    pub stalled_until_ms: u64,
+    pub login_refused_until_ms: u64,
+    pub disk_full_until_ms: u64,
+    pub promises: Promises,
+}
+
+#[derive(Debug, Clone)]
+pub struct SavedCopy {
+    pub info: CopyInfo,
+    pub files: Directory,
+    /// What clients had been promised when it was made.
+    pub acknowledged: Content,
+}
+
+impl Data {
+    /// Returns a database with a few records in every stored model.
+    pub fn filled() -> Self {
+        let rows: Rows = (0..4).map(|key| (key, key)).collect();
+        let file = File {
+            format: 0,
+            rows: rows.clone(),
+        };
+        let content = STORED_MODELS.map(|model| (model, rows.clone()));
+        Self {
+            files: STORED_MODELS.map(|model| (model, file.clone())).into(),
+            promises: Promises::new(content.into()),
+            ..Self::default()
+        }
+    }
+
+    /// Raises a new fence if one is wanted and none stands.
+    pub fn maintain_fence(&mut self) {
+        if self.wants_fence && self.fence.is_none() {
+            self.fences_raised += 1;
+            self.fence = Some(Fence(self.fences_raised.to_string()));
+        }
+    }
+}
+
+/// One host for the duration of one effect, or of one client request.
+pub struct ModelHost<'a> {
+    pub host: &'a mut Host,
+    pub config: &'a DataConfig,
+    pub random: &'a mut Random,
+    pub now_ms: u64,
+    pub has_faults: bool,
+    /// The daemon was killed during this effect, so nothing more happens.
+    pub is_killed: bool,
+}
+
+/// Runs a step of the data checks. The model never waits, so one poll completes it.
+pub fn complete<T>(step: impl Future<Output = T>) -> T {
+    match pin!(step).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => unreachable!("the model host never waits"),
+    }
+}
+
+impl ModelHost<'_> {
+    /// Lets a client send a write, if one can reach the database.
+    pub fn serve_client(&mut self) {
+        let is_reachable = self.host.serves(self.now_ms)
+            || self.config.has_direct_clients && self.host.is_healthy(self.now_ms);
+        let Some(process) = self.host.process.as_ref().filter(|_| is_reachable) else {
+            return;
+        };
+        let data = &mut self.host.data;
+        if data.fence.is_some() {
+            return;
+        }
+        let model = match self.random.between(0, 9) {
+            9 if self.config.uses_vault => VAULT,
+            drawn => STORED_MODELS[drawn as usize % STORED_MODELS.len()],
+        };
+        let rows = data.memory.entry(model).or_default();
+        let write = Write::draw(self.random, rows);
+        write.apply(rows);
+        let conduct = self.config.conduct_of(process.digest);
+        conduct.write(&mut data.files, model, rows);
+        let is_unverified = data.records.restart.is_some();
+        data.promises.acknowledge(model, write, is_unverified);
+    }
+
+    /// Begins an operation, during which a client may write. It may fail, or kill the daemon.
+    fn operate(&mut self) -> Result<(), Unknown> {
+        if self.random.percent(10) {
+            self.serve_client();
+        }
+        self.is_killed |= self.has_faults && self.random.between(0, 199) == 0;
+        if self.is_killed || self.has_faults && self.random.percent(1) {
+            return Err(Unknown::failed("the helper was killed"));
+        }
+        Ok(())
+    }
+
+    /// Like `operate`, for an operation that needs disk space.
+    fn allocate(&mut self) -> Result<(), Unknown> {
+        self.operate()?;
+        if self.now_ms < self.host.data.disk_full_until_ms {
+            let detail = "no space left on device".to_owned();
+            return Err(Unknown::DiskFull { detail });
+        }
+        Ok(())
+    }
+
+    fn copy(&self, id: &CopyId) -> Result<&SavedCopy, Unknown> {
+        let copy = self.host.data.copies.get(id);
+        copy.ok_or_else(|| Unknown::failed(format!("there is no copy {id}")))
+    }
+
+    fn count_once(&mut self) -> Result<Reading, Unknown> {
+        self.operate()?;
+        let (data, detail) = (&self.host.data, String::new());
+        match &self.host.process {
+            None => Err(Unknown::NoResponse { detail }),
+            Some(_) if self.now_ms < data.stalled_until_ms => Err(Unknown::NoResponse { detail }),
+            Some(process) if !process.is_healthy(self.now_ms) => Err(Unknown::Unhealthy { detail }),
+            Some(_) if !self.config.has_login => Err(Unknown::LoginRequired),
+            Some(_) if self.now_ms < data.login_refused_until_ms => Err(Unknown::LoginRefused),
+            Some(process) => {
+                let conduct = self.config.conduct_of(process.digest);
+                Ok(conduct.count(&data.memory, &data.files, &BTreeSet::new()))
+            }
+        }
+    }
+}
+
+fn names(models: &[&str]) -> BTreeSet<String> {
+    models.iter().map(|&model| model.to_owned()).collect()
+}
+
+impl DataHost for ModelHost<'_> {
+    fn unix_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    async fn load(&mut self) -> Result<Records, Unknown> {
+        Ok(self.host.data.records.clone())
+    }
+
+    async fn store(&mut self, records: &Records) -> Result<(), Unknown> {
+        self.operate()?;
+        self.host.data.records = records.clone();
+        Ok(())
+    }
+
+    async fn process(&mut self) -> Result<Process, Unknown> {
+        self.operate()?;
+        let installed = self.host.installed;
+        let process = self.host.process.as_ref();
+        Ok(process.map_or(Process::Stopped { installed }, |it| Process::Running(it.digest)))
+    }
+
+    fn layout(&self) -> Layout {
+        Layout {
+            storage: Storage::Directory,
+            restorable: names(&STORED_MODELS),
+            in_memory: names(&[VAULT]),
+        }
+    }
+
+    async fn is_countable(&mut self) -> Option<bool> {
+        self.host.is_healthy(self.now_ms).then_some(true)
+    }
+
+    async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
+        let first = self.count_once()?;
+        if sampling == Sampling::Once {
+            return Ok(first);
+        }
+        self.serve_client();
+        let mut second = self.count_once()?;
+        second.changing = first.differences(&second);
+        Ok(second)
+    }
+
+    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown> {
+        self.operate()?;
+        let vault = self.host.data.memory.get(VAULT);
+        let is_used = vault.is_some_and(|rows| !rows.is_empty());
+        Ok(names(&[VAULT][..usize::from(is_used)]))
+    }
+
+    async fn check_write_store(&mut self) -> Result<(), Unknown> {
+        self.operate()
+    }
+
+    async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
+        self.operate()?;
+        self.host.data.wants_fence = self.config.can_refuse_clients;
+        self.host.data.maintain_fence();
+        Ok(())
+    }
+
+    fn fence(&mut self) -> Option<Fence> {
+        self.host.data.fence.clone()
+    }
+
+    async fn trial(&mut self, _: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
+        self.allocate()?;
+        let mut files = match &trial.files {
+            Files::Live => self.host.data.files.clone(),
+            Files::Copy(id) => self.copy(id)?.files.clone(),
+        };
+        let read = |&binary| {
+            let conduct = self.config.conduct_of(binary);
+            let content = conduct.start(&mut files, true);
+            Ok(conduct.count(&content, &files, &trial.digests))
+        };
+        Ok(TrialOutcome {
+            steps: trial.binaries.iter().map(read).collect(),
+            torn: BTreeSet::new(),
+        })
+    }
+
+    async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
+        self.operate()?;
+        let copies = self.host.data.copies.values();
+        Ok(copies.map(|copy| copy.info.clone()).collect())
+    }
+
+    async fn check_room(&mut self, _: u64) -> Result<(), Unknown> {
+        self.allocate()
+    }
+
+    async fn save(&mut self, id: &CopyId, kind: CopyKind, binary: Digest) -> Result<(), Unknown> {
+        if self.host.data.copies.contains_key(id) {
+            return Ok(());
+        }
+        self.allocate()?;
+        let data = &mut self.host.data;
+        let copy = SavedCopy {
+            info: CopyInfo {
+                id: id.clone(),
+                kind,
+                binary: Some(binary),
+                created_unix_ms: self.now_ms,
+                bytes: 0,
+            },
+            files: data.files.clone(),
+            acknowledged: data.promises.acknowledged.clone(),
+        };
+        data.copies.insert(id.clone(), copy);
+        // The helper may be killed after it has finished.
+        self.operate()
+    }
+
+    async fn changed_models(&mut self, copy: &CopyId) -> Result<BTreeSet<String>, Unknown> {
+        self.operate()?;
+        let (saved, live) = (&self.copy(copy)?.files, &self.host.data.files);
+        let models = STORED_MODELS.into_iter();
+        let changed = models.filter(|model| saved.get(model) != live.get(model));
+        Ok(changed.map(str::to_owned).collect())
+    }
+
+    async fn restore(
+        &mut self,
+        copy: &CopyId,
+        models: Option<&BTreeSet<String>>,
+    ) -> Result<(), Unknown> {
+        self.allocate()?;
+        self.host.locked = true;
+        let copy = self.copy(copy)?.clone();
+        let is_running = self.host.process.is_some();
+        self.host.data.promises.begin_restore(is_running);
+        let is_selected = |model: &&str| models.is_none_or(|models| models.contains(*model));
+        for model in STORED_MODELS.into_iter().filter(is_selected) {
+            self.operate()?;
+            let data = &mut self.host.data;
+            data.promises.check_restore(model, &copy);
+            data.files.remove(model);
+            let file = copy.files.get(model);
+            data.files.extend(file.map(|file| (model, file.clone())));
+        }
+        self.host.data.promises.end_restore();
+        Ok(())
+    }
+
+    async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {
+        self.operate()?;
+        self.host.data.delete_copy(copy);
+        Ok(())
+    }
+}

@@ -1,0 +1,174 @@
+//! Runs the product's data checks on the model hosts of a run that has data, and injects the faults
+//! that concern them. It takes the place of the host crate's `Protector`.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::data::procedure;
+use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, Protection};
+use aegis_updates_core::plans::data_policy::DataPolicy;
+
+use super::World;
+use crate::simulation::data::database::VAULT;
+use crate::simulation::data::host::{ModelHost, complete};
+
+impl World {
+    /// Runs `step` on a host, and records the rules that it breaks. Returns `None` if the run has no
+    /// data.
+    pub(super) fn with_data<T>(
+        &mut self,
+        id: MemberId,
+        step: impl FnOnce(&mut ModelHost<'_>) -> T,
+    ) -> Option<T> {
+        let (has_faults, index) = (self.in_fault_phase(), self.index_of(id));
+        let mut host = ModelHost {
+            config: self.config.data.as_ref()?,
+            host: &mut self.members[index].host,
+            random: &mut self.actor_random,
+            now_ms: self.now,
+            has_faults,
+            is_killed: false,
+        };
+        let output = step(&mut host);
+        for (rule, detail) in host.host.data.promises.violations.drain(..) {
+            self.truth.record_check(rule, id, Err(detail));
+        }
+        if host.is_killed {
+            self.record_data_fault(id, "daemon killed in a data check");
+            let until_ms = self.now + self.actor_random.between(100, 5_000);
+            self.crash_daemon(id, until_ms);
+        }
+        Some(output)
+    }
+
+    /// Runs one step of the data checks. Returns `None` if the run has no data.
+    pub(super) fn run_data_check(
+        &mut self,
+        id: MemberId,
+        effect: &DataEffect,
+    ) -> Option<Result<DataOutcome, Failure>> {
+        let result = self.with_data(id, |host| {
+            let (result, target) = match effect {
+                DataEffect::Rehearse(task) => {
+                    let prepared = complete(procedure::rehearse(host, task));
+                    (prepared.map(|it| it.findings), Some(task.target))
+                }
+                DataEffect::Protect(task) => {
+                    let accepted = &mut host.host.data.promises.accepted;
+                    accepted.extend(task.policy.accept_loss.iter().cloned());
+                    let prepared = complete(procedure::protect(host, task));
+                    (prepared.map(|it| it.findings), Some(task.target))
+                }
+                DataEffect::Compare => (complete(procedure::verify(host)), None),
+                DataEffect::Replay => {
+                    (host.host.data.wants_fence, host.host.data.fence) = (false, None);
+                    (Ok(Vec::new()), None)
+                }
+            };
+            let target = target.map(|target| host.config.conduct_of(target));
+            match &result {
+                Ok(findings) => host.host.data.check_findings(findings),
+                Err(hold) => host.host.data.check_hold(hold, target.unwrap_or_default()),
+            }
+            result
+        })?;
+        self.record_data_situations(&result);
+        let is_protected = matches!(effect, DataEffect::Protect(_));
+        let outcome = |findings: Vec<Finding>| DataOutcome {
+            protection: Protection {
+                comparison_due: is_protected,
+                stays_down: is_protected,
+                holds_writes: is_protected,
+            },
+            ..DataOutcome::from_findings(&findings)
+        };
+        Some(result.map(outcome).map_err(Failure::from))
+    }
+
+    fn record_data_situations(&mut self, result: &Result<Vec<Finding>, Hold>) {
+        let situation = |finding: &Finding| match finding {
+            Finding::Restored { .. } => Some("data is restored"),
+            Finding::Accepted(_) => Some("a loss is accepted"),
+            Finding::Lost(_) => Some("a loss is reported"),
+            _ => None,
+        };
+        let situations = match result {
+            Ok(findings) => findings.iter().filter_map(situation).collect(),
+            Err(Hold::WouldLose { .. }) => vec!["a loss is refused"],
+            Err(Hold::Missing(_)) => vec!["data is missing"],
+            Err(_) => vec!["a data check has no result"],
+        };
+        for situation in situations {
+            self.coverage.record_situation(situation);
+        }
+    }
+
+    /// Copies and restores files before a planned start.
+    pub(super) fn prepare_files(&mut self, id: MemberId, binary: Digest) -> Result<(), Failure> {
+        let prepare = |host: &mut ModelHost<'_>| complete(procedure::before_start(host, binary, None));
+        Ok(self.with_data(id, prepare).unwrap_or(Ok(()))?)
+    }
+
+    /// Checks the nodes that serve, and lets clients write.
+    pub(super) fn step_data_clients(&mut self) {
+        if self.config.data.is_none() {
+            return;
+        }
+        for id in self.member_ids() {
+            let is_awake = self.is_awake(id);
+            // A balancer learns of readiness only from a running daemon.
+            let is_polled = is_awake && self.member(id).agent.machine.is_some();
+            self.with_data(id, |model| {
+                let host = &mut *model.host;
+                let serves = is_polled && host.serves(model.now_ms) && host.data.fence.is_none();
+                if let Some(process) = host.process.as_ref().filter(|_| serves) {
+                    host.data.check_serving(process.digest);
+                }
+                if is_awake && model.random.percent(5) {
+                    host.data.maintain_fence();
+                }
+                if model.random.percent(8) {
+                    model.serve_client();
+                }
+            });
+            if self.in_fault_phase() && self.actor_random.next() % 60_000 < self.config.fault_rate {
+                self.inject_data_fault(id);
+            }
+        }
+    }
+
+    fn inject_data_fault(&mut self, id: MemberId) {
+        let until_ms = self.now + self.actor_random.between(500, 15_000);
+        let until_ms = until_ms.min(self.config.faults_end_ms);
+        let drawn = self.actor_random.between(0, 3);
+        let data = &mut self.member_mut(id).host.data;
+        let (name, deadline_ms) = match drawn {
+            0 => ("counts time out", &mut data.stalled_until_ms),
+            1 => ("login refused", &mut data.login_refused_until_ms),
+            2 => ("disk full", &mut data.disk_full_until_ms),
+            _ => {
+                data.fence = None;
+                return self.record_data_fault(id, "listener killed");
+            }
+        };
+        *deadline_ms = until_ms;
+        self.record_data_fault(id, name);
+    }
+
+    fn record_data_fault(&mut self, id: MemberId, name: &'static str) {
+        let event = format_args!("FAULT {name} (member {id})");
+        self.trace.record(self.now, event);
+        *self.coverage.faults.entry(name).or_default() += 1;
+    }
+
+    /// Draws the data flags of an operator's command.
+    pub(super) fn data_flags(&mut self) -> DataPolicy {
+        let mut policy = DataPolicy::default();
+        if let Some(data) = &self.config.data {
+            let accepts_vault = data.uses_vault && self.actor_random.percent(80);
+            policy.accept_loss.extend(accepts_vault.then(|| VAULT.to_owned()));
+            policy.skip_rehearsal = self.actor_random.percent(10);
+        }
+        policy
+    }
+}
