@@ -19,9 +19,9 @@ pub fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
         // Only a repair justifies a lower limit. A single node needs its flag for every plan.
         let is_repair = wait.kind == WaitKind::NeedsPerson && is_accepted;
         for help in &mut wait.help {
-            let starts_plan = ["aegis-updates roll ", "aegis-updates restart "]
-                .iter()
-                .any(|start| help.command.starts_with(start));
+            let mut words = help.command.split(' ');
+            let starts_plan = words.next() == Some("aegis-updates")
+                && matches!(words.next(), Some("roll" | "restart"));
             if help.command == ROLL_FORWARD_COMMAND
                 || (starts_plan && (is_repair || state.nodes.len() == 1))
             {
