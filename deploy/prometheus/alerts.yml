@@ -9,6 +9,20 @@ groups:
         annotations:
           summary: aegis-updates needs an operator
           description: "Run `aegis-updates status` to see the problem and the suggested commands."
+      - alert: AegisNodeDataLost
+        expr: aegis_updates_node_data_lost > 0
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.node }} lost data"
+          description: "Run `aegis-updates status` to see what was lost. The alert lasts until you run `aegis-updates node acknowledge-loss {{ $labels.node }}`."
+      # The delay lets an automatic rollback restore the data first.
+      - alert: AegisNodeDataMissing
+        expr: aegis_updates_node_data_missing > 0
+        for: 5m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.node }} is out of rotation because data is missing"
+          description: "Run `aegis-updates status` for the commands that restore the data or accept its loss."
       - alert: AegisUpdatesNoLeader
         expr: max(aegis_updates_has_leader) == 0
         for: 1m

@@ -19,20 +19,20 @@ use rustix::process::{Pid, Signal};
 use tempfile::TempDir;
 
 /// The exit code and output of a CLI run.
-struct CliOutput {
-    status: i32,
-    stdout: String,
-    stderr: String,
+pub struct CliOutput {
+    pub status: i32,
+    pub stdout: String,
+    pub stderr: String,
 }
 
 /// Runs the CLI with its own home directory and a clean environment.
-struct Operator {
+pub struct Operator {
     home: TempDir,
     endpoint: String,
 }
 
 impl Operator {
-    fn new(rig: &Rig) -> Self {
+    pub fn new(rig: &Rig) -> Self {
         Self {
             home: TempDir::new().unwrap(),
             endpoint: format!("http://{}", rig.api),
@@ -52,7 +52,7 @@ impl Operator {
         command
     }
 
-    async fn run(&self, arguments: &[&str], environment: &[(&str, &str)]) -> CliOutput {
+    pub async fn run(&self, arguments: &[&str], environment: &[(&str, &str)]) -> CliOutput {
         let mut command = self.command(arguments, environment);
         let output = tokio::task::spawn_blocking(move || command.output());
         let output = output.await.unwrap().unwrap();

@@ -25,6 +25,7 @@ mod in_memory;
 mod leader_rejections;
 mod listeners;
 mod member_rejections;
+mod node_data;
 mod operations;
 mod request_errors;
 mod rollback;

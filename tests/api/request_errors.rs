@@ -80,6 +80,9 @@ kinds! {
     NoSuchRelease 404 path("/releases/9.9.9");
     NoPlanMeant 409 request(ApiRequest::post("/scopes/payments/rollback", json!({})));
     NoLog 404 path("/nodes/node-1/logs");
+    CopiesUnavailable 404 path("/nodes/node-2/copies");
+    UnknownCopy 404 request(ApiRequest::delete("/nodes/node-1/copies/c-9"));
+    CopyNotDeleted 409 request(ApiRequest::delete("/nodes/node-1/copies/c-2"));
     RateLimited 429 Trigger::RateLimit;
     TooManyWatchers 429 Trigger::WatcherLimit;
     UnknownParameter 400 path("/plans?colour=red");
@@ -120,8 +123,9 @@ kinds! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn every_error_kind_returns_its_code_and_changes_nothing() {
-    // Create the plan `p-1` and the scope `payments`, which some cases refer to.
-    let rig = Rig::with_nodes(1).await;
+    // Create the plan `p-1` and the scope `payments`, which some cases refer to. `node-2` has no
+    // daemon.
+    let rig = Rig::with_nodes(2).await;
     rig.create_plan(spec(
         None,
         Strategy {

@@ -10,11 +10,13 @@ use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, MemberId, PlanId};
 use aegis_updates_core::base::version::{Cluster, Supported};
+use aegis_updates_core::data::status::{LossCause, LostData};
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
+use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Report};
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
-    AcceptPermit, Change, Command, CreateToken, FormCluster, OpenMembership, OpenTerm, PausePlan,
-    RaiseVersion, Settings, Tick,
+    AcceptPermit, AcknowledgeLoss, Change, Command, CreateToken, FormCluster, OpenMembership,
+    OpenTerm, PausePlan, RaiseVersion, Settings, Tick,
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
@@ -83,6 +85,17 @@ fn entries() -> Vec<(&'static str, Submission)> {
     let change = Change::Add {
         member: MemberId(2),
     };
+    let loss = Observation {
+        node: "a".parse().unwrap(),
+        generation: Generation::default(),
+        sequence: 1,
+        database: Database::default(),
+        report: Report::Noticed(Notice::DataLost(LostData {
+            model: "vault".to_owned(),
+            records: Some(23),
+            cause: LossCause::Restart,
+        })),
+    };
     let commands = [
         ("open_term", Command::OpenTerm(OpenTerm { idle_ms: None })),
         ("form", Command::FormCluster(founder)),
@@ -98,6 +111,14 @@ fn entries() -> Vec<(&'static str, Submission)> {
         ),
         ("pause", Command::PausePlan(PausePlan { plan: PlanId(1) })),
         ("finalize", Command::RaiseVersion(raise)),
+        ("data_lost", Command::Observe(loss)),
+        (
+            "acknowledge_loss",
+            AcknowledgeLoss {
+                node: "a".parse().unwrap(),
+            }
+            .into(),
+        ),
     ];
     commands
         .map(|(name, command)| (name, submission(name, command)))

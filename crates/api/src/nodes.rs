@@ -14,10 +14,13 @@ use std::collections::BTreeMap;
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
+use aegis_updates_core::data::status::LostData;
 use aegis_updates_core::fleet::label::Label;
 use aegis_updates_core::fleet::node;
 use aegis_updates_core::fleet::view::Remarks;
 use aegis_updates_core::plans::progress::Step;
+use aegis_updates_core::state_machine::restart::version_of;
 use aegis_updates_core::state_machine::state::State;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -44,6 +47,27 @@ pub struct NodeResponse {
 pub struct DatabaseLog {
     /// The log lines, oldest first.
     pub lines: Vec<String>,
+}
+
+/// The copies of a node's data directory that its host keeps.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataCopies {
+    /// The copies, oldest first.
+    pub copies: Vec<DataCopy>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataCopy {
+    pub id: CopyId,
+    pub kind: CopyKind,
+    /// The binary that wrote the files. Null if unknown.
+    pub binary: Option<Digest>,
+    /// The version of that binary. Null if the cluster does not know it.
+    pub version: Option<String>,
+    pub created_unix_ms: u64,
+    pub age_ms: u64,
+    /// The size of the files.
+    pub bytes: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -80,6 +104,9 @@ pub struct Node {
     /// The reason that an operator gave for marking the host down. Null if it is not marked.
     #[serde(default)]
     pub marked_down: Option<String>,
+    /// The losses of data that no operator has accepted or acknowledged.
+    #[serde(default)]
+    pub losses: Vec<LostData>,
     /// Human-readable details reported by the host.
     pub remarks: Remarks,
 }
@@ -173,9 +200,30 @@ impl Node {
             drifted: node.drift.clone(),
             watched: node.observe_only,
             marked_down: node.marked_down.as_ref().map(|mark| mark.reason.clone()),
+            losses: node.losses.clone(),
             remarks: sample
                 .map(|sample| sample.remarks.clone())
                 .unwrap_or_default(),
+        }
+    }
+}
+
+impl DataCopy {
+    /// Adds the copy's age at `wall_ms`, and the version of its binary.
+    pub fn new(copy: CopyInfo, state: &State, wall_ms: u64) -> Self {
+        let version = copy.binary.and_then(|digest| {
+            let mut databases = state.nodes.values().map(|node| &node.database);
+            let running = databases.find(|database| database.digest == Some(digest));
+            version_of(state, digest).or_else(|| running?.version.clone())
+        });
+        Self {
+            id: copy.id,
+            kind: copy.kind,
+            binary: copy.binary,
+            version,
+            created_unix_ms: copy.created_unix_ms,
+            age_ms: wall_ms.saturating_sub(copy.created_unix_ms),
+            bytes: copy.bytes,
         }
     }
 }

@@ -13,6 +13,7 @@ use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::base64::Base64;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId};
+use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::dry_run;
 use aegis_updates_core::fleet::label::Label;
@@ -84,6 +85,10 @@ pub struct CreatePlan {
     /// End the plan after the rehearsal. It is then `Cancelled`, or `Failed` if data would be lost.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub rehearse_only: bool,
+    /// Restore the models in `accept_loss` from this data-directory copy. Requires a restart of
+    /// exactly one node.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restore_copy: Option<CopyId>,
 }
 
 const fn default_kind() -> Kind {
@@ -311,6 +316,7 @@ impl CreatePlan {
             accept_loss: Vec::new(),
             skip_rehearsal: false,
             rehearse_only: false,
+            restore_copy: None,
             nodes: None,
             scope: None,
             labels: Vec::new(),

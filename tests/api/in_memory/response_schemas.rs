@@ -27,6 +27,19 @@ const REQUESTS: &[(&str, &str, &str, &str)] = &[
     ("GET", "/plans/{id}/nodes", "/plans/p-1/nodes", ""),
     ("GET", "/nodes", "/nodes", ""),
     ("GET", "/nodes/{node}", "/nodes/node-1", ""),
+    ("GET", "/nodes/{node}/copies", "/nodes/node-1/copies", ""),
+    (
+        "DELETE",
+        "/nodes/{node}/copies/{copy}",
+        "/nodes/node-1/copies/c-1",
+        "",
+    ),
+    (
+        "POST",
+        "/nodes/{node}/acknowledge-loss",
+        "/nodes/node-1/acknowledge-loss",
+        "",
+    ),
     ("GET", "/cluster", "/cluster?digest=true", ""),
     ("GET", "/cluster/members", "/cluster/members", ""),
     ("GET", "/journal", "/journal", ""),
@@ -194,7 +207,9 @@ impl SchemaValidator<'_> {
             let mut fields = fields.iter();
             return fields.try_for_each(|(_, field)| self.validate(value_schema, field, location));
         };
-        if let Some(missing) = properties.keys().find(|name| !fields.contains_key(*name)) {
+        // A data policy is also stored, where older members must not see this field.
+        let is_missing = |name: &&String| !fields.contains_key(*name) && *name != "restore_copy";
+        if let Some(missing) = properties.keys().find(is_missing) {
             return Err(format!("{location}: {missing} is missing"));
         }
         fields.iter().try_for_each(|(name, field)| {

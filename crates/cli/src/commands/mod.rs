@@ -14,6 +14,7 @@ pub(crate) mod hold;
 pub(crate) mod journal;
 pub(crate) mod journal_export;
 pub(crate) mod node;
+mod node_data;
 pub(crate) mod overview;
 pub(crate) mod plan;
 pub(crate) mod policy;

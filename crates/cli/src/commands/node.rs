@@ -13,10 +13,11 @@ use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::nodes::{DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot};
 use aegis_updates_api::plan::{Direction, PlanStatus};
 use aegis_updates_api::plans::{PlanRef, PlanWriteResponse};
+use aegis_updates_core::data::copy::CopyId;
 use clap::Subcommand;
 
 use super::drain::{DrainArgs, drain, undrain};
-use super::{plan, watch};
+use super::{node_data, plan, watch};
 use crate::args::{DEFAULT_CONFIG, Format};
 use crate::exit::{Exit, Failure};
 use crate::output::term::note;
@@ -145,6 +146,30 @@ pub enum NodeVerb {
         #[arg(long)]
         host_is_off: bool,
     },
+    /// List the copies of a node's data directory
+    ///
+    /// A host copies the data directory before a restart, and keeps the files that a rollback or a
+    /// restore replaces. To bring data back from a copy, use `restart --restore-copy`.
+    Copies {
+        /// Node whose copies to list
+        node: String,
+    },
+    /// Delete a copy of a node's data directory
+    ///
+    /// A rollback that needs the copy can then no longer restore its data.
+    DeleteCopy {
+        /// Node that has the copy
+        node: String,
+        /// Copy to delete, as listed by `node copies`
+        id: CopyId,
+    },
+    /// Acknowledge that a node lost data, so that `status` stops reporting it
+    ///
+    /// This restores nothing and resumes no plan. The journal keeps the record of the loss.
+    AcknowledgeLoss {
+        /// Node that lost data
+        node: String,
+    },
 }
 
 const NODE: &[Column<Node>] = columns![Node:
@@ -155,6 +180,7 @@ const NODE: &[Column<Node>] = columns![Node:
     "disk free" disk_free_bytes as size, "process manager" remarks.manager, "daemon version" remarks.daemon_version, "drifted" drifted,
     "observe-only" watched, "marked down" marked_down,
     "health error" remarks.unhealthy_reason, "pending changes" remarks.pending_changes, "attention" remarks.problem,
+    "missing data" remarks.data.missing as node_data::describe_models, "lost data" losses as node_data::describe_losses,
 ];
 const NODES: &[Column<Node>] = columns![Node:
     "NODE" node, "VERSION" version, "HEALTHY" healthy, "READY" ready, "LEADER" leads, "VOTER" voter,
@@ -176,6 +202,9 @@ pub async fn run(session: &Session, Verbs::Node(verb): Verbs) -> CommandResult {
         }
         NodeVerb::Label { node, labels } => label(session, node, &labels).await?,
         NodeVerb::Logs { node, lines } => logs(session, &node, lines).await?,
+        NodeVerb::Copies { node } => node_data::list_copies(session, &node).await?,
+        NodeVerb::DeleteCopy { node, id } => node_data::delete_copy(session, &node, &id).await?,
+        NodeVerb::AcknowledgeLoss { node } => node_data::acknowledge_loss(session, &node).await?,
         NodeVerb::Retry { node, plan } => return retry(session, &node, plan).await,
         NodeVerb::Skip { node, plan } => return skip(session, &node, plan).await,
         NodeVerb::Drain(args) => return drain(session, *args).await,

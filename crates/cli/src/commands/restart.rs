@@ -5,9 +5,11 @@ use aegis_updates_api::derive_request::strategy_json;
 use aegis_updates_api::plans::{CreatePlan, Preview};
 use aegis_updates_core::base::duration::format_duration;
 use aegis_updates_core::base::text::format_names;
+use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::plans::spec::Kind;
 use clap::Args;
 
+use super::node_data::describe_copy;
 use super::roll::{blocking_reasons, describe_pace, run_plan, with_warnings};
 use crate::options::data_policy::DataArgs;
 use crate::options::node_selector::NodeSelector;
@@ -22,6 +24,12 @@ pub struct RestartArgs {
     strategy: StrategyArgs,
     #[command(flatten)]
     data: DataArgs,
+    /// Restore the models named by --accept-loss from this copy of the data directory
+    ///
+    /// Needs exactly one node in --nodes. `node copies NODE` lists the copies. Later changes to
+    /// these models are discarded, and the replaced files are kept as a new copy.
+    #[arg(long, value_name = "ID", requires_all = ["nodes", "accept_loss"])]
+    restore_copy: Option<CopyId>,
     /// Start the plan and exit without waiting for it to finish
     #[arg(long)]
     detach: bool,
@@ -30,9 +38,20 @@ pub struct RestartArgs {
 pub async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
     let body = CreatePlan {
         strategy: Some(strategy_json(&args.strategy)),
+        restore_copy: args.restore_copy,
         ..args.data.apply_to(args.chosen.into_request(Kind::Restart))
     };
-    run_plan(session, body, args.detach, describe_preview).await
+    let mut cautions = Vec::new();
+    // The server rejects any other number of nodes.
+    if let (Some(id), Some([node])) = (&body.restore_copy, body.nodes.as_deref()) {
+        let copy = describe_copy(session, node, id).await?;
+        let models = body.accept_loss.join(", ");
+        cautions.push(format!(
+            "restoring {models} from {copy} discards later changes; the replaced files are kept as a new copy"
+        ));
+    }
+    let describe = |preview: &Preview| Ok(with_warnings(describe_preview(preview)?, &cautions));
+    run_plan(session, body, args.detach, describe).await
 }
 
 /// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.

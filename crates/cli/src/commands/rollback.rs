@@ -192,7 +192,7 @@ async fn request_rollback(session: &Session, id: &str, body: &RollBack) -> Comma
         if matches!(outcome, Ok(Exit::PlanFailed)) {
             let (marked_down, others) = remaining_nodes(session, id).await;
             if was_active && !retried && !others.is_empty() {
-                note!("some nodes still run the new release; rolling them back now");
+                note!("some nodes are not rolled back yet; rolling them back now");
                 retried = true;
                 continue;
             }

@@ -15,6 +15,7 @@ use aegis_updates_api::member::{
 use aegis_updates_core::access::principal::Principal;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, SnapshotId};
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::spec::Spec;
@@ -163,7 +164,8 @@ pub trait PlanningService {
     fn preview(&self, spec: Spec) -> BoxFuture<'_, Result<Preview, Unavailable>>;
 }
 
-/// Reports the health of the hosts and reads their database logs.
+/// Reports the health of the hosts, reads their database logs and manages their data-directory
+/// copies.
 pub trait HostService {
     /// Returns the leader's view of every host. If there is no leader, asks each host directly.
     fn hosts(&self) -> BoxFuture<'_, BTreeMap<NodeName, HostView>>;
@@ -174,6 +176,12 @@ pub trait HostService {
         member: MemberId,
         lines: usize,
     ) -> BoxFuture<'_, Result<Vec<String>, String>>;
+
+    /// Lists the data-directory copies on a member's host.
+    fn copies(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>>;
+
+    /// Deletes a data-directory copy on a member's host.
+    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Returns the local host's latest health sample.
     fn local_host_view(&self) -> HostView;

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::plans::origins::{Origins, archive_digest};
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::commands::UpdateAddresses;
@@ -240,6 +241,14 @@ impl LocalHost for DaemonHost {
                 .await
                 .map_err(|error| error.to_string())
         })
+    }
+
+    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+        Box::pin(async { Err("this host cannot list its copies".to_owned()) })
+    }
+
+    fn delete_copy(&self, _copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async { Err("this host cannot delete its copies".to_owned()) })
     }
 
     fn database_ready(&self) -> bool {

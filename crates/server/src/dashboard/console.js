@@ -44,6 +44,9 @@ const span = (text, className) => element("span", { className }, text);
 const formatTime = (time) => (time ? new Date(time).toLocaleString([], { dateStyle: "medium", timeStyle: "short" }) : "");
 /** @type {(status: string) => string} */
 const formatNodeStatus = (status) => status.replace(/(?<=.)[A-Z]/g, " $&").toLowerCase();
+/** @type {(loss: {model: string, records: ?number, cause: string}) => string} */
+const describeLoss = ({ model, records, cause }) =>
+  `${model}: ${records ?? "unknown number of"} ${records === 1 ? "record" : "records"} (${cause.replace("_", " ")})`;
 
 /**
  * Builds a definition list, omitting entries that have no value.
@@ -231,6 +234,8 @@ async function nodeView(name) {
     ["Marked down", node.marked_down],
     ["Drift", node.drifted],
     ["Problem", node.remarks.trouble],
+    ["Missing data", node.remarks.data?.missing.join(", ")],
+    ["Lost data", node.losses?.map(describeLoss).join("\n")],
     ["Last update", plan && element("span", {}, link(`${plan.id}: ${planTitle(plan)}`, `#${plan.id}`), " ", statusBadge(plan))],
     ["Rehearsal", plan ? rehearsalResult(plan, progress, node.remarks.rehearsal) : "No recent update"],
   ]);

@@ -96,6 +96,12 @@ kinds! {
         "specify a plan by its ID, using the routes under /plans; run `aegis-updates plan list` to see the plans",
     NoLog NOT_FOUND "no_log"
         "read the log on that host",
+    CopiesUnavailable NOT_FOUND "copies_unavailable"
+        "check that the node's daemon is running and up to date, and that its host has a data directory",
+    UnknownCopy NOT_FOUND "unknown_copy"
+        "run `aegis-updates node copies NODE` to list the copies",
+    CopyNotDeleted CONFLICT "copy_not_deleted"
+        "fix the reported problem, and run `aegis-updates node copies NODE` to see whether the copy still exists",
     MalformedReason BAD_REQUEST "malformed_reason"
         "send the reason as UTF-8 text",
     ReasonRequired BAD_REQUEST "reason_required"

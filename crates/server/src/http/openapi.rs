@@ -11,6 +11,7 @@ use aegis_updates_api::schema::{CacheKey, Holder, Version};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{NodeName, PlanId, SnapshotId};
 use aegis_updates_core::base::limits::REASON_LENGTH_MAX;
+use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::plans::gates::Gate;
 use axum::body::Body;
 use axum::http::{HeaderValue, Response, StatusCode, header};
@@ -37,7 +38,7 @@ const COMMON_ERROR_STATUSES: [u16; 8] = [400, 401, 403, 408, 413, 429, 500, 503]
 const PROBLEM: SchemaRef = SchemaRef::of::<Problem>();
 /// The schema of each path parameter. Token IDs and scope names have the same syntax as node names,
 /// so they share the `NodeName` schema.
-const PATH_PARAMETERS: [(&str, SchemaRef); 10] = [
+const PATH_PARAMETERS: [(&str, SchemaRef); 11] = [
     ("id", SchemaRef::of::<PlanId>()),
     ("node", SchemaRef::of::<NodeName>()),
     ("gate", SchemaRef::of::<Gate>()),
@@ -48,6 +49,7 @@ const PATH_PARAMETERS: [(&str, SchemaRef); 10] = [
     ("snapshot", SchemaRef::of::<SnapshotId>()),
     ("hold", SchemaRef::of::<Holder>()),
     ("key", SchemaRef::of::<CacheKey>()),
+    ("copy", SchemaRef::of::<CopyId>()),
 ];
 
 type Schemas = BTreeMap<String, RefOr<Schema>>;

@@ -49,6 +49,9 @@ catalog! {
         NODE_IN_BALANCER "node_in_balancer" ["node"] "1 if the node may receive traffic";
         NODE_DRAINED "node_drained" ["node"] "1 if a plan has drained the node";
         NODE_DRIFTED "node_drifted" ["node"] "1 if the node has an external change that has not been accepted";
+        NODE_DATA_MISSING "node_data_missing" ["node"]
+            "Data models that lack records since the last restart, which keeps the node out of rotation";
+        NODE_DATA_LOST "node_data_lost" ["node"] "Losses of data that no operator has accepted or acknowledged";
         DISK_FREE "disk_free_bytes" ["node"] "Free space for releases and previous binaries";
         STEP_DURATION "step_duration_seconds" ["node", "step"]
             "Time in the current step, such as `Staging` or `Verifying`. Present only during a step";

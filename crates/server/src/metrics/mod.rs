@@ -97,6 +97,10 @@ pub fn text(state: &State, input: &ScrapeInput) -> Result<String, fmt::Error> {
     if let Some(sample) = &input.host.sample {
         add_database(&mut scrape, state, &input.node, sample);
     }
+    // A loss is in the cluster state, so it needs no health sample.
+    let losses = state.nodes.get(&input.node).map(|node| node.losses.len());
+    let losses = losses.map(|count| ([input.node.to_string()], count as f64));
+    scrape.gauges(&catalog::NODE_DATA_LOST, losses);
     add_step(&mut scrape, state, &input.node);
     add_plans(&mut scrape, state);
     if input.is_leader {
@@ -169,6 +173,10 @@ fn add_database(scrape: &mut Scrape, state: &State, node: &NodeName, sample: &Sa
         ),
         (&catalog::NODE_DRAINED, bool_to_f64(sample.drained)),
         (&catalog::NODE_DRIFTED, bool_to_f64(drifted)),
+        (
+            &catalog::NODE_DATA_MISSING,
+            sample.remarks.data.missing.len() as f64,
+        ),
         (&catalog::DISK_FREE, sample.disk_free_bytes as f64),
     ] {
         scrape.gauges(metric, [([node.to_string()], value)]);

@@ -15,6 +15,7 @@ use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName, PlanId};
 use aegis_updates_core::base::version::Supported;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
 use aegis_updates_core::fleet::intent::{Evidence, Permit, PermitKind};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::observation::{Database, IntentResult, Observation, Report};
@@ -399,5 +400,16 @@ pub fn keyed_submission(member: MemberId, command: Command, key: &str) -> Submis
             body: Digest::of(key.as_bytes()),
         }),
         ..submission(member, command)
+    }
+}
+
+/// Returns a data-directory copy of 2 KiB that the old binary wrote.
+pub fn data_copy(number: u64) -> CopyInfo {
+    CopyInfo {
+        id: CopyId::numbered(number),
+        kind: CopyKind::BeforeUpdate,
+        binary: Some(old_binary().digest),
+        created_unix_ms: number,
+        bytes: 2_048,
     }
 }

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use aegis_updates_api::member::{Identity, Order};
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::state_machine::persistence::digest_of_effects;
@@ -45,6 +46,7 @@ use tempfile::TempDir;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use super::fixtures::data_copy;
 use crate::support::wait::wait_until;
 
 /// The cluster's name.
@@ -292,6 +294,16 @@ pub fn wall_now() -> SystemTime {
 struct StubHost;
 
 impl LocalHost for StubHost {
+    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+        Box::pin(ready(Ok(vec![data_copy(2), data_copy(1)])))
+    }
+
+    /// Accepts only the first copy.
+    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        let result = (copy.number() == Some(1)).then_some(());
+        Box::pin(ready(result.ok_or_else(|| "it is in use".to_owned())))
+    }
+
     fn check_release(&self, _: HostCheckRequest, _: Vec<String>) -> BoxFuture<'_, HostCheck> {
         Box::pin(ready(HostCheck::default()))
     }

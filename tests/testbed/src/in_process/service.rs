@@ -15,6 +15,7 @@ use aegis_updates_core::access::token::Permission;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version::Cluster;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::decision::wait_reasons::Wait;
 use aegis_updates_core::journal::record::Record;
 use aegis_updates_core::plans::progress::Status;
@@ -188,7 +189,7 @@ fn founder() -> FormCluster {
             ..Settings::default()
         },
         token: None,
-        version: Some(Cluster::SECOND),
+        version: Some(Cluster::THIRD),
     }
 }
 
@@ -350,6 +351,14 @@ impl HostService for InMemoryService {
 
     fn database_log(&self, _: MemberId, _: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
         ready(Ok(vec!["listening".to_owned()])).boxed()
+    }
+
+    fn copies(&self, _: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+        ready(Ok(vec![super::fixtures::data_copy(1)])).boxed()
+    }
+
+    fn delete_copy(&self, _: MemberId, _: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        ready(Ok(())).boxed()
     }
 
     fn local_host_view(&self) -> HostView {

@@ -23,6 +23,7 @@ use std::time::Duration;
 use aegis_updates_api::member::Identity;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use aegis_updates_core::fleet::view::Sample;
 use aegis_updates_core::releases::repository::Repository;
 use aegis_updates_core::snapshots::Signed;
@@ -118,6 +119,16 @@ pub trait LocalHost: Send + Sync + 'static {
     /// Returns the last lines of the database's log.
     fn database_log(&self, _lines: usize) -> BoxFuture<'_, Result<Vec<String>, String>> {
         Box::pin(ready(Err("this host has no database log".to_owned())))
+    }
+
+    /// Lists the copies of the database's data directory.
+    fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+        Box::pin(ready(Err("this host keeps no copies".to_owned())))
+    }
+
+    /// Deletes a copy of the database's data directory.
+    fn delete_copy(&self, _copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(ready(Err("this host keeps no copies".to_owned())))
     }
 
     /// Whether this host's database may receive traffic.

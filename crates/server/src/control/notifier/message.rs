@@ -60,6 +60,7 @@ pub fn message(state: &State, record: &Record) -> Option<Message> {
         }
         Fact::QuorumLost { .. } => ("quorum_lost", "aegis-updates status"),
         Fact::BuildersDisagree { .. } => ("builders_disagree", "aegis-updates status"),
+        Fact::DataLost { .. } => ("data_lost", "aegis-updates status"),
         Fact::Alarm { .. } => ("alarm", "aegis-updates journal list"),
         _ => return None,
     };

@@ -7,7 +7,7 @@
 //! the cluster state, so that the next leader resumes there. A message can be delivered more than
 //! once, and then has the same ID.
 
-mod message;
+pub mod message;
 mod receiver;
 
 use std::collections::BTreeMap;

@@ -39,6 +39,9 @@ pub const HOST_CHECK: &str = "/peer/look";
 pub const DATA_CAUTIONS: &str = "/peer/data-cautions";
 /// Returns the last lines of the receiver's database log.
 pub const LOG: &str = "/peer/log";
+/// Lists the receiver's data-directory copies.
+pub const COPIES: &str = "/peer/copies";
+pub const DELETE_COPY: &str = "/peer/delete-copy";
 pub const MEMBERSHIP: &str = "/peer/steer";
 /// Returns the certificate and key of the cluster's certificate authority (CA).
 pub const AUTHORITY: &str = "/peer/authority";

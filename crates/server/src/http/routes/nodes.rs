@@ -1,4 +1,5 @@
-//! Routes that list nodes, read a node's database log, and act on a single node.
+//! Routes that list nodes, reach a node's database log and data-directory copies, and act on a
+//! single node.
 //!
 //! A node that joined as observe-only is monitored but not updated until an operator arms it. A
 //! drained node has been taken out of the load balancer's rotation.
@@ -6,12 +7,14 @@
 use aegis_updates_api::WriteOutcome;
 use aegis_updates_api::member::Consistency;
 use aegis_updates_api::nodes::{
-    DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot, Undrain,
+    DataCopies, DataCopy, DatabaseLog, LabelNode, Node, NodeResponse, Nodes, ReleaseSlot, Undrain,
 };
 use aegis_updates_api::plans::PlanWriteResponse;
+use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::data::copy::CopyInfo;
 use aegis_updates_core::state_machine::commands;
 use aegis_updates_core::state_machine::commands::{
-    ArmNode, ClearDrift, MarkNodeDown, MarkNodeUp, UndrainNode,
+    AcknowledgeLoss, ArmNode, ClearDrift, MarkNodeDown, MarkNodeUp, UndrainNode,
 };
 use aegis_updates_core::state_machine::state::Reply;
 
@@ -28,6 +31,9 @@ routes! {
     GET "/nodes" Viewer "List nodes" list;
     GET "/nodes/{node}" Viewer "Get a node" show;
     GET "/nodes/{node}/logs" Operator "Get the last lines of a node's database log" logs, query(LOG);
+    GET "/nodes/{node}/copies" Operator "List the copies of a node's data directory" copies, query(&[]);
+    DELETE "/nodes/{node}/copies/{copy}" Operator "Delete a copy of a node's data directory" delete_copy;
+    POST "/nodes/{node}/acknowledge-loss" Operator "Acknowledge the losses of data on a node" acknowledge_loss;
     POST "/nodes/{node}/arm" Operator "Arm an observe-only node so that plans can act on it" arm;
     POST "/nodes/{node}/labels" Operator "Set or remove a node's labels" label;
     POST "/nodes/{node}/clear" Operator "Accept changes made to a node outside aegis-updates (drift)" clear;
@@ -76,6 +82,51 @@ async fn logs(call: Call) -> Result<DatabaseLog, Problem> {
     Ok(DatabaseLog {
         lines: lines.map_err(read_error)?,
     })
+}
+
+/// Lists the node's data-directory copies. It needs no quorum.
+async fn copies(call: Call) -> Result<DataCopies, Problem> {
+    let (name, core) = (call.node()?, &call.api.core);
+    let state = core.read(Consistency::Local).await?.state;
+    let mut copies = list_copies(&call, &name, state.node(&name)?.member).await?;
+    copies.sort_by_key(|copy| copy.created_unix_ms);
+    let describe = |copy| DataCopy::new(copy, &state, core.wall_ms());
+    Ok(DataCopies {
+        copies: copies.into_iter().map(describe).collect(),
+    })
+}
+
+/// Deletes a data-directory copy. It needs no quorum, because a full disk may be the reason that
+/// there is none.
+async fn delete_copy(call: Call) -> Result<WriteOutcome, Problem> {
+    let (name, id, core) = (call.node()?, call.param("copy"), &call.api.core);
+    let state = core.read(Consistency::Local).await?.state;
+    let member = state.node(&name)?.member;
+    let copies = list_copies(&call, &name, member).await?;
+    let Some(copy) = copies.into_iter().find(|copy| copy.id.as_str() == id) else {
+        return Err(Kind::UnknownCopy.problem(format!("{name} has no copy with this ID")));
+    };
+    core.delete_copy(member, copy.id).await.map_err(|why| {
+        Kind::CopyNotDeleted.problem(format!("failed to delete copy {id} on {name}: {why}"))
+    })?;
+    let (by, reason) = (state.name_of(&call.principal), call.reason.as_deref());
+    tracing::info!(node = %name, copy = id, by, reason, "deleted a data-directory copy");
+    Ok(WriteOutcome { changed: true })
+}
+
+async fn list_copies(
+    call: &Call,
+    name: &NodeName,
+    member: MemberId,
+) -> Result<Vec<CopyInfo>, Problem> {
+    call.api.core.copies(member).await.map_err(|why| {
+        Kind::CopiesUnavailable.problem(format!("failed to list the copies of {name}: {why}"))
+    })
+}
+
+async fn acknowledge_loss(call: Call) -> Result<WriteOutcome, Problem> {
+    let node = call.node()?;
+    Ok(call.submit(AcknowledgeLoss { node }).await?.into())
 }
 
 async fn arm(call: Call) -> Result<WriteOutcome, Problem> {

@@ -64,6 +64,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
     // A rehearsal is a trial run of the binary on a copy of the data.
     let mut data = data_policy(call, &body.accept_loss, body.skip_rehearsal).await?;
     data.rehearse_only = body.rehearse_only;
+    data.restore_copy.clone_from(&body.restore_copy);
     if body.rehearse_only && (body.skip_rehearsal || drain.is_some()) {
         return Err(Kind::MalformedBody
             .problem("`rehearse_only` requires an update or a restart, and cannot be combined with `skip_rehearsal`"));
@@ -96,6 +97,7 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         strategy,
         data,
     };
+    check_restore(&state, &spec)?;
     // The update is also irreversible if it repeats an earlier plan's data conversion on more nodes.
     if let Some(release) = &mut spec.release {
         release.irreversible |= no_return::is_inherited(&state, release, spec.nodes.as_ref());
@@ -105,6 +107,17 @@ pub async fn validate(call: &Call, body: CreatePlan) -> Result<ValidatedPlan, Pr
         metadata,
         selected_by,
     })
+}
+
+/// Validates a request to restore a data-directory copy.
+fn check_restore(state: &State, spec: &Spec) -> Result<(), Problem> {
+    // A preview is not a log entry, so an older leader would preview an ordinary restart.
+    let (asked, current) = (Cluster::THIRD, state.head.version);
+    if spec.data.restore_copy.is_some() && current < asked {
+        return Err(Refusal::ClusterVersion { asked, current }.into());
+    }
+    spec.check_restore()
+        .map_err(|why| Kind::MalformedBody.problem(why.to_string()))
 }
 
 /// Returns whether an earlier plan rolled this release as a hard fork, and every node still has to

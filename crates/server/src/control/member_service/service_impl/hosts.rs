@@ -1,5 +1,6 @@
-//! Implements `HostService`, which reports the status of hosts and reads their database logs, for
-//! `MemberService`. Host status comes from the leader, or from each host if there is no leader.
+//! Implements `HostService`, which reports the status of hosts and reaches their database logs and
+//! data-directory copies, for `MemberService`. Host status comes from the leader, or from each host
+//! if there is no leader.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -9,6 +10,7 @@ use std::time::Duration;
 use aegis_updates_api::member::HostView;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::base::version;
+use aegis_updates_core::data::copy::{CopyId, CopyInfo};
 use futures_util::future::{BoxFuture, join_all};
 
 use crate::control::member_service::MemberService;
@@ -19,6 +21,8 @@ use crate::control::service::{HostService, StatusService as _};
 
 /// A host that takes longer to report its own status is shown as unreachable.
 const HOST_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Deleting a large copy takes longer than an ordinary request.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl MemberService {
     /// On the leader, returns its view of every host.
@@ -49,6 +53,14 @@ impl MemberService {
 
     pub async fn local_database_log(&self, lines: usize) -> Result<Vec<String>, String> {
         self.local_host.database_log(lines).await
+    }
+
+    pub async fn local_copies(&self) -> Result<Vec<CopyInfo>, String> {
+        self.local_host.copies().await
+    }
+
+    pub async fn delete_local_copy(&self, copy: CopyId) -> Result<(), String> {
+        self.local_host.delete_copy(copy).await
     }
 
     async fn collect_hosts(&self) -> BTreeMap<NodeName, HostView> {
@@ -105,6 +117,30 @@ impl HostService for MemberService {
             );
             let response = client::request(&peers, member, wire::LOG, &lines, within).await;
             response.map_err(|why| format!("the node's daemon is unreachable: {why}"))?
+        })
+    }
+
+    fn copies(&self, member: MemberId) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
+        Box::pin(async move {
+            if member == self.replica.me() {
+                return self.local_copies().await;
+            }
+            let peers = self.replica.member().peer_client();
+            let within = self.replica.timeouts().read;
+            let response = client::request(&peers, member, wire::COPIES, &(), within).await;
+            response.map_err(|why| format!("the request to the node's daemon failed: {why}"))?
+        })
+    }
+
+    fn delete_copy(&self, member: MemberId, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async move {
+            if member == self.replica.me() {
+                return self.delete_local_copy(copy).await;
+            }
+            let peers = self.replica.member().peer_client();
+            let response =
+                client::request(&peers, member, wire::DELETE_COPY, &copy, DELETE_TIMEOUT).await;
+            response.map_err(|why| format!("the request to the node's daemon failed: {why}"))?
         })
     }
 
