@@ -58,9 +58,19 @@ fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
             assert_eq!(plan.status, Status::RolledBack, "{case}");
             for host in world.members.iter().map(|member| &member.host) {
                 assert!(host.serves(world.now), "{case}");
-                assert!(!STORED_MODELS.iter().any(|it| host.data.lacks(it)), "{case}");
+                assert!(
+                    !STORED_MODELS.iter().any(|it| host.data.lacks(it)),
+                    "{case}"
+                );
             }
-            assert!(world.oracle.state.nodes.values().all(|it| it.losses.is_empty()));
+            assert!(
+                world
+                    .oracle
+                    .state
+                    .nodes
+                    .values()
+                    .all(|it| it.losses.is_empty())
+            );
         }
     }
 }

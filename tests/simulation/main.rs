@@ -191,7 +191,10 @@ fn same_seed_produces_same_trace() {
     let mut hashes = std::collections::BTreeSet::new();
     // Storing the trace (`true`) must not change it.
     for seed in 1..=20 {
-        let (once, twice) = (run(simulate, seed, false).hash, run(simulate, seed, true).hash);
+        let (once, twice) = (
+            run(simulate, seed, false).hash,
+            run(simulate, seed, true).hash,
+        );
         assert_eq!(once, twice, "seed {seed}");
         hashes.insert(once);
     }

@@ -15,8 +15,9 @@ use aegis_updates_core::plans::plan::{Direction, Status};
 use aegis_updates_core::plans::spec::{Release, Spec};
 use aegis_updates_core::plans::strategy::Strategy;
 use aegis_updates_core::state_machine::commands::{
-    AcknowledgeLoss, CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine, MarkNodeDown,
-    OpenMembership, OverrideGate, RestoreBackups, ResumePlan, RetryNode, RollBackPlan, SkipNode,
+    AcknowledgeLoss, CancelPlan, Change, ClearDrift, Command, ExecutePlan, LiftQuarantine,
+    MarkNodeDown, OpenMembership, OverrideGate, RestoreBackups, ResumePlan, RetryNode,
+    RollBackPlan, SkipNode,
 };
 use aegis_updates_testbed::simulation::config::add_release;
 use aegis_updates_testbed::simulation::env_number;

@@ -1,6 +1,6 @@
-//! `cargo xtask simulate [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
-//! deterministic cluster simulation for a range of random seeds. A failing seed prints the command
-//! that reproduces it.
+//! `cargo xtask simulate [--data] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
+//! records and the releases may harm them. A failing seed prints the command that reproduces it.
 
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, run};
@@ -14,13 +14,19 @@ const FLAGS: [(&str, &str); 4] = [
 ];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let vars = parse_flags(arguments)?;
+    let (data, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(|it| it == "--data");
+    let test = if data.is_empty() {
+        "seeds"
+    } else {
+        "recovery_with_data"
+    };
+    let vars = parse_flags(&others)?;
     let build_env = setup::build_env()?;
     run(build_env
         .cargo()
         .args(["test", "--package", "aegis-updates", "--test", "simulation"])
         .args(FEATURES)
-        .args(["--", "--exact", "seeds", "--nocapture"])
+        .args(["--", "--exact", test, "--nocapture"])
         .envs(vars))
 }
 

@@ -1,5 +1,5 @@
 //! The source patches for the seeded bugs, which `cargo xtask seeded-bugs` inserts on purpose to
-//! check that the tests catch them. `orders.rs` has more.
+//! check that the tests catch them. `orders.rs` and `recovery.rs` have more.
 //!
 //! Patches are applied only to a copy of the workspace. In the replacement text, `PLANTED` expands
 //! to an expression that is true if the bug is enabled in this process. A test in `tree.rs` fails
@@ -34,7 +34,8 @@ pub const fn patch(
 }
 
 pub fn all() -> impl Iterator<Item = &'static Patch> {
-    PATCHES.iter().chain(super::orders::OPERATOR_PATCHES)
+    let patches = PATCHES.iter().chain(super::orders::OPERATOR_PATCHES);
+    patches.chain(super::recovery::RECOVERY_PATCHES)
 }
 
 const PATCHES: &[Patch] = &[

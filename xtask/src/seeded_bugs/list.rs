@@ -1,8 +1,8 @@
 //! Lists every seeded bug with the tests that should catch it, fastest first. `cargo xtask
 //! seeded-bugs` inserts these bugs on purpose to check the test suites.
 //!
-//! `changes.rs` and `orders.rs` describe each bug and hold its source patches. A test checks that
-//! they match this list.
+//! `changes.rs`, `orders.rs` and `recovery.rs` describe each bug and hold its source patches. A test
+//! checks that they match this list.
 
 pub struct SeededBug {
     pub name: &'static str,
@@ -11,8 +11,8 @@ pub struct SeededBug {
 
 /// A test that should fail while a bug is enabled.
 pub enum Detector {
-    /// The simulation, starting at seed 1.
-    Simulation,
+    /// This test of the simulation, starting at seed 1.
+    Simulation(&'static str),
     /// One test of a test binary, with extra environment variables.
     Test {
         executable: &'static str,
@@ -21,7 +21,8 @@ pub enum Detector {
     },
 }
 
-const SIMULATION: &[Detector] = &[Detector::Simulation];
+const SIMULATION: &[Detector] = &[Detector::Simulation("seeds")];
+const WITH_DATA: &[Detector] = &[Detector::Simulation("recovery_with_data")];
 /// Random faults on an in-process cluster.
 const CHAOS: &[Detector] = &[Detector::Test {
     executable: "cluster",
@@ -149,6 +150,13 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("soak-ignored", SIMULATION),
     caught_by("keys-forgotten", CHAOS),
     caught_by("stale-reads", CHAOS),
+    caught_by("recovery-accepts-loss", WITH_DATA),
+    caught_by("unknown-count-passes", WITH_DATA),
+    caught_by("live-count-compared", WITH_DATA),
+    caught_by("fence-assumed", WITH_DATA),
+    caught_by("retry-replaces-copy", WITH_DATA),
+    caught_by("missing-data-serves", WITH_DATA),
+    caught_by("advice-lacks-flags", WITH_DATA),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),

@@ -8,6 +8,7 @@
 mod changes;
 mod list;
 mod orders;
+mod recovery;
 mod tree;
 
 use std::process::{Command, Output};
@@ -76,7 +77,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
 fn detect(build_env: &BuildEnv, bug: &SeededBug) -> Result<Option<Detection>, Failure> {
     for detector in bug.detectors {
         let caught = match detector {
-            Detector::Simulation => detect_with_simulation(build_env, bug)?,
+            Detector::Simulation(test) => detect_with_simulation(build_env, bug, test)?,
             Detector::Test {
                 executable,
                 test,
@@ -94,11 +95,12 @@ fn detect(build_env: &BuildEnv, bug: &SeededBug) -> Result<Option<Detection>, Fa
 fn detect_with_simulation(
     build_env: &BuildEnv,
     bug: &SeededBug,
+    test: &str,
 ) -> Result<Option<Detection>, Failure> {
     let simulation = build_test_only(build_env, "simulation")?;
     for from in (1..=SEEDS_MAX).step_by(SEEDS_PER_BATCH as usize) {
         let output = Command::new(&simulation)
-            .args(["--exact", "seeds", "--nocapture"])
+            .args(["--exact", test, "--nocapture"])
             .current_dir(build_env.workspace())
             .env(ENV_VAR, bug.name)
             .env("FROM", from.to_string())

@@ -41,7 +41,9 @@ pub fn create(workspace: &Path, parent: &Path) -> Result<PathBuf, Failure> {
     let files = capture_stdout(list.current_dir(workspace))?;
     // A patched file must also be recompiled when the patch definitions change.
     let mtime_of = |name| modified(&workspace.join(file!()).with_file_name(name));
-    let patches_mtime = mtime_of("changes.rs")?.max(mtime_of("orders.rs")?);
+    let patches_mtime = mtime_of("changes.rs")?
+        .max(mtime_of("orders.rs")?)
+        .max(mtime_of("recovery.rs")?);
     for file in files.split('\0').filter(|file| !file.is_empty()) {
         let (from, to) = (workspace.join(file), tree.join(file));
         // The file is still in the index, but was deleted from the working tree.

@@ -290,7 +290,8 @@ pub fn step_timeout(plan: &Plan, node: &Node, step: Step) -> Option<Millis> {
 /// Returns the extra time allowed for copying or restoring data, which happens between the stop and
 /// the start.
 fn data_transfer_ms(plan: &Plan, node: &Node, step: Option<Step>) -> u64 {
-    let moves_data = plan.backs_up_data() || plan.backup_to_restore(&node.name).is_some();
+    let moves_data =
+        plan.data.is_some() || plan.backs_up_data() || plan.backup_to_restore(&node.name).is_some();
     match step {
         Some(Step::Restarting) if moves_data => plan.strategy.deadlines.backup.0,
         _ => 0,

@@ -27,11 +27,11 @@ pub struct DataCopyRecord {
     pub is_outdated: bool,
 }
 
-/// Records the copy that the current work makes. A retried node keeps the record of its first
-/// attempt, so that `is_outdated` is not reset.
+/// Records the copy that the current work makes. A retry or a later plan keeps this binary's
+/// earlier copy, so `is_outdated` is not reset.
 pub(super) fn record_data_copy(context: &mut StepContext) {
     if let Some(DataCopy { binary, plan, .. }) = context.work().and_then(Work::data_copy) {
-        let is_same = |record: &DataCopyRecord| (record.binary, record.plan) == (binary, plan);
+        let is_same = |record: &DataCopyRecord| record.binary == binary;
         let existing = context.ledger.data_copy.filter(is_same);
         context.ledger.data_copy = existing.or(Some(DataCopyRecord {
             binary,

@@ -22,7 +22,7 @@ const RESEND_INTERVAL: Millis = Millis(1_000);
 /// Changes that last less than this are not reported, so that flapping health cannot flood the log.
 const DEBOUNCE: Millis = Millis(1_000);
 /// The outbox's capacity. It fits the steps of a few generations, so only a host without a quorum
-/// reaches it. The oldest step report or notice is then dropped.
+/// reaches it. The oldest step report or notice is then dropped, but never a loss of data.
 const OUTBOX_MAX: usize = 64;
 
 /// Returns the database state from the latest probe, marked as drained if the agent holds the
@@ -56,8 +56,9 @@ pub(super) fn report(context: &mut StepContext, report: Report) {
     context.memory.differs_since_ms = None;
     context.ledger.outbox.push(observation);
     if context.ledger.outbox.len() > OUTBOX_MAX {
-        let is_droppable = |pending: &Observation| {
-            matches!(pending.report, Report::Entered(_) | Report::Noticed(_))
+        let is_droppable = |pending: &Observation| match &pending.report {
+            Report::Noticed(notice) => !matches!(notice, Notice::DataLost(_)),
+            report => matches!(report, Report::Entered(_)),
         };
         if let Some(index) = context.ledger.outbox.iter().position(is_droppable) {
             context.ledger.outbox.remove(index);

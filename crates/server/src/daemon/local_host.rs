@@ -23,6 +23,7 @@ use aegis_updates_host::binary::inspect::{Finding, InspectRequest, Inspector};
 use aegis_updates_host::binary::{Client, Error, free_space, published_digest, require_writable};
 use aegis_updates_host::executor::{HostPaths, SINGLE_BINARY_RELEASE};
 use aegis_updates_host::process::ProcessManager;
+use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::VerifiedRepository;
@@ -67,6 +68,8 @@ pub struct DaemonHost {
     /// Supplies the data-loss warnings for a plan preview. `None` if the database adapter cannot be
     /// built, in which case the daemon fails to start anyway.
     pub data_preview: Option<DataPreview>,
+    /// The copies of the data directory. `None` in the same case.
+    pub catalog: Option<Catalog>,
 }
 
 impl LocalHost for DaemonHost {
@@ -244,11 +247,16 @@ impl LocalHost for DaemonHost {
     }
 
     fn copies(&self) -> BoxFuture<'_, Result<Vec<CopyInfo>, String>> {
-        Box::pin(async { Err("this host cannot list its copies".to_owned()) })
+        Box::pin(async { self.catalog()?.list().await.map_err(|it| it.to_string()) })
     }
 
-    fn delete_copy(&self, _copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
-        Box::pin(async { Err("this host cannot delete its copies".to_owned()) })
+    fn delete_copy(&self, copy: CopyId) -> BoxFuture<'_, Result<(), String>> {
+        Box::pin(async {
+            self.catalog()?
+                .delete(copy)
+                .await
+                .map_err(|it| it.to_string())
+        })
     }
 
     fn database_ready(&self) -> bool {
@@ -266,6 +274,11 @@ impl LocalHost for DaemonHost {
 }
 
 impl DaemonHost {
+    fn catalog(&self) -> Result<&Catalog, &'static str> {
+        let catalog = self.catalog.as_ref();
+        catalog.ok_or("the database adapter is not configured")
+    }
+
     /// Returns whether this host serves releases to other members, which it does by default.
     fn shares_releases(&self) -> bool {
         self.paths.fetch_config.shares.unwrap_or(true)
@@ -332,6 +345,7 @@ mod tests {
                 inspector: Arc::new(Inspector::new(path.clone(), path.clone())),
                 run_checks: Arc::new(|| Box::pin(async { Vec::new() })),
                 data_preview: None,
+                catalog: None,
                 readiness: ReadinessSwitch::new(State::Ready, ""),
                 paths: HostPaths {
                     install: path.join("server").into(),

@@ -18,6 +18,7 @@ use aegis_updates_core::state_machine::state;
 use aegis_updates_host::adapter::Adapter;
 use aegis_updates_host::binary::inspect::Inspector;
 use aegis_updates_host::cluster_link::ClusterLink;
+use aegis_updates_host::protection::catalog::Catalog;
 use aegis_updates_host::protection::preview::DataPreview;
 use aegis_updates_host::readiness::{ReadinessSwitch, State};
 use aegis_updates_host::trust::Keyring;
@@ -255,6 +256,11 @@ async fn start_control_plane(
         },
         data_preview: host::adapter(config).ok().map(|adapter| {
             DataPreview::new(adapter, super::data_helper::helper(config, config_path))
+        }),
+        catalog: host::adapter(config).ok().map(|adapter| Catalog {
+            adapter,
+            helper: super::data_helper::helper(config, config_path),
+            data_dir: config.database.data(),
         }),
         inspector: Arc::new(Inspector::new(
             dirs.artifacts.clone(),

@@ -124,7 +124,7 @@ impl WorldConfig {
             operator_intervenes: random.percent(50),
             serves_alone: random.percent(50),
             checks_data: false,
-data: None,
+            data: None,
             replicates: false,
             balancer_acknowledges: false,
             colleagues: Vec::new(),
@@ -218,7 +218,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         colleagues: Vec::new(),
         failing_check: None,
         checks_data: false,
-data: None,
+        data: None,
         replicates: false,
         balancer_acknowledges: false,
     }

@@ -90,7 +90,9 @@ impl Conduct {
             reading.models.insert(name(), Count::Exact(items));
             if let Some(file) = files.get(model) {
                 let unread = (file.format > self.format).then(name);
-                reading.unread_files.insert(name(), unread.into_iter().collect());
+                reading
+                    .unread_files
+                    .insert(name(), unread.into_iter().collect());
             }
             if hashed.contains(model) {
                 let digest = Digest::of(format!("{rows:?}").as_bytes());

@@ -182,7 +182,9 @@ impl DataHost for ModelHost<'_> {
         self.operate()?;
         let installed = self.host.installed;
         let process = self.host.process.as_ref();
-        Ok(process.map_or(Process::Stopped { installed }, |it| Process::Running(it.digest)))
+        Ok(process.map_or(Process::Stopped { installed }, |it| {
+            Process::Running(it.digest)
+        }))
     }
 
     fn layout(&self) -> Layout {

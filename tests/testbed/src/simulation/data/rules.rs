@@ -44,7 +44,12 @@ impl Promises {
 
     pub fn begin_restore(&mut self, is_running: bool) {
         self.is_half_restored = true;
-        self.require("R5", !is_running, "restores files under a running process", "");
+        self.require(
+            "R5",
+            !is_running,
+            "restores files under a running process",
+            "",
+        );
     }
 
     pub const fn end_restore(&mut self) {
@@ -56,7 +61,11 @@ impl Promises {
         let promised = self.acknowledged.get(model);
         let keeps_writes = copy.acknowledged.get(model) == promised
             || copy.files.get(model).map(|file| &file.rows) == promised;
-        let rule = if self.exposed.contains(model) { "R4" } else { "R1" };
+        let rule = if self.exposed.contains(model) {
+            "R4"
+        } else {
+            "R1"
+        };
         let is_allowed = keeps_writes || self.accepted.contains(model);
         self.require(rule, is_allowed, "restores an older copy of", model);
     }
@@ -96,7 +105,9 @@ impl Data {
     }
 
     pub fn delete_copy(&mut self, copy: &CopyId) {
-        self.check_recoverable("deletes the only copy of", |it| drop(it.copies.remove(copy)));
+        self.check_recoverable("deletes the only copy of", |it| {
+            drop(it.copies.remove(copy))
+        });
     }
 
     /// Starts a binary on the files.

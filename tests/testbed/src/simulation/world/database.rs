@@ -40,7 +40,9 @@ impl World {
         );
         self.truth.record_check("I5", id, result);
         self.check_data_before_start(id, digest, format_before);
-        self.with_data(id, |it| it.host.data.start(digest, it.config.conduct_of(digest)));
+        self.with_data(id, |it| {
+            it.host.data.start(digest, it.config.conduct_of(digest))
+        });
         if let Some(at) = exit_ms {
             self.schedule(at, Event::DatabaseExits { member: id, run });
         }

@@ -105,7 +105,8 @@ impl World {
 
     /// Copies and restores files before a planned start.
     pub(super) fn prepare_files(&mut self, id: MemberId, binary: Digest) -> Result<(), Failure> {
-        let prepare = |host: &mut ModelHost<'_>| complete(procedure::before_start(host, binary, None));
+        let prepare =
+            |host: &mut ModelHost<'_>| complete(procedure::before_start(host, binary, None));
         Ok(self.with_data(id, prepare).unwrap_or(Ok(()))?)
     }
 
@@ -166,7 +167,9 @@ impl World {
         let mut policy = DataPolicy::default();
         if let Some(data) = &self.config.data {
             let accepts_vault = data.uses_vault && self.actor_random.percent(80);
-            policy.accept_loss.extend(accepts_vault.then(|| VAULT.to_owned()));
+            policy
+                .accept_loss
+                .extend(accepts_vault.then(|| VAULT.to_owned()));
             policy.skip_rehearsal = self.actor_random.percent(10);
         }
         policy

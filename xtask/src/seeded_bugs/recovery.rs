@@ -1,0 +1,57 @@
+//! One seeded bug for each rule of recovery in `docs/internals/invariants.md`. `changes.rs` explains
+//! the patches.
+
+use super::changes::{Patch, patch};
+
+pub const RECOVERY_PATCHES: &[Patch] = &[
+    // R1: an automatic rollback proceeds whatever it loses.
+    patch(
+        "recovery-accepts-loss",
+        "crates/core/src/data/decision.rs",
+        ".partition(|loss| policy.accepts(&loss.model));",
+        ".partition(|loss| policy.accepts(&loss.model) || PLANTED && policy.recovery);",
+    ),
+    // R2: a count that fails after the restart is taken for a pass.
+    patch(
+        "unknown-count-passes",
+        "crates/core/src/data/procedure/verify.rs",
+        "Err(Unknown::NotCountable) => Reading::default(),",
+        "Err(Unknown::NotCountable) => Reading::default(),
+        Err(_) if PLANTED => return Ok((Verdict::default(), None)),",
+    ),
+    // R3: a trial is compared with an earlier count of the live database.
+    patch(
+        "live-count-compared",
+        "crates/core/src/data/evidence.rs",
+        "if suspected.is_empty() {",
+        "if PLANTED { return Ok(suspected); } else if suspected.is_empty() {",
+    ),
+    // R4: a drain is taken for proof that no client has written.
+    patch(
+        "fence-assumed",
+        "crates/core/src/data/records.rs",
+        "then.is_some() && then == now",
+        "PLANTED || then.is_some() && then == now",
+    ),
+    // R5: the files that a failed attempt left take the place of the copy from before it.
+    patch(
+        "retry-replaces-copy",
+        "crates/core/src/data/procedure/start.rs",
+        "    if is_first {",
+        "    if is_first || PLANTED {",
+    ),
+    // R6: a node with missing data returns to rotation.
+    patch(
+        "missing-data-serves",
+        "crates/core/src/data/procedure/verify.rs",
+        "if !verdict.missing.is_empty() {",
+        "if !verdict.missing.is_empty() && !PLANTED {",
+    ),
+    // R8: the advice repeats a rollback that a host has refused.
+    patch(
+        "advice-lacks-flags",
+        "crates/core/src/decision/data_advice.rs",
+        "help.command += &flags;",
+        "if !PLANTED { help.command += &flags; }",
+    ),
+];
