@@ -30,8 +30,8 @@ use serde_json::json;
 
 use self::traffic::{AcknowledgedIds, Client, Model, Traffic};
 
-const OLD: &str = "0.2.6";
-const NEW: &str = "0.3.0";
+pub const OLD: &str = "0.2.6";
+pub const NEW: &str = "0.3.0";
 
 /// The models to fill before a test. SQL rows come only from the traffic.
 const SEEDED_MODELS: [Model; 5] = [
@@ -52,11 +52,17 @@ struct AegisCluster {
     written: AcknowledgedIds,
 }
 
+/// Returns the path of this version's prebuilt server, if `TESTED_AEGIS` is set.
+pub fn server_path(version: &str) -> Option<PathBuf> {
+    let root = PathBuf::from(std::env::var_os("TESTED_AEGIS")?);
+    Some(root.join(version).join("bin/aegis-server"))
+}
+
 /// Returns the prebuilt server of this version. If a prerequisite is missing, panics in CI and
 /// otherwise returns `None`.
-fn prebuilt_server(version: &str) -> Option<Release> {
-    let root = std::env::var_os("TESTED_AEGIS").filter(|_| rustix::process::geteuid().is_root());
-    let Some(root) = root.filter(|_| Haproxy::is_installed()) else {
+pub fn prebuilt_server(version: &str) -> Option<Release> {
+    let path = server_path(version).filter(|_| rustix::process::geteuid().is_root());
+    let Some(path) = path.filter(|_| Haproxy::is_installed()) else {
         let why = "needs root, HAProxy and the builds that `cargo xtask test` makes";
         assert!(
             std::env::var("NEXTEST_PROFILE").as_deref() != Ok("ci"),
@@ -65,13 +71,7 @@ fn prebuilt_server(version: &str) -> Option<Release> {
         println!("skipped: {why}");
         return None;
     };
-    Some(
-        Release::from_file(
-            version,
-            &PathBuf::from(root).join(version).join("bin/aegis-server"),
-        )
-        .unwrap(),
-    )
+    Some(Release::from_file(version, &path).unwrap())
 }
 
 /// Creates the table, collection and metric, and writes 20 records per node and model. Returns

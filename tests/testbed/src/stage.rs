@@ -49,8 +49,8 @@ pub async fn cluster() -> Cluster {
     cluster_with(Timings::DEMO, &Recipe::healthy("1.0.0")).await
 }
 
-/// Returns the binary under test: this build, unless a benchmark sets `UPDATER`.
-fn updater() -> PathBuf {
+/// Returns the binary under test: this build, unless `UPDATER` names another.
+pub fn updater() -> PathBuf {
     let override_path = std::env::var_os("UPDATER").map(PathBuf::from);
     override_path.unwrap_or_else(|| crate::support::profile_directory().join("aegis-updates"))
 }

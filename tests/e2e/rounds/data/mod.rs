@@ -1,0 +1,63 @@
+//! Generated rounds that look for data loss on the real aegis-server.
+//!
+//! A seed chooses a [`Script`]: a cluster, a workload, a release, faults, and what an operator does
+//! about them. The round uses only the updater's CLI, its readiness probe and the database's API.
+//! Clients record every acknowledged write and keep reading their records back. Afterwards,
+//! `checker` compares what they saw with what the operator accepted and what `status` reported.
+//!
+//! A seed fixes the choices but not the timing, so a failure may need several runs to repeat.
+//!
+//! `ROUNDS=n FROM=seed JOBS=n` select a batch, and `UPDATER` the binary. `VERBOSE=1` also prints
+//! the commands of the rounds that pass.
+
+mod advice;
+mod batch;
+mod checker;
+mod cli;
+mod client;
+mod faults;
+mod history;
+mod lab;
+mod ledger;
+mod operator;
+mod processes;
+mod releases;
+mod round;
+mod script;
+mod workload;
+
+use self::script::{Mode, Script};
+use super::env_number;
+
+const CI_SEEDS: [u64; 3] = [0, 1, 2];
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fixed_seeds_do_no_harm() {
+    batch::run(Mode::Random, CI_SEEDS.to_vec()).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes about a minute per round"]
+async fn random_rounds_do_no_harm() {
+    batch::run(Mode::Random, seeds_from_environment(60)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes about half a minute per round"]
+async fn good_rolls_raise_no_false_alarm() {
+    batch::run(Mode::Good, seeds_from_environment(20)).await;
+}
+
+#[tokio::test]
+#[ignore = "a batch starts it once per round, in new namespaces"]
+async fn isolated_round() {
+    if let Some(job) = batch::Job::from_environment() {
+        let script = Script::new(job.mode, job.seed);
+        job.save(&round::run(script, &job.directory).await);
+    }
+}
+
+fn seeds_from_environment(default_count: u64) -> Vec<u64> {
+    let from = env_number("FROM").unwrap_or(0);
+    (from..from + env_number("ROUNDS").unwrap_or(default_count)).collect()
+}

@@ -1,0 +1,74 @@
+//! Finds and signals processes. `/proc` shows only the round's own PID namespace.
+
+use std::fs;
+use std::path::Path;
+
+use rustix::process::{Pid, Signal, kill_process};
+
+struct Process {
+    pid: i32,
+    parent: i32,
+    arguments: Vec<String>,
+}
+
+impl Process {
+    fn read(pid: i32) -> Option<Self> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+        Some(Self {
+            pid,
+            parent: stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?,
+            arguments: command_line.split('\0').map(str::to_owned).collect(),
+        })
+    }
+
+    fn has_argument(&self, argument: &str) -> bool {
+        self.arguments.iter().any(|word| word == argument)
+    }
+}
+
+fn all() -> Vec<Process> {
+    let entries = fs::read_dir("/proc").unwrap().flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    pids.filter_map(Process::read).collect()
+}
+
+/// Returns the live database on this directory. A rehearsal has the same arguments, but runs in
+/// another network namespace.
+pub fn database(data_dir: &Path) -> Option<i32> {
+    let network = |process: &str| fs::read_link(format!("/proc/{process}/ns/net")).ok();
+    let is_database = |process: &Process| {
+        process.has_argument(data_dir.to_str().unwrap())
+            && process
+                .arguments
+                .get(1)
+                .is_some_and(|first| first == "--host")
+            && network(&process.pid.to_string()) == network("self")
+    };
+    all()
+        .into_iter()
+        .find(is_database)
+        .map(|process| process.pid)
+}
+
+/// Returns the `data-helper` processes that are write listeners, or those that are not. A listener
+/// holds its firewall rules through an `nft` child process.
+pub fn helpers(listeners: bool) -> Vec<i32> {
+    let processes = all();
+    let is_listener = |helper: &Process| {
+        let mut children = processes.iter().filter(|child| child.parent == helper.pid);
+        children.any(|child| child.arguments[0].ends_with("nft"))
+    };
+    let helpers = processes
+        .iter()
+        .filter(|process| process.has_argument("data-helper"));
+    helpers
+        .filter(|helper| is_listener(helper) == listeners)
+        .map(|helper| helper.pid)
+        .collect()
+}
+
+/// Returns whether the process still existed.
+pub fn signal(pid: i32, signal: Signal) -> bool {
+    kill_process(Pid::from_raw(pid).unwrap(), signal).is_ok()
+}
