@@ -16,6 +16,8 @@ pub struct Suite {
 pub enum BuildKind {
     /// With the rest of the workspace.
     Workspace,
+    /// With the rest of the workspace, and with both versions of `aegis-server`.
+    WithAegis,
     /// Separately, with the flags for deterministic replay.
     Replay,
 }
@@ -36,6 +38,24 @@ pub const SUITES: &[Suite] = &[
     },
     suite("cluster-chaos", "cluster", "chaos::real_time::rounds", &[]),
     suite("e2e", "e2e", "rounds::rounds", &[]),
+    Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "data-rounds",
+            "e2e",
+            "rounds::data::random_rounds_do_no_harm",
+            &[],
+        )
+    },
+    Suite {
+        build_kind: BuildKind::WithAegis,
+        ..suite(
+            "good-rolls",
+            "e2e",
+            "rounds::data::good_rolls_raise_no_false_alarm",
+            &[],
+        )
+    },
     suite("namespaces", "e2e", "namespaces::cuts", &[]),
     suite(
         "week",

@@ -17,6 +17,7 @@ use list::{BuildKind, SUITES, Suite};
 use table::Row;
 
 use crate::executables::{Build, SeedCount, build_replay, build_test};
+use crate::real_aegis;
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
 
@@ -99,13 +100,18 @@ fn run_suite(
     build: Build,
 ) -> Result<Row, Failure> {
     let path = match suite.build_kind {
-        BuildKind::Workspace => build_test(build_env, suite.executable, build)?,
+        BuildKind::Workspace | BuildKind::WithAegis => {
+            build_test(build_env, suite.executable, build)?
+        }
         BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
     };
     // Merge stdout and stderr, because a suite may print its summary to either.
     let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
     let mut command = Command::new(&path);
     build_env.set_env(&mut command);
+    if suite.build_kind == BuildKind::WithAegis {
+        command.env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
+    }
     command
         .args(["--exact", suite.test, "--include-ignored", "--nocapture"])
         .current_dir(build_env.workspace())
