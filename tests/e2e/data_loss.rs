@@ -191,7 +191,7 @@ async fn node_that_lost_data_stays_drained_until_restored() {
     assert_eq!(ready.unwrap().status, 503);
 
     let restored = run_cli(&cluster, "n1", &["--yes", "rollback"]).await;
-    assert_output(&restored, 0, &["restored documents from before the roll"]);
+    assert_output(&restored, 0, &["restored documents from copy c-"]);
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
 }
 
@@ -222,7 +222,7 @@ async fn loss_after_a_restart_needs_explicit_acceptance() {
     assert_output(
         &run_cli(&cluster, "n1", &restart).await,
         FAILED,
-        &["--accept-loss MODEL"],
+        &["--accept-loss documents"],
     );
     let restart_accepting_loss = [&restart[..], &["--accept-loss", "documents"]].concat();
     assert_output(
@@ -275,11 +275,20 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         &["Data on n2: accepted loss of changes to documents"],
     );
     assert_eq!(read_documents(&cluster), [DOCUMENTS; 3]);
-    // The discarded data is kept in a separate directory.
+    // The discarded data is kept as the next copy, which an operator can bring back or delete.
     let newer = cluster.hosts[1]
         .database_dir()
-        .join(".aegis-updates-copies/newer/documents/items");
-    assert_eq!(fs::read_to_string(newer).unwrap(), edited);
+        .join(".aegis-updates-copies/c-2/documents/items");
+    assert_eq!(fs::read_to_string(&newer).unwrap(), edited);
+    let run = async |words: &[&str]| run_cli(&cluster, "n1", &[&["--yes"], words].concat()).await;
+    assert_output(&run(&["node", "copies", "n2"]).await, 0, &["c-2", "replaced"]);
+    assert_output(&run_with_release(&cluster, &["roll"], "1.2.0", "compresses-documents", &[]).await, 0, &[]);
+    let restore = ["restart", "--nodes", "n2", "--restore-copy", "c-2", "--accept-loss", "documents"];
+    let restored = run(&[&restore[..], &FAST_ROLL_FLAGS].concat()).await;
+    assert_output(&restored, 0, &["restored documents from copy c-2"]);
+    assert_eq!(read_documents(&cluster)[1], edited);
+    assert_output(&run(&["node", "delete-copy", "n2", "c-2"]).await, 0, &[]);
+    assert!(!newer.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]

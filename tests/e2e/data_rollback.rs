@@ -14,6 +14,8 @@ use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
+use crate::data_loss::assert_output;
+
 const BACK_UP_DATA: &[&str] = &["--back-up-data"];
 
 /// Publishes a release that changes the data format, and returns its URL.
@@ -102,10 +104,9 @@ async fn rollback_restores_data_directory_copy() {
     for host in 0..3 {
         assert!(has_key(&cluster, host, "before").await);
         assert!(!has_key(&cluster, host, "after").await);
-        let set_aside = cluster.hosts[host]
-            .database_dir()
-            .join(".aegis-updates/given-up");
-        assert!(set_aside.is_dir(), "{set_aside:?}");
+        let name = cluster.hosts[host].name.as_str();
+        let copies = run_cli(&cluster, "n1", &["node", "copies", name]).await;
+        assert_output(&copies, 0, &["replaced-p-2-"]);
     }
 }
 

@@ -7,6 +7,7 @@ mod adapter;
 mod build_certificates;
 mod builtin_supervisor;
 mod check_credentials;
+mod copies;
 mod download;
 mod driver;
 mod executor;

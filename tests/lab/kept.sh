@@ -28,13 +28,17 @@ database() { # HOST
     others=$(for i in $HOSTS; do [ "$i" = "$1" ] || echo "10.91.0.$i:9090"; done | paste -sd,)
     arguments="--host 10.91.0.$1 --port 9090 --data-dir /var/lib/aegis --node-id db$1 --peers $others"
     on "$1" install -D /dev/stdin /opt/aegis/aegis-server < "${releases[$old]}"
+    # PRELOAD is a library for the database. An empty STOP_SECONDS leaves the manager's default.
+    local preload=${PRELOAD:+LD_PRELOAD=/opt/aegis/preload.so} seconds=${STOP_SECONDS-300}
+    [ -z "$preload" ] || on "$1" install /dev/stdin /opt/aegis/preload.so < "$PRELOAD"
     if [ "$manager" = systemd ]; then
         on "$1" tee /etc/systemd/system/aegis.service > /dev/null << UNIT
 [Service]
 ExecStart=/opt/aegis/aegis-server $arguments
 StateDirectory=aegis
 Restart=always
-TimeoutStopSec=${STOP_SECONDS:-300}
+${seconds:+TimeoutStopSec=$seconds}
+Environment=$preload
 User=${ADOPT_ONLY:+nobody}
 [Install]
 WantedBy=multi-user.target
@@ -56,7 +60,7 @@ ExecStop=/usr/local/bin/pm2 kill
 WantedBy=multi-user.target
 UNIT
         # shellcheck disable=SC2086
-        pm2_on "$1" start /opt/aegis/aegis-server --name aegis --kill-timeout "${STOP_SECONDS:-300}000" --interpreter none -- $arguments
+        on "$1" env $preload pm2 start /opt/aegis/aegis-server --name aegis ${seconds:+--kill-timeout ${seconds}000} --interpreter none -- $arguments > /dev/null
         pm2_on "$1" save
         on "$1" systemctl enable --quiet pm2-root
     fi

@@ -16,7 +16,8 @@ use tokio::process::{Child, Command};
 
 use super::traffic::{Client, Model, STORED_MODELS, Traffic};
 use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed};
-use crate::data_loss::{FAILED, NEEDS_OPERATOR, assert_output};
+use crate::data_loss::{FAILED, NEEDS_OPERATOR, ROLLED_BACK, assert_output};
+use crate::rounds::data::releases::{build_hook_library, with_hook};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
 
@@ -62,16 +63,17 @@ async fn kill_daemon_at(lab: &Path, file: &str) {
 }
 
 /// Installs the package beside three running databases, and returns the script that owns the hosts.
-async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
+async fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)]) -> Child {
     let variable = |name| std::env::var(name).expect(name);
     let mut setup = Command::new("bash");
     setup
         .arg(format!("{SCRIPTS}/kept.sh"))
         .args([variable("MANAGER"), variable("PACKAGE")]);
-    setup.args(releases.map(|release| format!("{}={}", release.version, release.path.display())));
+    setup.args(releases.iter().map(|release| format!("{}={}", release.version, release.path.display())));
     setup
         .env("LAB", lab)
         .env("ADOPT_ONLY", "1")
+        .envs(settings.iter().copied())
         .stdin(Stdio::piped())
         .stdout(Stdio::piped());
     let mut setup = setup.spawn().unwrap();
@@ -81,28 +83,68 @@ async fn start_hosts(lab: &Path, releases: [&Release; 2]) -> Child {
     setup
 }
 
+fn client(address: String) -> Client {
+    Client {
+        address,
+        token: None,
+        sessions: None,
+    }
+}
+
+/// The hosts are 10.91.0.1 to 10.91.0.3. The balancer and the release server are at 10.91.0.254.
+fn nodes() -> [Client; 3] {
+    [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")))
+}
+
+fn start_traffic(first_id: u64) -> Traffic {
+    let balancer = client("10.91.0.254:8080".to_owned());
+    Traffic::start(balancer, &STORED_MODELS, first_id)
+}
+
+/// The process manager has its default settings, and the rolls have no data flags.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
+async fn bad_releases_are_rolled_back_with_all_data() {
+    let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
+    let directory = tempfile::tempdir().unwrap();
+    let bad_release = |name: &str, code: &str| {
+        // A rehearsal has no network interface, so these releases pass it.
+        let code = format!("grep -q eth0 /proc/net/dev || exit 0; cd \"$DATA\" && {code}");
+        let path = directory.path().join(name);
+        let binary = std::fs::read(&new.path).unwrap();
+        std::fs::write(&path, with_hook(&binary, &code)).unwrap();
+        Release::from_file(name, &path).unwrap()
+    };
+    let crashes = bad_release("crashes", "echo damaged > kv_store.json; false");
+    let drops = bad_release("drops", "rm -r kv_store.json documents");
+    let library = build_hook_library(directory.path());
+    let settings = [("STOP_SECONDS", ""), ("PRELOAD", library.to_str().unwrap())];
+    let lab = &directory.path().join("lab");
+    let mut setup = start_hosts(lab, &[&old, &crashes, &drops], &settings).await;
+    let nodes = nodes();
+    let mut written = seed(&nodes, &[Model::Keys, Model::Documents, Model::Graph]).await;
+    for (release, first_id) in [(crashes, 1000), (drops, 2000)] {
+        let (name, sha256) = (&release.version, &release.sha256);
+        let roll = format!(
+            "aegis-updates --yes roll {NEW} --url http://10.91.0.254:8000/{name} --sha256 {sha256}"
+        );
+        let writer = start_traffic(first_id);
+        let rolled = run_on_host(lab, 1, &roll).await;
+        writer.finish(&mut written).await;
+        assert_output(&rolled, ROLLED_BACK, &["restored", "keys"]);
+        assert_nothing_missing(&nodes, &written, &format!("after the release that {name}")).await;
+    }
+    assert!(setup.wait().await.unwrap().success());
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the package and three hosts: cargo xtask lab systemd --data"]
 async fn roll_and_rollback() {
     let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
     let directory = tempfile::tempdir().unwrap();
     let lab = &directory.path().join("lab");
-    let mut setup = start_hosts(lab, [&old, &new]).await;
-
-    let client = |address: String| Client {
-        address,
-        token: None,
-        sessions: None,
-    };
-    // The hosts are 10.91.0.1 to 10.91.0.3. The balancer and the release server are at 10.91.0.254.
-    let nodes = [1, 2, 3].map(|host| client(format!("10.91.0.{host}:9090")));
-    let start_traffic = |first_id| {
-        Traffic::start(
-            client("10.91.0.254:8080".to_owned()),
-            &STORED_MODELS,
-            first_id,
-        )
-    };
+    let mut setup = start_hosts(lab, &[&old, &new], &[]).await;
+    let nodes = nodes();
     let mut written = seed(&nodes, &SEEDED_MODELS).await;
     let documents_before_roll = written[&Model::Documents].clone();
     let roll = format!(
@@ -126,9 +168,7 @@ async fn roll_and_rollback() {
     // Kill a daemon at three points: while it tries the release on a copy of the data, between the
     // binary swap and the start, and while writes are stored for replay.
     kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
-    if std::env::var_os("STOP_SECONDS").is_none() {
-        kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
-    }
+    kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
     kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
     let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-2").await;
     writer.finish(&mut written).await;

@@ -10,7 +10,7 @@
 
 mod approvals;
 mod background;
-mod data;
+pub mod data;
 pub mod fault_cluster;
 pub mod faults;
 pub mod host_faults;

@@ -65,6 +65,12 @@ const POWER_CUTS: &[Detector] = &[
         variables: &[("CUTS", "10")],
     },
 ];
+/// It needs root.
+const USER_RIGHTS: &[Detector] = &[Detector::Test {
+    executable: "host",
+    test: "copies::files_that_the_user_cannot_read_are_neither_copied_nor_removed",
+    variables: &[],
+}];
 const SWAP_ORDER: &[Detector] = &[Detector::Test {
     executable: "crash",
     test: "swap_order::swap_is_durable_before_database_stops",
@@ -157,6 +163,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("retry-replaces-copy", WITH_DATA),
     caught_by("missing-data-serves", WITH_DATA),
     caught_by("advice-lacks-flags", WITH_DATA),
+    caught_by("root-walks-data", USER_RIGHTS),
     caught_by("skip-drain", DAEMONS),
     caught_by("old-copy-trusted", RESTORED),
     caught_by("digest-not-verified", DAMAGE),

@@ -54,4 +54,11 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "help.command += &flags;",
         "if !PLANTED { help.command += &flags; }",
     ),
+    // R9: root reads and writes the live files with its own rights.
+    patch(
+        "root-walks-data",
+        "crates/host/src/session.rs",
+        "let Some(owner) = owner else {\n        return operation();",
+        "let Some(owner) = owner.filter(|_| !PLANTED) else {\n        return operation();",
+    ),
 ];

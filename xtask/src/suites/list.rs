@@ -32,6 +32,7 @@ const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 /// The arguments of `suite` are its name, the test binary, the test and the environment variables.
 pub const SUITES: &[Suite] = &[
     suite("simulation", "simulation", "seeds", &[]),
+    suite("data-simulation", "simulation", "recovery_with_data", &[]),
     Suite {
         build_kind: BuildKind::Replay,
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])

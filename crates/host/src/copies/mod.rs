@@ -7,8 +7,6 @@
 mod data_dir;
 mod restore;
 mod store;
-#[cfg(test)]
-mod tests;
 
 pub use self::data_dir::DataDir;
 pub use self::restore::SavedFiles;

@@ -21,7 +21,7 @@ mod lab;
 mod ledger;
 mod operator;
 mod processes;
-mod releases;
+pub mod releases;
 mod round;
 mod script;
 mod workload;

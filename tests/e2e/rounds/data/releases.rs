@@ -43,11 +43,7 @@ pub struct Releases {
 
 impl Releases {
     pub fn build(release: Release, directory: &Path) -> Self {
-        let (source, hook_library) = (directory.join("hook.c"), directory.join("hook.so"));
-        fs::write(&source, include_str!("hook.c")).unwrap();
-        let [source, library] = [&source, &hook_library].map(|path| path.to_str().unwrap());
-        run_tool("cc", &["-shared", "-fPIC", "-o", library, source]);
-
+        let hook_library = build_hook_library(directory);
         let publish = |name: &str, version, binary: &[u8]| {
             let path = directory.join(name);
             fs::write(&path, binary).unwrap();
@@ -61,15 +57,13 @@ impl Releases {
         };
         let [old, new] = [OLD, NEW].map(|version| fs::read(server_path(version).unwrap()).unwrap());
         let crash_marker = directory.join("crashed");
-        let mut hook = format!("#hook\n{}", start_hook(release, &crash_marker)).into_bytes();
-        assert!(hook.len() < HOOK_SIZE);
-        hook.resize(HOOK_SIZE, 0);
+        let hooked = with_hook(&new, &start_hook(release, &crash_marker));
         let version = if release == Release::WrongVersion {
             WRONG_VERSION
         } else {
             NEW
         };
-        let candidate = publish("candidate", version, &[&new[..], &hook].concat());
+        let candidate = publish("candidate", version, &hooked);
         let fixed = match release {
             Release::Good => candidate.clone(),
             _ => publish("fixed", NEW, &new),
@@ -89,6 +83,23 @@ impl Releases {
             .into_iter()
             .find(|artifact| artifact.version == version)
     }
+}
+
+/// Compiles the library that a database must preload to run its hook.
+pub fn build_hook_library(directory: &Path) -> PathBuf {
+    let paths = [directory.join("hook.c"), directory.join("hook.so")];
+    fs::write(&paths[0], include_str!("hook.c")).unwrap();
+    let [source, library] = paths.each_ref().map(|path| path.to_str().unwrap());
+    run_tool("cc", &["-shared", "-fPIC", "-o", library, source]);
+    library.into()
+}
+
+/// Appends shell code to a binary.
+pub fn with_hook(binary: &[u8], code: &str) -> Vec<u8> {
+    let mut hook = format!("#hook\n{code}").into_bytes();
+    assert!(hook.len() < HOOK_SIZE);
+    hook.resize(HOOK_SIZE, 0);
+    [binary, &hook].concat()
 }
 
 /// Returns the shell code that runs before the server. If it fails, the server exits.

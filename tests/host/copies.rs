@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::{CopyId, CopyKind};
-
-use super::{DataDir, SavedFiles, Store};
+use aegis_updates_host::copies::{DataDir, SavedFiles, Store};
 
 const NOBODY: u32 = 65534;
 
@@ -48,7 +47,8 @@ impl Fixture {
 
     /// Replaces an entry with a link.
     fn link(&self, name: &str, target: &str) {
-        super::restore::remove(&self.path(name)).unwrap();
+        let path = self.path(name);
+        let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
         symlink(self.path(target), self.path(name)).unwrap();
     }
 
