@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Output, Stdio};
 use std::time::Duration;
 
+use aegis_updates_core::base::version::Supported;
 use aegis_updates_testbed::api::Api;
 use aegis_updates_testbed::cluster::cleanup::{kill_processes_under, processes_under};
 use aegis_updates_testbed::origin::Origin;
@@ -20,6 +21,8 @@ use tokio::process::{Child, Command};
 
 pub const NODES: [&str; 3] = ["db1", "db2", "db3"];
 pub const CURRENT_BUILD: &str = env!("CARGO_BIN_EXE_aegis-updates");
+/// The newest cluster version that the current build supports. A new cluster starts at it.
+pub const NEWEST_VERSION: u32 = Supported::THIS_BUILD.newest.0;
 pub const TIMEOUT: Duration = Duration::from_secs(90);
 /// The address of the release server. Member addresses and release URLs are part of the stored
 /// state, so they are fixed.

@@ -11,7 +11,7 @@ use aegis_updates_core::base::base64::Base64;
 use aegis_updates_testbed::api::Api;
 use serde_json::{Value, json};
 
-use crate::cluster::{CURRENT_BUILD, Cluster, NODES, TIMEOUT, address};
+use crate::cluster::{CURRENT_BUILD, Cluster, NEWEST_VERSION, NODES, TIMEOUT, address};
 use crate::fixture::{self, FORMAT_2, Scene};
 use crate::scenario;
 
@@ -89,9 +89,12 @@ async fn backup_of_a_newer_cluster_version_is_rejected() {
         members: Vec::new(),
         token: token.trim().to_owned(),
     };
-    // Restore a minimal backup through `/records`. Cluster version 4 is too new, and version 2
-    // succeeds without an error code.
-    for (version, code) in [(4, json!("cluster_version")), (2, Value::Null)] {
+    // Restore a minimal backup through `/records`. The newest supported cluster version succeeds
+    // without an error code.
+    for (version, code) in [
+        (NEWEST_VERSION + 1, json!("cluster_version")),
+        (NEWEST_VERSION, Value::Null),
+    ] {
         let settings =
             json!({ "cluster": null, "version": version, "next_plan": 1, "cache_floor": 0 });
         let row = Base64::from(rmp_serde::to_vec_named(&settings).unwrap());
@@ -119,11 +122,7 @@ async fn marker_and_store_get_their_format_number_at_finalize() {
     for node in NODES {
         assert_eq!(formats(node), (None, "1\n".to_owned()), "{node}");
     }
-    let finalize = async || {
-        let output = cluster.try_run("db1", "cluster finalize --yes").await;
-        output.status.success().then_some(())
-    };
-    cluster.wait_for("the cluster is finalized", finalize).await;
+    scenario::finalize(&cluster).await;
     for node in NODES {
         let is_raised = async || (formats(node) == (Some(2), "2\n".to_owned())).then_some(());
         cluster

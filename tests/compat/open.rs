@@ -2,16 +2,16 @@
 //! build wrote). Each test checks that the API still reports the recorded contents, and finishes
 //! the plan (a rolling update, or "roll") that was active.
 //!
-//! `FORMAT_1` and `FORMAT_2` select the release by its storage format, and `Scene` selects the
-//! status of the active plan.
+//! `FORMAT_1`, `FORMAT_2` and `VERSION_2` select the release by its storage format or cluster
+//! version, and `Scene` selects the status of the active plan.
 
 use std::fs;
 
 use aegis_updates_raft::pki::{self, Authority, Credentials};
 use serde_json::Value;
 
-use crate::cluster::{Cluster, NODES};
-use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene};
+use crate::cluster::{Cluster, NEWEST_VERSION, NODES};
+use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene, VERSION_2};
 use crate::scenario::{self, NEW_VERSION, OLD_VERSION};
 
 /// Response fields that are not compared: display text, values derived from the current state, and
@@ -53,14 +53,7 @@ async fn format_1_rollback_in_progress_completes() {
 #[tokio::test(flavor = "multi_thread")]
 async fn format_2_roll_in_progress_completes() {
     let (cluster, manifest) = open(FORMAT_2, Scene::InProgress).await;
-    // The fixture invalidated `prices` at cache epoch 12, and all keys at epoch 5. A value from an
-    // earlier epoch must still be rejected.
-    for (key, min_epoch) in [("prices", 12), ("other", 5)] {
-        let set = |epoch: u64| format!("cache set {key} value --epoch {epoch}");
-        let stale = cluster.try_run("db1", &set(min_epoch - 1)).await;
-        assert!(!stale.status.success(), "{stale:?}");
-        cluster.run("db1", &set(min_epoch)).await;
-    }
+    assert_cache_floors_hold(&cluster).await;
     complete(&cluster, &manifest).await;
 }
 
@@ -78,13 +71,51 @@ async fn format_2_rollback_in_progress_completes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn format_2_export_verifies_and_backup_restores() {
-    let (mut cluster, _) = fixture::unpack(FORMAT_2, Scene::InProgress).await;
+    verify_export_and_restore_backup(FORMAT_2).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_2_roll_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_2, Scene::InProgress).await;
+    assert_cache_floors_hold(&cluster).await;
+    complete(&cluster, &manifest).await;
+    let version = cluster.get("db1", "/cluster").await["version"].take();
+    assert_eq!(version, 2, "only an operator raises the cluster version");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_2_paused_roll_resumes_after_finalize() {
+    let (cluster, manifest) = open(VERSION_2, Scene::Paused).await;
+    scenario::finalize(&cluster).await;
+    assert_eq!(
+        cluster.get("db1", "/cluster").await["version"],
+        NEWEST_VERSION
+    );
+    resume(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_2_rollback_in_progress_completes() {
+    let (cluster, manifest) = open(VERSION_2, Scene::RollingBack).await;
+    roll_back(&cluster, &manifest).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn version_2_export_verifies_and_backup_restores() {
+    verify_export_and_restore_backup(VERSION_2).await;
+}
+
+async fn verify_export_and_restore_backup(commit: &str) {
+    let (mut cluster, _) = fixture::unpack(commit, Scene::InProgress).await;
     cluster.run("db1", "journal verify journal.jsonl").await;
     // Replace db1's data with a new cluster, and restore the fixture's backup into that.
     fs::remove_dir_all(cluster.path("db1/updater")).unwrap();
     fs::remove_file(cluster.path("db1/.database.aegis-updates-cluster")).unwrap();
     scenario::init(&mut cluster).await;
-    assert_eq!(cluster.get("db1", "/cluster").await["version"], 2);
+    assert_eq!(
+        cluster.get("db1", "/cluster").await["version"],
+        NEWEST_VERSION
+    );
 
     cluster
         .run("db1", "cluster restore backup.jsonl --yes")
@@ -189,6 +220,17 @@ fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
             }
         }
         _ => assert_eq!(current, recorded_value, "{path}"),
+    }
+}
+
+async fn assert_cache_floors_hold(cluster: &Cluster) {
+    // The fixture invalidated `prices` at cache epoch 12, and all keys at epoch 5. A value from an
+    // earlier epoch must still be rejected.
+    for (key, min_epoch) in [("prices", 12), ("other", 5)] {
+        let set = |epoch: u64| format!("cache set {key} value --epoch {epoch}");
+        let stale = cluster.try_run("db1", &set(min_epoch - 1)).await;
+        assert!(!stale.status.success(), "{stale:?}");
+        cluster.run("db1", &set(min_epoch)).await;
     }
 }
 

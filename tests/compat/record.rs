@@ -38,6 +38,9 @@ async fn record_fixture() {
         .push(("AEGIS_UPDATES_IMAGE_EVERY", "100".to_owned()));
     scenario::form(&mut cluster).await;
     scenario::add_history(&cluster).await;
+    if ![fixture::FORMAT_1, fixture::FORMAT_2].contains(&commit.as_str()) {
+        scenario::add_version_2_features(&cluster).await;
+    }
     if commit != fixture::FORMAT_1 {
         scenario::add_format_2_features(&cluster).await;
     }

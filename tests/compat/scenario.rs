@@ -186,6 +186,27 @@ pub async fn add_format_2_features(cluster: &Cluster) {
     save_output(cluster, "journal.jsonl", "journal export").await;
 }
 
+/// Creates the kinds of token that cluster version 2 introduced.
+pub async fn add_version_2_features(cluster: &Cluster) {
+    save_output(
+        cluster,
+        "cache.token",
+        "token create --role cache --id shop",
+    )
+    .await;
+    save_output(cluster, "join.token", "cluster join-token --reusable").await;
+}
+
+/// Raises the cluster version to the newest. Retries until the leader knows what every member
+/// supports.
+pub async fn finalize(cluster: &Cluster) {
+    let attempt = async || {
+        let output = cluster.try_run("db1", "cluster finalize --yes").await;
+        output.status.success().then_some(())
+    };
+    cluster.wait_for("the cluster is finalized", attempt).await;
+}
+
 /// Starts a roll to `NEW_VERSION`, and returns its ID when one node is updated and the next is
 /// draining.
 pub async fn start_roll(cluster: &Cluster) -> String {
