@@ -33,6 +33,7 @@ fields! {
     Globals {
         endpoint: Vec<String>, context: Option<String>, token_file: Option<PathBuf>, output: Format,
         consistency: Option<_>, timeout: Option<_>, yes: bool, reason: Option<String>, idempotency_key: Option<String>,
+        ca_file: Option<PathBuf>,
     }
     ServeArgs {
         config: PathBuf, join: Option<PathBuf>, dev: bool, data_dir: Option<PathBuf>, listen: Option<SocketAddr>,
@@ -45,20 +46,21 @@ variants! {
     Verb {
         Roll, Top, Plan, Node, Release, Policy, Snapshot, Scope, Cache, Admin, Cluster, Token, Journal, Config,
         Adopt { config, port, name }, Doctor { config }, Serve, RunDatabase { config, detach, foreground },
-        Completions { shell },
+        Completions { shell }, DataHelper { config, job, isolated }, Context { 0 }, ManPages { directory },
     }
     ConfigVerb { Check { config }, Example, Show { config } }
     ClusterVerbs { Cluster { 0 } }
     ClusterVerb {
-        Init { config, ca_certificate, ca_key }, Recover { config }, Join { config, join_token_file }, Show, Members,
-        Leader, Transfer { node }, Moved { node, peer }, Promote { node }, Demote { node }, Replace { old, new },
-        Remove { node }, Set, RotateCa { ca_certificate, ca_key }, Finalize { to }, Hold, Archive,
-        CanStop { node, wait }, JoinToken { ttl },
+        Init { config, ca_certificate, ca_key, save_token }, Recover { config }, Join { config, join_token_file }, Show,
+        Members, Leader, Transfer { node }, Moved { node, peer }, Promote { node }, Demote { node },
+        Replace { old, new }, Remove { node }, Set, RotateCa { ca_certificate, ca_key }, Finalize { to }, Hold, Archive,
+        CanStop { node, wait }, JoinToken { ttl, reusable },
     }
     NodeVerbs { Node { 0 } }
     NodeVerb {
         List, Show { node }, Label { node, labels }, Logs { node, lines }, Retry { node, plan }, Skip { node, plan },
-        Drain, Undrain { node }, Arm { nodes }, Accept { node }, Leave { config }, ReleaseSlot { node, host_is_off },
+        Drain, Undrain { node }, Arm { nodes, all }, Accept { node }, Leave { config },
+        ReleaseSlot { node, host_is_off }, MarkDown { node }, MarkUp { node },
     }
     RollVerbs { Roll, Restart, Rollback }
 }

@@ -5,7 +5,9 @@ use std::net::SocketAddr;
 use std::num::NonZeroUsize;
 
 use aegis_updates::cli::{ConfigVerb, Exit};
-use aegis_updates::config::database::{Adapter, Commands, Endpoint, Http, Manager, RejoinEvidence};
+use aegis_updates::config::database::{
+    Adapter, Commands, Condition, Counter, Endpoint, Http, Manager, RejoinEvidence,
+};
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
 
@@ -44,9 +46,15 @@ fields! {
     Http {
         health: Endpoint, version_pointer: String, drain: Option<Endpoint>, undrain: Option<Endpoint>,
         flush: Option<Endpoint>, safe_to_stop: Option<Endpoint>, delegate: Option<Endpoint>, backup: Option<Endpoint>,
-        probe_arguments: Vec<String>,
+        probe_arguments: Vec<String>, version: Option<Endpoint>, caught_up: Option<Endpoint>, leader: Option<Endpoint>,
+        transfer_leadership: Option<Endpoint>, member_id_pointer: Option<String>, client_certificate: Option<PathBuf>,
+        inventory: BTreeMap<String, Counter>,
     }
-    Endpoint { url: String, method: String, statuses: Vec<u16> }
+    Endpoint { url: String, method: String, statuses: Vec<u16>, body: Option<String>, condition: Option<Condition> }
+    Condition {
+        pointer: String, equals: Option<serde_json::Value>, equals_pointer: Option<String>, at_most: Option<u64>,
+    }
+    Counter { url: String, pointer: String, files: Vec<String> }
     check::Problem { key: &'static str, why: String }
     environment::Problem { line: usize, why: String }
 }
@@ -63,7 +71,8 @@ variants! {
 }
 traits! {
     [Debug + Clone + Eq + Serialize + DeserializeOwned] for Config, Node, Tls, Database, Commands, Http, Endpoint;
-    [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for Condition, Counter;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned + Default] for Cluster, Listen, Raft, Timeouts, Log, Tls;
     [Debug + Copy + Eq + Serialize + DeserializeOwned] for Manager;
     [Debug + Copy + Eq + Serialize + DeserializeOwned + Default] for Profile, LogFormat, Adapter, RejoinEvidence;
     [Debug + Clone + Eq + Display] for Problem;
@@ -80,6 +89,8 @@ fn functions(path: &Path) {
     let _: fn(&Config) = command::note_loopback;
     let _: fn(&str) -> Result<Vec<(String, String)>, environment::Problem> = environment::parse;
     let _: fn(&[String], &[&str]) -> Option<String> = database::argument;
+    let _: fn(Config) -> Config = compat::fill_defaults;
+    let _: fn(&Config) -> Option<String> = compat::inferred_database_address;
     let _: fn(&mut Config) = Config::hide_secrets;
     let _: fn(&Raft) -> (_, _, _) = Raft::timing;
     let _: fn(&Listen) -> String = Listen::members_address;
@@ -106,7 +117,12 @@ fn sections(config: &Config) {
     let _: [Option<NonZeroUsize>; 2] = [origins.builders_needed, origins.releases_kept];
     let _: (bool, Option<bool>, Option<_>) =
         (origins.allow_unsigned, origins.shares, origins.look_every);
-    let _: [&Option<PathBuf>; 2] = [&notify.url_file, &notify.secret_file];
+    let _: [&Option<PathBuf>; 4] = [
+        &notify.url_file,
+        &notify.secret_file,
+        &notify.slack_url_file,
+        &notify.alertmanager_url_file,
+    ];
     let _: [&Vec<String>; 4] = [
         &hooks.after_drain,
         &hooks.after_undrain,
@@ -118,6 +134,7 @@ fn sections(config: &Config) {
     }
     for check in checks.values() {
         let _: [&Option<String>; 2] = [&check.prometheus, &check.query];
+        let _: [&Option<PathBuf>; 2] = [&check.headers_file, &check.ca_file];
         let _: (Option<f64>, Option<f64>, &Vec<String>) = (check.most, check.least, &check.command);
     }
 }

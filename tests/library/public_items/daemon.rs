@@ -23,7 +23,7 @@ fields! {
 variants! {
     Error {
         NoCluster, Form, Identity, Credentials, NoCredentials, Tls, Marker, Host, Process, Ledger, Lock,
-        Listen { address, source }, Store, Consensus, Start, Clock, Files, Fatal,
+        Listen { address, source }, Store, Consensus, Start, Clock, Files, Fatal, Cloned { node, address }, Format,
     }
     FormError {
         Identity, Member { cluster, node, data_dir }, Former, Credentials, Directories, Owned { cluster, marker },

@@ -25,10 +25,15 @@ fields! {
         cohort: Option<&str>, not_before_unix_ms: Option<u64>, hard_fork: bool, irreversible: bool, approvals: usize,
         takes_ms: u64, now_unix_ms: u64,
     }
+    ActivationReport {
+        decision: ActivationDecision, policy_reasons: Vec<ActivationReason>, plan_blockers: Vec<ActivationReason>,
+    }
+    ActivationReason { code: String, detail: String }
 }
 variants! {
     ActivationScope { Cluster, Named { 0 }, Nodes { 0 } }
     InFlightIncompatibilityAction { Drain, Finish, Abort, Delegate }
+    ActivationDecision { Allow, Defer, Deny }
     Decision { Allow, Defer { 0 }, Deny { 0 } }
     Reason {
         NotScheduled, OtherCohort { 0 }, Outside { 0 }, TooEarly { left_ms }, Approvals, HardFork, Irreversible,
@@ -50,10 +55,14 @@ traits! {
     [Debug + Display + Copy + Ord + Hash + FromStr + Serialize + DeserializeOwned] for Hash32;
     [Debug + Display + Clone + Eq + FromStr + Serialize + DeserializeOwned] for Window;
     [Debug + Copy + Default + Eq + Serialize + DeserializeOwned] for InFlightIncompatibilityAction;
+    [Debug + Clone + Eq] for ActivationReport;
+    [Debug + Copy + Eq + Serialize + DeserializeOwned] for ActivationDecision;
+    [Debug + Clone + Eq + Serialize + DeserializeOwned] for ActivationReason;
     [StdError + Clone + Eq] for Reason, Error;
 }
 
 const _: Epoch = Epoch::new(0);
+const _: u64 = Epoch::new(0).get();
 const _: Hash32 = Hash32::from_bytes([0; 32]);
 const _: OtaPolicyEvaluator = OtaPolicyEvaluator::new();
 
@@ -101,6 +110,9 @@ async fn service(
     let _: UpgradeStatus = service.upgrade_status().await?;
     let _: OtaManager = service.ota("1.0.0");
     let manager: OtaManager = OtaManager::new("1.0.0", OTAConfig::default());
+    let _: ActivationReport = OtaPolicyEvaluator::new()
+        .evaluate_in_cluster(&manager, &ActivationScope::Cluster)
+        .await?;
     let in_flight = InFlightIncompatibilityAction::Drain;
     let cutover = manager.begin_scoped_cutover(&ActivationScope::Cluster, in_flight, false);
     let _: SessionCompatibilityPlan = cutover.await?;

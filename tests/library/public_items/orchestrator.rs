@@ -3,7 +3,7 @@
 use aegis_updates::maintenance::Hash32;
 use aegis_updates::orchestrator::*;
 use aegis_updates::rollback::{restore_backup, rollback_node, rollback_nodes};
-use aegis_updates::version::{ClusterVersionInfo, NodeVersion, VERSION};
+use aegis_updates::version::{ClusterVersionInfo, NodeVersion, VERSION, cluster_versions};
 
 use super::*;
 
@@ -39,6 +39,8 @@ async fn functions(
     node: ClusterNode,
 ) -> Result<(), Box<dyn StdError>> {
     let orchestrator: UpdateOrchestrator = UpdateOrchestrator::new("binary", path);
+    let _: UpdateOrchestrator = orchestrator.clone().accept_loss("vault").skip_rehearsal();
+    let _: Result<ClusterVersionInfo, Error> = cluster_versions().await;
     let _: Result<UpdatePlan, Error> =
         orchestrator.create_plan("version", "url", "sha256", vec![node.clone()]);
     let _: Result<(), Error> = orchestrator.execute_plan("id").await;
