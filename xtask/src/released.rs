@@ -6,13 +6,18 @@ use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
+use crate::real_aegis;
 use crate::setup::{self, BuildEnv, FEATURES};
 use crate::shell::{Failure, capture_stdout, error_at, run};
 
 /// The commit of the release that wrote version 1 of the on-disk format.
 const FORMAT_1: &str = "35a038b9";
-/// The commit of the newest release. Its daemons must work in one cluster with this build's.
-const PREVIOUS: &str = "4e5226d1";
+/// The commit of the release that supports only cluster version 1. Its daemons must work in one
+/// cluster with this build's.
+const VERSION_1: &str = "4e5226d1";
+/// The commit of the newest release. Its daemons must work in one cluster with this build's, and
+/// this build must be able to roll back what they rolled.
+const PREVIOUS: &str = "d02c4980";
 
 /// Records `tests/compat/fixtures/COMMIT.tar.zst` with the build of that commit.
 pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
@@ -24,33 +29,53 @@ pub fn fixture(arguments: &[String]) -> Result<(), Failure> {
         return Err(Failure(help.to_owned()));
     }
     let build_env = setup::build_env()?;
-    run_test(&build_env, commit, "compat", "record::record_fixture")
+    run(&mut test_command(
+        &build_env,
+        commit,
+        "compat",
+        "record::record_fixture",
+    )?)
 }
 
-/// Upgrades running clusters of both released builds to this one.
+/// Upgrades running clusters of every released build to this one.
 pub fn upgrade(arguments: &[String]) -> Result<(), Failure> {
     if !arguments.is_empty() {
         return Err(Failure("usage: cargo xtask upgrade".to_owned()));
     }
     let build_env = setup::build_env()?;
-    run_test(&build_env, PREVIOUS, "e2e", "two_builds::")?;
-    run_test(&build_env, FORMAT_1, "compat", "live_migration::")
+    let servers = real_aegis::ensure_servers(&build_env)?;
+    for (commit, binary, filter) in [
+        (PREVIOUS, "e2e", "real_aegis::upgrade::"),
+        (PREVIOUS, "e2e", "two_builds::"),
+        (VERSION_1, "e2e", "two_builds::"),
+        (FORMAT_1, "compat", "live_migration::"),
+    ] {
+        run(test_command(&build_env, commit, binary, filter)?.env(real_aegis::ENV_VAR, &servers))?;
+    }
+    Ok(())
 }
 
-/// Builds `commit`, then runs the ignored tests that match `filter` with the path to that build.
-fn run_test(build_env: &BuildEnv, commit: &str, binary: &str, filter: &str) -> Result<(), Failure> {
+/// Builds `commit`, and returns the command that runs the ignored tests that match `filter` with
+/// the path to that build.
+fn test_command(
+    build_env: &BuildEnv,
+    commit: &str,
+    binary: &str,
+    filter: &str,
+) -> Result<Command, Failure> {
     let (commit, program) = build(build_env, commit)?;
     run(build_env
         .cargo()
         .args(["build", "--workspace", "--bins", "--examples"])
         .args(FEATURES))?;
-    run(build_env
-        .cargo()
+    let mut command = build_env.cargo();
+    command
         .env("RELEASED_COMMIT", commit)
         .env("RELEASED_BUILD", program)
         .args(["test", "--workspace", "--test", binary])
         .args(FEATURES)
-        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]))
+        .args(["--", "--ignored", "--nocapture", "--test-threads=1", filter]);
+    Ok(command)
 }
 
 /// Builds a commit once per target directory. Returns its short hash and its binary.

@@ -11,6 +11,7 @@ mod rolls;
 mod rotation_time;
 mod sessions;
 mod traffic;
+mod upgrade;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,7 +19,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
-use aegis_updates_testbed::cluster::Cluster;
+use aegis_updates_testbed::cluster::{Cluster, Tools};
 use aegis_updates_testbed::haproxy::Haproxy;
 use aegis_updates_testbed::load_balancer::LoadBalancer;
 use aegis_updates_testbed::releases::Release;
@@ -134,10 +135,13 @@ impl AegisCluster {
     /// Starts three nodes on the old version, each with 20 records in these models. Returns `None`
     /// if a prerequisite is missing.
     async fn new(models: &[Model]) -> Option<Self> {
+        Self::with_tools(stage::tools(Timings::DEMO), models).await
+    }
+
+    /// Like `new`, for daemons of another build.
+    async fn with_tools(tools: Tools, models: &[Model]) -> Option<Self> {
         let (old, new) = (prebuilt_server(OLD)?, prebuilt_server(NEW)?);
-        let cluster = Cluster::form_with_release(stage::tools(Timings::DEMO), &old)
-            .await
-            .unwrap();
+        let cluster = Cluster::form_with_release(tools, &old).await.unwrap();
         stage::observe(&cluster).await;
         let nodes = cluster.databases().into_values();
         let nodes: Vec<_> = nodes

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use aegis_updates_core::base::version::Supported;
 use aegis_updates_core::plans::strategy::OnNodeFailure;
 use aegis_updates_testbed::api::ApiResponse;
 use aegis_updates_testbed::cluster::Cluster;
@@ -25,8 +26,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(150);
 const LOG_TAIL_LINES: usize = 40;
 const ACTIVE_STATUSES: [&str; 3] = ["InProgress", "Paused", "RollingBack"];
 
+/// The newest cluster version that the current build supports.
+pub const NEWEST_VERSION: u32 = Supported::THIS_BUILD.newest.0;
+
 pub struct MixedCluster {
     pub cluster: Cluster,
+    /// The newest cluster version that the released build supports. The cluster starts at it.
+    pub released_version: u32,
     /// The directory of the daemon's binary. An upgrade replaces the binary as a package does, so
     /// that the database supervisors switch to it too.
     install_dir: tempfile::TempDir,
@@ -36,7 +42,7 @@ pub struct MixedCluster {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Build {
-    /// The newest released version.
+    /// The release that `RELEASED_BUILD` names.
     Released,
     /// The build under test.
     Current,
@@ -53,7 +59,7 @@ impl Build {
     }
 
     /// Atomically replaces the binary in `directory`, and returns its path.
-    fn install(self, directory: &Path) -> PathBuf {
+    pub fn install(self, directory: &Path) -> PathBuf {
         let (new, path) = (directory.join("new"), directory.join("aegis-updates"));
         let copied = Command::new("cp").arg(self.program()).arg(&new).status();
         assert!(copied.unwrap().success());
@@ -71,11 +77,19 @@ impl MixedCluster {
         let cluster = Cluster::form(tools, &Recipe::healthy("1.0.0"))
             .await
             .unwrap();
+        let formed = cluster.api.get("/cluster", WAIT_TIMEOUT).await.unwrap();
         Self {
             cluster,
+            released_version: serde_json::from_value(formed["version"].clone()).unwrap(),
             install_dir: binary_dir,
             replaced_daemons: 0,
         }
+    }
+
+    /// Whether the current build supports a cluster version that the released build does not.
+    /// If not, `cluster finalize` changes nothing and the API cannot tell the builds apart.
+    pub fn has_newer_version(&self) -> bool {
+        self.released_version < NEWEST_VERSION
     }
 
     /// Stops a host's daemon gracefully, and starts `build` in its place.
@@ -103,8 +117,8 @@ impl MixedCluster {
             .await;
         // The newest cluster version that each build supports identifies it.
         let newest = match build {
-            Build::Released => 1,
-            Build::Current => 3,
+            Build::Released => self.released_version,
+            Build::Current => NEWEST_VERSION,
         };
         let member = self.address(name);
         let description = format!("{name} has rejoined with the {build:?} build");

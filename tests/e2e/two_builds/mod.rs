@@ -1,10 +1,10 @@
-//! Tests the newest released build of aegis-updates and this build in one cluster of real daemons.
+//! Tests a released build of aegis-updates and this build in one cluster of real daemons.
 //!
 //! Daemons are upgraded and downgraded host by host during rolls (rolling updates of the database).
-//! `cluster finalize` then raises the cluster version, which selects the data formats in use, from
-//! 1 to 3. After that, the released build must refuse to start.
+//! `cluster finalize` then raises the cluster version, which selects the data formats in use, to
+//! the newest. After that, the released build must refuse to start.
 //!
-//! `cargo xtask upgrade` builds the release and runs this test.
+//! `cargo xtask upgrade` runs this test once for each release with stored format 2.
 
 mod digests;
 mod mixed_cluster;
@@ -21,8 +21,9 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout};
 
 use self::digests::{Comparison, DigestPoller};
-use self::mixed_cluster::{Build, MixedCluster};
-use self::processes::DatabasePids;
+pub use self::mixed_cluster::Build;
+use self::mixed_cluster::{MixedCluster, NEWEST_VERSION};
+pub use self::processes::DatabasePids;
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 /// How long a node is observed after its update. Long enough to replace a daemon meanwhile.
@@ -54,11 +55,8 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
         "each database must start exactly three times: initially and once per roll"
     );
     finalize(&mut mixed).await;
-    check_old_daemon_refuses_to_start(&mut mixed).await;
-    println!(
-        "database PIDs after four more daemon starts:         {:?}",
-        pids.seen()
-    );
+    let refused_starts = check_old_daemon_refuses_to_start(&mut mixed).await;
+    println!("database PIDs after finalizing: {:?}", pids.seen());
     assert_eq!(pids.seen(), after_rolls);
     // The finalized cluster can still update a node.
     let plan = mixed.begin_plan("1.3.0", &["n1"]).await;
@@ -74,7 +72,7 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
     let (replaced_count, seconds) = (mixed.replaced_daemons, started_at.elapsed().as_secs());
     println!(
         "net two-builds: runs=1 violations={} seconds={seconds} faults: exchanged-daemon={replaced_count} \
-         refused-start=2 covered: plans=3 compared-indexes={indexes} across-builds={across}",
+         refused-start={refused_starts} covered: plans=3 compared-indexes={indexes} across-builds={across}",
         comparison.mismatches.len()
     );
     let message = format!("state digests differ: {:#?}", comparison.mismatches);
@@ -82,7 +80,8 @@ async fn daemons_upgrade_and_downgrade_in_mid_roll_until_finalized() {
         .ensure(comparison.mismatches.is_empty(), &message)
         .await;
     let message = format!("too few states were compared: {comparison}");
-    mixed.ensure(indexes >= 10 && across >= 2, &message).await;
+    let spans_builds = across >= 2 || !mixed.has_newer_version();
+    mixed.ensure(indexes >= 10 && spans_builds, &message).await;
 }
 
 /// Upgrades every daemon during a roll. The cluster cannot be finalized until the last one is
@@ -97,7 +96,7 @@ async fn upgrade_in_mid_roll(mixed: &mut MixedCluster) {
         }
     }
     mixed.wait_for_completion(&plan).await;
-    wait_for_version(mixed, 1).await;
+    wait_for_version(mixed, mixed.released_version).await;
 }
 
 /// Downgrades every daemon during a roll, which is allowed until the cluster is finalized.
@@ -109,10 +108,10 @@ async fn downgrade_in_mid_roll(mixed: &mut MixedCluster) {
         assert_finalize_rejected(mixed, &NAMES[..=index]).await;
     }
     mixed.wait_for_completion(&plan).await;
-    wait_for_version(mixed, 1).await;
+    wait_for_version(mixed, mixed.released_version).await;
 }
 
-/// Upgrades every daemon and finalizes the cluster at version 3.
+/// Upgrades every daemon and finalizes the cluster at the newest version.
 async fn finalize(mixed: &mut MixedCluster) {
     for name in NAMES {
         mixed.replace_daemon(name, Build::Current).await;
@@ -131,12 +130,19 @@ async fn finalize(mixed: &mut MixedCluster) {
         })
         .await;
     mixed
-        .ensure(raised["version"] == 3, &format!("raised: {raised}"))
+        .ensure(
+            raised["version"] == NEWEST_VERSION,
+            &format!("raised: {raised}"),
+        )
         .await;
-    wait_for_version(mixed, 3).await;
+    wait_for_version(mixed, NEWEST_VERSION).await;
     // Finalizing again is a no-op, and lowering the version is rejected.
     let repeated = mixed
-        .post_until_available("n2", "/cluster/finalize", &json!({ "version": 3 }))
+        .post_until_available(
+            "n2",
+            "/cluster/finalize",
+            &json!({ "version": NEWEST_VERSION }),
+        )
         .await;
     let unchanged = repeated.status == 200 && repeated.body["changed"] == false;
     mixed
@@ -146,7 +152,11 @@ async fn finalize(mixed: &mut MixedCluster) {
         )
         .await;
     let lower = mixed
-        .post_until_available("n3", "/cluster/finalize", &json!({ "version": 1 }))
+        .post_until_available(
+            "n3",
+            "/cluster/finalize",
+            &json!({ "version": NEWEST_VERSION - 1 }),
+        )
         .await;
     let is_rejected = lower.status == 409 && lower.body["code"] == "cluster_version";
     mixed
@@ -157,16 +167,23 @@ async fn finalize(mixed: &mut MixedCluster) {
         .await;
 }
 
-/// Checks that the released build cannot start after finalization.
+/// Checks that the released build cannot start after finalization. Returns how many starts it
+/// refused.
 ///
-/// It first rejects the newer ownership marker, the file beside the database binary that names the
+/// The build for cluster version 1 first rejects the newer ownership marker, the file beside the database binary that names the
 /// managing cluster, with exit code 78 (configuration). If an operator removes the marker, as the
-/// message suggests, the build rejects the store with exit code 70 (storage).
-async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
+/// message suggests, the build rejects the store with exit code 70 (storage). Later
+/// builds know format numbers, and reject the store at once.
+async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) -> usize {
+    let refusals: &[(i32, &str)] = match mixed.released_version {
+        1 => &[(78, "owner's marker"), (70, "written by a newer version")],
+        NEWEST_VERSION => return 0,
+        _ => &[(70, "newer")],
+    };
     let host = mixed.cluster.host_mut("n2").unwrap();
     host.stop().await.unwrap();
     let marker = marker::path(&host.install_path());
-    for (code, message) in [(78, "owner's marker"), (70, "written by a newer version")] {
+    for &(code, message) in refusals {
         let mut old_daemon = Command::new(Build::Released.program());
         old_daemon
             .args(["serve", "--config"])
@@ -183,7 +200,8 @@ async fn check_old_daemon_refuses_to_start(mixed: &mut MixedCluster) {
         std::fs::remove_file(&marker).unwrap();
     }
     mixed.start("n2", Build::Current).await;
-    wait_for_version(mixed, 3).await;
+    wait_for_version(mixed, NEWEST_VERSION).await;
+    refusals.len()
 }
 
 /// Prints the plan's status. If `just_started`, asserts that the plan is in progress. On a fast
@@ -202,9 +220,16 @@ async fn check_plan_in_progress(mixed: &MixedCluster, plan: &str, just_started: 
 
 /// Asserts that every member rejects `finalize`, and names `old_members` as the reason.
 async fn assert_finalize_rejected(mixed: &MixedCluster, old_members: &[&str]) {
+    if !mixed.has_newer_version() {
+        return;
+    }
     for name in NAMES {
         let response = mixed
-            .post_until_available(name, "/cluster/finalize", &json!({ "version": 2 }))
+            .post_until_available(
+                name,
+                "/cluster/finalize",
+                &json!({ "version": NEWEST_VERSION }),
+            )
             .await;
         let is_listed = |node: &&str| {
             let members = response.body["details"]["members"].as_array();
@@ -220,7 +245,7 @@ async fn assert_finalize_rejected(mixed: &MixedCluster, old_members: &[&str]) {
     }
 }
 
-async fn wait_for_version(mixed: &MixedCluster, version: u64) {
+async fn wait_for_version(mixed: &MixedCluster, version: u32) {
     for name in NAMES {
         let member = mixed.address(name);
         let description = format!("{name} is at version {version}");

@@ -1,0 +1,126 @@
+//! Tests that this build rolls back the real Aegis, with its data, after a released build rolled it.
+//!
+//! Aegis 0.2.6 cannot read the documents that 0.3.0 has saved, so the rollback depends on the
+//! data-directory copies and the records that the released daemons left on each host.
+//!
+//! `cargo xtask upgrade` builds the release and runs these tests.
+
+use std::time::Duration;
+
+use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT, run_cli};
+use aegis_updates_testbed::support::wait::wait_until;
+use aegis_updates_testbed::timings::Timings;
+use tempfile::TempDir;
+
+use super::traffic::Model;
+use super::{AegisCluster, OLD};
+use crate::data_loss::assert_output;
+use crate::two_builds::{Build, DatabasePids};
+
+/// The models whose files the old release can still read after the roll.
+const COMPATIBLE_MODELS: [Model; 2] = [Model::Sql, Model::Keys];
+
+struct UpgradedCluster {
+    aegis: AegisCluster,
+    _install_dir: TempDir,
+}
+
+impl UpgradedCluster {
+    /// Rolls the databases with the released daemons and these flags, then upgrades the daemons.
+    async fn after_roll(flags: &[&str]) -> Self {
+        let install_dir = TempDir::new().unwrap();
+        let mut tools = stage::tools(Timings::DEMO);
+        tools.updater = Build::Released.install(install_dir.path());
+        let mut aegis = AegisCluster::with_tools(tools, &[Model::Keys, Model::Documents])
+            .await
+            .expect("the prerequisites are met");
+        write(&mut aegis, 1000).await;
+        assert_output(&aegis.roll(flags).await, 0, &[]);
+        aegis.assert_nothing_missing("after the roll").await;
+
+        let pids = DatabasePids::watch(&aegis.cluster);
+        let are_found = async || pids.seen().iter().all(|pids| pids.len() == 1);
+        wait_until(WAIT_TIMEOUT, "each host runs one database", are_found).await;
+        let before_upgrade = pids.seen();
+        Build::Current.install(install_dir.path());
+        for name in aegis.cluster.names() {
+            aegis.cluster.host_mut(&name).unwrap().stop().await.unwrap();
+            aegis.cluster.start_daemon(&name).unwrap();
+            aegis.cluster.wait_for_api(&name).await.unwrap();
+            run_until_success(&aegis, &name, &["status", "--check"]).await;
+        }
+        assert_eq!(pids.seen(), before_upgrade, "a database was restarted");
+        Self {
+            aegis,
+            _install_dir: install_dir,
+        }
+    }
+
+    async fn finalize(&self) {
+        run_until_success(&self.aegis, "n1", &["cluster", "finalize", "--yes"]).await;
+    }
+
+    /// Rolls back without any flag, and reads every record back.
+    async fn assert_rollback_keeps_data(&self) {
+        let rolled_back = self.aegis.roll_back(&[]).await;
+        assert_output(&rolled_back, 0, &[&format!("on {OLD}")]);
+        self.aegis
+            .assert_nothing_missing("after the rollback")
+            .await;
+    }
+}
+
+/// Writes rows and keys through the balancer for a few seconds, with record IDs from `first_id`.
+async fn write(aegis: &mut AegisCluster, first_id: u64) {
+    let traffic = aegis.traffic(&COMPATIBLE_MODELS, first_id);
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    traffic.finish(&mut aegis.written).await;
+    assert!(aegis.written[&Model::Sql].contains(&first_id));
+}
+
+async fn run_until_success(aegis: &AegisCluster, host: &str, arguments: &[&str]) {
+    let succeeds = async || {
+        run_cli(&aegis.cluster, host, arguments)
+            .await
+            .status
+            .success()
+    };
+    let description = format!("{arguments:?} succeeds on {host}");
+    wait_until(WAIT_TIMEOUT, &description, succeeds).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn rollback_keeps_every_record() {
+    let mut upgraded = UpgradedCluster::after_roll(&[]).await;
+    // The copies predate these writes, so restoring a whole copy would lose them.
+    write(&mut upgraded.aegis, 2000).await;
+    upgraded.assert_rollback_keeps_data().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn rollback_keeps_every_record_after_finalize() {
+    let mut upgraded = UpgradedCluster::after_roll(&[]).await;
+    upgraded.finalize().await;
+    write(&mut upgraded.aegis, 2000).await;
+    upgraded.assert_rollback_keeps_data().await;
+}
+
+// After `--back-up-data`, a rollback restores the whole directory. These tests therefore write
+// nothing after the roll.
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn rollback_restores_backed_up_data() {
+    let upgraded = UpgradedCluster::after_roll(&["--back-up-data"]).await;
+    upgraded.assert_rollback_keeps_data().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a released build: cargo xtask upgrade"]
+async fn rollback_restores_backed_up_data_after_finalize() {
+    let upgraded = UpgradedCluster::after_roll(&["--back-up-data"]).await;
+    upgraded.finalize().await;
+    upgraded.assert_rollback_keeps_data().await;
+}
