@@ -5,7 +5,7 @@ use std::path::Path;
 
 use aegis_updates_cli::output::term;
 use aegis_updates_cli::output::term::note;
-use aegis_updates_cli::{Exit, Format, output};
+use aegis_updates_cli::{Exit, Format, Globals, output};
 use aegis_updates_server::config::{Config, DEFAULT_PATH};
 use aegis_updates_server::daemon::adopt::{self, AdoptOptions, GeneratedConfig};
 use aegis_updates_server::daemon::doctor;
@@ -13,27 +13,26 @@ use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use super::login::{self, Mode};
 use super::{fail, read};
 
-/// Runs `adopt`, which writes a configuration for each database that is running on this host.
-pub fn adopt(options: &AdoptOptions, format: Format) -> Exit {
+/// Runs `adopt`, which writes a configuration for each database that is running on this host, and
+/// sets up its login.
+pub async fn adopt(options: &AdoptOptions, globals: &Globals) -> Exit {
     let configs = match adopt::adopt(options) {
         Ok(configs) => configs,
         Err(message) => return fail(Exit::Refused, message),
     };
     let paths: Vec<_> = configs.iter().map(|config| config.path.clone()).collect();
     let print_result = |changed: bool| {
-        output::print_for_programs(format, &json!({ "changed": changed, "configs": paths }))
+        output::print_for_programs(
+            globals.output,
+            &json!({ "changed": changed, "configs": paths }),
+        )
     };
-    let configs: Vec<_> = configs
+    let (adopted, configs): (Vec<_>, Vec<_>) = configs
         .into_iter()
-        .filter(|config| !config.is_adopted(options))
-        .collect();
-    if configs.is_empty() {
-        note!("no change: already adopted");
-        print_result(false);
-        return Exit::Reached;
-    }
+        .partition(|config| config.is_adopted(options));
     let summaries = configs.iter().flat_map(|config| &config.summary);
     summaries.for_each(|line| note!("{line}"));
     if let Some(existing) = configs.iter().find(|config| config.path.exists()) {
@@ -49,7 +48,19 @@ pub fn adopt(options: &AdoptOptions, format: Format) -> Exit {
             return exit;
         }
     }
-    print_result(true);
+    let mut changed = !configs.is_empty();
+    for (group, is_new) in [(&configs, true), (&adopted, false)] {
+        for config in group {
+            changed |= login::set_up(config, Mode::select(globals, is_new)).await;
+        }
+    }
+    if !changed {
+        note!("no change: already adopted");
+    }
+    print_result(changed);
+    if configs.is_empty() {
+        return Exit::Reached;
+    }
     note!("The database was not changed and is still running.");
     match &configs[..] {
         [only] => {

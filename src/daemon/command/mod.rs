@@ -11,6 +11,7 @@
 mod bootstrap;
 mod compat;
 mod host_setup;
+mod login;
 
 use std::fmt::Display;
 use std::io::IsTerminal;
@@ -63,7 +64,7 @@ pub async fn run(cli: Cli) -> Exit {
             Err(message) => fail(Exit::Internal, message),
         },
         Verb::Adopt { config, port, name } => {
-            adopt(&AdoptOptions { port, name, config }, globals.output)
+            adopt(&AdoptOptions { port, name, config }, &globals).await
         }
         Verb::Doctor { config } => doctor(&config, globals.output).await,
         Verb::Cluster(ClusterVerbs::Cluster(ClusterVerb::Init {

@@ -4,6 +4,7 @@
 //!
 //! `cargo xtask test` builds both versions once. The tests need root for nftables.
 
+mod login;
 mod one_host;
 mod packaged;
 mod rehearsal_cost;

@@ -33,9 +33,9 @@ use rustix::fs::StatVfsMountFlags;
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use super::systemd_unit::DaemonUnit;
-use super::{clone_check, host};
+use super::{clone_check, host, login};
 use crate::config::check::{check, host_is_local};
-use crate::config::database::Manager;
+use crate::config::database::{Adapter, Manager};
 use crate::config::load::load;
 use crate::config::{Config, DEFAULT_PATH};
 
@@ -80,9 +80,9 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
             check_port(address, config, path),
         );
     }
-    // The host, and the database's health and replication.
+    // The host, and the database's health, replication and login.
     run_host_checks(config, path, &mut report);
-    match host::adapter(config) {
+    let can_test_login = match host::adapter(config) {
         Ok(adapter) => {
             let sample = adapter.health().await;
             let problem = if sample.healthy {
@@ -92,8 +92,16 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
                 Some(sample.detail)
             };
             report("database", problem);
+            sample.healthy
         }
-        Err(error) => report("database", Some(error.to_string())),
+        Err(error) => {
+            report("database", Some(error.to_string()));
+            // The cause can be the credentials file, for which the login check has advice.
+            config.database.credentials_file.is_some()
+        }
+    };
+    if can_test_login && config.database.adapter == Adapter::Aegis {
+        report("login", login::check(config, path).await);
     }
     // A marker file next to the binary names the cluster that manages the database. It must be
     // ours.

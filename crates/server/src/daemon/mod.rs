@@ -19,6 +19,7 @@ mod identity;
 pub mod leave;
 mod listeners;
 mod local_host;
+pub mod login;
 mod memory;
 mod ownership;
 mod raft_runtime;

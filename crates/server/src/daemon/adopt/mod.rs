@@ -1,9 +1,10 @@
 //! Implements `adopt`, which finds the databases that are running on this host and generates a
 //! configuration for each.
 //!
-//! It does not start or stop anything. `discovery` inspects the processes, and `shared_binary`
-//! rejects nodes that run the same file.
+//! It does not start or stop anything. `discovery` inspects the processes, `shared_binary`
+//! rejects nodes that run the same file, and `credentials` stores the database login.
 
+pub mod credentials;
 mod discovery;
 mod shared_binary;
 
@@ -11,6 +12,7 @@ use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use aegis_updates_host::adapter::aegis::Credentials;
 use aegis_updates_host::files;
 use aegis_updates_host::files::io_context;
 use aegis_updates_host::install::Install;
@@ -51,6 +53,8 @@ pub struct GeneratedConfig {
     pub config: String,
     /// The path and contents of the environment file, if the database needs variables to restart.
     pub environment: Option<(PathBuf, String)>,
+    /// The login in the database's environment. It has not been tested.
+    pub environment_login: Option<Credentials>,
 }
 
 impl GeneratedConfig {
@@ -215,6 +219,7 @@ fn generate(
         summary,
         config: toml::to_string(&document).map_err(|error| error.to_string())?,
         environment,
+        environment_login: credentials::from_environment(&database.launch),
     })
 }
 

@@ -1,0 +1,260 @@
+//! The step of `adopt` that sets up the database login. It stores only a login that it has tested,
+//! and reports every failure as a warning, because a roll also works without a login.
+
+use std::io::{self, IsTerminal as _, Write as _};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_cli::output::term::{self, note};
+use aegis_updates_cli::{Format, Globals};
+use aegis_updates_host::adapter::aegis::Credentials;
+use aegis_updates_server::config::Config;
+use aegis_updates_server::config::database::Adapter;
+use aegis_updates_server::config::load::load;
+use aegis_updates_server::daemon::adopt::{GeneratedConfig, credentials};
+use aegis_updates_server::daemon::doctor::is_daemon_running;
+use aegis_updates_server::daemon::login::{self, Access, Inconclusive, Rejection};
+use aegis_updates_server::daemon::systemd_unit::DaemonUnit;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+
+/// How often an operator can enter a login.
+const ATTEMPTS: usize = 3;
+
+/// What `adopt` may do about a login that is missing or does not work.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Mode {
+    /// Ask the operator.
+    Interactive,
+    /// Configure a login that needs no input, but never replace an existing credentials file.
+    Automatic,
+    /// Only warn, so that a script's repeated `adopt` changes nothing.
+    WarnOnly,
+}
+
+impl Mode {
+    /// `is_new` is whether this run of `adopt` wrote the configuration.
+    pub fn select(globals: &Globals, is_new: bool) -> Self {
+        let has_terminal = io::stdin().is_terminal() && io::stderr().is_terminal();
+        if has_terminal && !globals.yes && globals.output == Format::Table {
+            Self::Interactive
+        } else if globals.yes || is_new {
+            Self::Automatic
+        } else {
+            Self::WarnOnly
+        }
+    }
+}
+
+/// Sets up the login of an adopted database, if it needs one. Returns whether a file was changed.
+pub async fn set_up(adopted: &GeneratedConfig, mode: Mode) -> bool {
+    // `doctor` reports an invalid configuration.
+    let Ok(config) = load(&adopted.path, std::env::vars()) else {
+        return false;
+    };
+    if config.database.adapter != Adapter::Aegis {
+        return false;
+    }
+    let file = config.database.credentials_file.clone();
+    let setup = Setup {
+        file: file.unwrap_or_else(|| credentials::default_path(&adopted.path)),
+        config,
+        adopted,
+        mode,
+    };
+    setup.run().await.unwrap_or_else(|cause| {
+        let command = setup.adopt_command();
+        note!(
+            "warning: failed to test the database's login: {cause}. To try again, run `{command}`"
+        );
+        false
+    })
+}
+
+struct Setup<'a> {
+    config: Config,
+    adopted: &'a GeneratedConfig,
+    /// The configured credentials file, or else the default one.
+    file: PathBuf,
+    mode: Mode,
+}
+
+impl Setup<'_> {
+    async fn run(&self) -> Result<bool, Inconclusive> {
+        if login::test(&self.config.database, None).await? == Access::Granted {
+            return Ok(false);
+        }
+        let stored = self.stored_login().await?;
+        if stored.is_some() && self.is_configured() {
+            return Ok(false);
+        }
+        let login = match (self.mode, stored) {
+            (Mode::WarnOnly, _) => None,
+            (_, Some(stored)) => Some(stored),
+            (Mode::Automatic, None) if self.file.exists() => None,
+            (Mode::Automatic, None) => self.environment_login().await?,
+            (Mode::Interactive, None) => self.ask().await?,
+        };
+        let Some(login) = login else {
+            note!(
+                "warning: the database requires a login, and no working one is configured. Without it, a roll is \
+                 slower and can need `--accept-loss vault`. To enter one, run `{}` in a terminal",
+                self.adopt_command()
+            );
+            return Ok(false);
+        };
+        Ok(self.store(&login))
+    }
+
+    fn is_configured(&self) -> bool {
+        self.config.database.credentials_file.is_some()
+    }
+
+    fn adopt_command(&self) -> String {
+        login::adopt_command(&self.config, &self.adopted.path)
+    }
+
+    /// Returns why the database does not accept a login, or `None` if it does.
+    async fn rejection(&self, login: &Credentials) -> Result<Option<Rejection>, Inconclusive> {
+        Ok(
+            match login::test(&self.config.database, Some(login)).await? {
+                Access::Granted => None,
+                Access::LoginRequired => Some(Rejection::Refused),
+                Access::Rejected(rejection) => Some(rejection),
+            },
+        )
+    }
+
+    /// Returns the login in the credentials file, if it works.
+    async fn stored_login(&self) -> Result<Option<Credentials>, Inconclusive> {
+        if !self.is_configured() && !self.file.exists() {
+            return Ok(None);
+        }
+        let login = match Credentials::from_file(&self.file) {
+            Ok(login) => login,
+            Err(error) => {
+                note!("warning: {error}");
+                return Ok(None);
+            }
+        };
+        if let Some(rejection) = self.rejection(&login).await? {
+            note!(
+                "The login in {} does not work: {rejection}.",
+                self.file.display()
+            );
+            return Ok(None);
+        }
+        Ok(Some(login))
+    }
+
+    /// Returns the login in the database's environment, if it works.
+    async fn environment_login(&self) -> Result<Option<Credentials>, Inconclusive> {
+        let Some(login) = &self.adopted.environment_login else {
+            return Ok(None);
+        };
+        let subject = format!(
+            "The login of {} in the database's environment",
+            login.username
+        );
+        let rejection = self.rejection(login).await?;
+        match rejection {
+            None => note!("{subject} works."),
+            Some(Rejection::Refused) => note!("{subject} is out of date."),
+            Some(rejection) => note!("{subject} does not work: {rejection}."),
+        }
+        Ok(rejection.is_none().then(|| login.clone()))
+    }
+
+    /// Offers the environment's login, and otherwise asks for one. Returns `None` if the operator
+    /// enters none that works.
+    async fn ask(&self) -> Result<Option<Credentials>, Inconclusive> {
+        note!(
+            "The database on {} requires a login, which the daemon uses to check its data.",
+            self.config.database.address
+        );
+        if let Some(login) = self.environment_login().await? {
+            let reply = prompt(&format!("Save it in {}? [Y/n] ", self.file.display()));
+            if reply.is_some_and(|reply| matches!(reply.trim(), "" | "y" | "Y" | "yes")) {
+                return Ok(Some(login));
+            }
+        }
+        for _ in 0..ATTEMPTS {
+            let Some(login) = prompt_for_login() else {
+                break;
+            };
+            match self.rejection(&login).await? {
+                None => return Ok(Some(login)),
+                Some(rejection) => note!("That login does not work: {rejection}."),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Writes the credentials file, and then the key that names it. Returns whether either changed.
+    fn store(&self, login: &Credentials) -> bool {
+        let (file, config_path) = (&self.file, &self.adopted.path);
+        let warn = |error: aegis_updates_host::files::Error| {
+            note!(
+                "warning: the login was not set up: {error}: {}",
+                error.source
+            );
+        };
+        if credentials::write(login, file, config_path)
+            .map_err(warn)
+            .is_err()
+        {
+            return false;
+        }
+        note!("Saved the login in {}.", file.display());
+        if !self.is_configured()
+            && credentials::configure(config_path, file)
+                .map_err(warn)
+                .is_ok()
+        {
+            note!(
+                "Set database.credentials_file in {}.",
+                config_path.display()
+            );
+            if is_daemon_running(&self.config) {
+                note_restart(config_path);
+            }
+        }
+        true
+    }
+}
+
+fn note_restart(config_path: &Path) {
+    match DaemonUnit::for_config(config_path).filter(DaemonUnit::is_active) {
+        Some(unit) => note!(
+            "To apply it, run `systemctl restart {}`. The database keeps running.",
+            unit.name()
+        ),
+        None => note!("To apply it, restart the daemon. The database keeps running."),
+    }
+}
+
+/// Returns `None` if the operator skips the login.
+fn prompt_for_login() -> Option<Credentials> {
+    let username = prompt("User name (empty to skip): ")?.trim().to_owned();
+    if username.is_empty() {
+        return None;
+    }
+    let password = prompt_without_echo("Password: ")?;
+    Some(Credentials { username, password })
+}
+
+/// Reads one line, without its line ending. Returns `None` at the end of the input.
+fn prompt(question: &str) -> Option<String> {
+    let _ = write!(io::stderr(), "{}", term::sanitize(question));
+    io::stdin().lines().next()?.ok()
+}
+
+/// Like `prompt`, but the terminal does not show the reply. Returns `None` if it cannot be hidden.
+fn prompt_without_echo(question: &str) -> Option<String> {
+    let original = tcgetattr(io::stdin()).ok()?;
+    let mut hidden = original.clone();
+    hidden.local_modes.remove(LocalModes::ECHO);
+    hidden.local_modes.insert(LocalModes::ECHONL);
+    tcsetattr(io::stdin(), OptionalActions::Now, &hidden).ok()?;
+    let reply = prompt(question);
+    let _ = tcsetattr(io::stdin(), OptionalActions::Now, &original);
+    reply
+}
