@@ -11,6 +11,9 @@ aegis:
     ansible_pipelining: true
     aegis_updates_package: "{{ inventory_dir }}/aegis-updates_0.1.0_amd64.deb"
     aegis_updates_tls: true
+    # If Aegis has users:
+    # aegis_updates_database_username: admin
+    # aegis_updates_database_password: "{{ vault_aegis_password }}"
     aegis_updates_url_allow:
       - https://releases.example.com/
       - upload://

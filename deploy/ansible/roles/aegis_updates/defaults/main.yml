@@ -15,7 +15,12 @@ aegis_updates_tls: false
 # An empty list leaves the cluster's setting unchanged.
 aegis_updates_url_allow: []
 
-# Names of `doctor` checks that may fail on a new host, such as clock.
+# The login with which the daemon checks the data, if Aegis has users. Keep the password in Ansible Vault.
+# If both are empty, a new host uses the login in the database's environment, provided that it works.
+aegis_updates_database_username: ""
+aegis_updates_database_password: ""
+
+# Names of `doctor` checks that may fail, such as clock or login.
 aegis_updates_doctor_ignore: []
 
 # Seconds to wait for the cluster to become healthy, before and after each daemon restart.

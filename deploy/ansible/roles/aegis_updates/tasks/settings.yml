@@ -45,6 +45,22 @@
         flat: true
       when: inventory_hostname == _aegis_primary
 
+- name: Check whether the daemon needs a restart to use the login
+  ansible.builtin.stat:
+    path: "{{ _aegis_restart_marker }}"
+    get_checksum: false
+  register: _aegis_pending_restart
+
+- name: Apply the login on one host at a time
+  ansible.builtin.include_tasks: restart.yml
+  loop: "{{ _aegis_hosts }}"
+  loop_control:
+    loop_var: _aegis_target
+  when: hostvars[_aegis_target]._aegis_pending_restart.stat.exists | default(false)
+  vars:
+    _aegis_operation: Apply the login
+    _aegis_command: sh -c 'systemctl restart aegis-updates && rm {{ _aegis_restart_marker }}'
+
 - ansible.builtin.import_tasks: require_all_hosts.yml
 
 - name: Finalize the cluster version

@@ -2,6 +2,9 @@
 _aegis_cli: aegis-updates -o json
 _aegis_config: /etc/aegis-updates/config.toml
 _aegis_data_dir: /var/lib/aegis-updates
+_aegis_login_file: /etc/aegis-updates/database.credentials
+_aegis_has_login: "{{ aegis_updates_database_username | string | length > 0 }}"
+_aegis_restart_marker: /run/aegis-updates-ansible.restart
 _aegis_package_copy: /var/cache/aegis-updates.deb
 _aegis_token_copy: /etc/aegis-updates/ansible-admin.token
 _aegis_hosts: "{{ groups[aegis_updates_group] }}"
