@@ -218,7 +218,7 @@ pub enum Verb {
     /// Detect the database on this host and write a configuration for it
     ///
     /// The database is not touched. The node stays observe-only until `node arm`. If the database is
-    /// already adopted, this changes nothing.
+    /// already adopted, this only offers to add a missing login.
     Adopt {
         /// Configuration file to write
         #[arg(long, value_name = "FILE", default_value = DEFAULT_CONFIG)]

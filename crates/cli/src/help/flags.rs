@@ -72,6 +72,7 @@ const READ_ONLY: &[&str] = &[
 /// Commands that can ask for confirmation.
 const CONFIRMING: &[&str] = &[
     "admin sign",
+    "adopt",
     "cluster demote",
     "cluster finalize",
     "cluster recover",
