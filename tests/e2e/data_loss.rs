@@ -281,9 +281,25 @@ async fn rollback_detects_a_change_that_keeps_the_count() {
         .join(".aegis-updates-copies/c-2/documents/items");
     assert_eq!(fs::read_to_string(&newer).unwrap(), edited);
     let run = async |words: &[&str]| run_cli(&cluster, "n1", &[&["--yes"], words].concat()).await;
-    assert_output(&run(&["node", "copies", "n2"]).await, 0, &["c-2", "replaced"]);
-    assert_output(&run_with_release(&cluster, &["roll"], "1.2.0", "compresses-documents", &[]).await, 0, &[]);
-    let restore = ["restart", "--nodes", "n2", "--restore-copy", "c-2", "--accept-loss", "documents"];
+    assert_output(
+        &run(&["node", "copies", "n2"]).await,
+        0,
+        &["c-2", "replaced"],
+    );
+    assert_output(
+        &run_with_release(&cluster, &["roll"], "1.2.0", "compresses-documents", &[]).await,
+        0,
+        &[],
+    );
+    let restore = [
+        "restart",
+        "--nodes",
+        "n2",
+        "--restore-copy",
+        "c-2",
+        "--accept-loss",
+        "documents",
+    ];
     let restored = run(&[&restore[..], &FAST_ROLL_FLAGS].concat()).await;
     assert_output(&restored, 0, &["restored documents from copy c-2"]);
     assert_eq!(read_documents(&cluster)[1], edited);

@@ -71,9 +71,15 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             };
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
-        let commands = needs_operator.iter().filter_map(|wait| {
-            let command = applicable_commands(world, wait).into_iter().next()?;
-            Some(format!("{command} [{}]", wait.detail))
+        // A host can refuse a command because of its data. The other remedies then matter too.
+        let remedies = if world.config.data.is_some() {
+            usize::MAX
+        } else {
+            1
+        };
+        let commands = needs_operator.iter().flat_map(|wait| {
+            let commands = applicable_commands(world, wait).into_iter().take(remedies);
+            commands.map(|command| format!("{command} [{}]", wait.detail))
         });
         let commands: Vec<String> = commands.collect();
         let untried = commands
@@ -87,14 +93,18 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
         // Strip the bracketed reason from the suggestion.
         let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
         transcript.push(suggestion);
-        if transcript.len() > 2 * COMMANDS_MAX {
+        if transcript.len() > 2 * COMMANDS_MAX * (1 + usize::from(world.config.data.is_some())) {
             return Err(format!(
                 "recovery did not finish within the command limit: {transcript:#?}"
             ));
         }
         // Run the command and give it a minute to take effect.
+        let plan_count = world.oracle.state.plans.len();
         run_command(world, &command)?;
         world.run_until(60_000, |_| false);
+        if world.oracle.state.plans.len() > plan_count {
+            first = with_advised_consent(world, &command);
+        }
         transcript.push(convergence::waits(world));
         world.settle();
         deadline_ms = world.now + REPORT_TIMEOUT_MS;
@@ -102,6 +112,25 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             return Err(format!("{violation:?} after {transcript:#?}"));
         }
     }
+}
+
+/// If the newest plan was refused for lack of consent, returns its command with the advised flag.
+fn with_advised_consent(world: &World, command: &str) -> Option<String> {
+    let detail = world
+        .oracle
+        .state
+        .plans
+        .values()
+        .next_back()?
+        .detail
+        .as_ref()?;
+    let (_, models) = detail.split_once("To proceed anyway, add --accept-loss ")?;
+    let models = models.split([' ', ';']).next()?;
+    let mut words: Vec<&str> = command.split(' ').collect();
+    if let Some(index) = words.iter().position(|word| *word == "--accept-loss") {
+        words.drain(index..index + 2);
+    }
+    Some(format!("{} --accept-loss {models}", words.join(" ")))
 }
 
 /// Waits for a leader and returns what `explain` reports on it.

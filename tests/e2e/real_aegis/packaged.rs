@@ -69,7 +69,11 @@ async fn start_hosts(lab: &Path, releases: &[&Release], settings: &[(&str, &str)
     setup
         .arg(format!("{SCRIPTS}/kept.sh"))
         .args([variable("MANAGER"), variable("PACKAGE")]);
-    setup.args(releases.iter().map(|release| format!("{}={}", release.version, release.path.display())));
+    setup.args(
+        releases
+            .iter()
+            .map(|release| format!("{}={}", release.version, release.path.display())),
+    );
     setup
         .env("LAB", lab)
         .env("ADOPT_ONLY", "1")

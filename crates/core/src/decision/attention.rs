@@ -296,6 +296,8 @@ fn node_wait(state: &State, view: &ClusterView, node: &Node) -> Option<Wait> {
     is_out_of_rotation.then(|| wait_reasons::out_of_rotation(name))
 }
 
+const ROLL_COMMAND: &str = "aegis-updates roll VERSION";
+
 /// Describes an unhealthy database, and suggests the rollback or release that could repair it.
 fn database_down_wait(
     state: &State,
@@ -323,24 +325,37 @@ fn database_down_wait(
         Some(_) => Vec::new(),
         // A rollback cannot repair a problem of the host, but it can repair one of the data.
         None if sample.remarks.problem.is_some()
-            && sample.remarks.data == DataStatus::default() =>
+            && sample.remarks.data == DataStatus::default()
+            && node.slot.is_none() =>
         {
             Vec::new()
         }
         None => mixed_versions::suggest(state, &running_digests(state, view), Some(&node.name)),
     };
-    if state.active_plan().is_none()
-        && !sample.remarks.data.rollback_loses.is_empty()
-        && degraded::can_start_plan(state, view)
-    {
-        let when = "if you have a fixed release, to keep all data";
-        wait = wait.help(when, "aegis-updates roll VERSION");
+    let can_roll = state.active_plan().is_none() && degraded::can_start_plan(state, view);
+    let rollback_loses_data = !sample.remarks.data.rollback_loses.is_empty();
+    if can_roll && rollback_loses_data {
+        wait = wait.help(
+            "if you have a fixed release, to keep all data",
+            ROLL_COMMAND,
+        );
     }
     // The release is not necessarily the cause of the failure.
-    remedies.into_iter().fold(wait, |wait, help| {
-        let when = format!("if the release is the cause, {}", help.when);
-        wait.help(when, help.command)
-    })
+    for help in remedies {
+        wait = wait.help(
+            format!("if the release is the cause, {}", help.when),
+            help.command,
+        );
+    }
+    // A plan left the node down, and the binary that a rollback returns to may fail as well.
+    let suggests_release = wait
+        .help
+        .iter()
+        .any(|it| it.command.starts_with(ROLL_COMMAND));
+    if can_roll && node.slot.is_some() && !suggests_release {
+        wait = wait.help("if you have a fixed release", ROLL_COMMAND);
+    }
+    wait
 }
 
 /// Returns the warnings to show an operator before a plan starts.

@@ -173,6 +173,9 @@ fn build_wait(plan: &Plan, obstacles: &Obstacles) -> Wait {
             wait_reasons::describe_rollback_target(plan)
         );
         wait = wait.help(when, format!("aegis-updates rollback {id}"));
+    } else if !plan.is_update() && !plan.is_rollback_plan() && !plan.cancelling {
+        // A drain or a restart that cannot proceed blocks the plan that would repair the cluster.
+        wait = wait.help("to abandon it", format!("aegis-updates plan cancel {id}"));
     }
     // The strategy requests database backups (`snapshot`), but the plan has none.
     if can_roll_back && plan.strategy.snapshot && plan.snapshot.is_none() {

@@ -139,6 +139,7 @@ fn start_installed_binary(context: &mut StepContext, probe: &HealthProbe) -> Opt
     context.ledger.recovery = Some(IsolatedRecovery::Started {
         at_ms: context.now.ms,
     });
+    context.memory.recovery_began_isolated = true;
     data_checks::expect_unplanned_start(context);
     Some(context.run_effect(
         EffectOwner::IsolatedRecovery,

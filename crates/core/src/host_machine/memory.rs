@@ -76,6 +76,8 @@ pub struct Memory {
     pub restarted_for: Option<Generation>,
     /// The data checks have allowed the restore of an earlier binary outside a plan.
     pub is_restore_protected: bool,
+    /// The host had no quorum when the current recovery began.
+    pub recovery_began_isolated: bool,
     /// How often they have failed to run for it.
     pub restore_protection_failures: u32,
     /// When the cluster was last known to commit.

@@ -164,6 +164,7 @@ fn record_good_binary(context: &mut StepContext, probe: &HealthProbe) {
     let previous_good = context.ledger.last_good.as_ref();
     if let Some(binary) = probe.healthy_binary()
         && !is_unverified
+        && !data_checks::is_comparison_due(context)
         && !is_replaced
         && previous_good != Some(&binary)
     {
@@ -243,6 +244,8 @@ pub(super) fn record_effect_result(
             context.memory.restart_count_baseline = None;
             context.ledger.swapped = false;
             context.ledger.awaiting_restore = None;
+            // The last comparison was of another process.
+            context.ledger.is_unverified |= context.ledger.missing_data.take().is_some();
             context.ledger.expected.process = Some(*process);
             context.ledger.expected.digest = Some(*digest);
             if let Some(probe) = &mut context.memory.probe {

@@ -33,6 +33,7 @@ pub(super) fn begin_restore(
     let digest = target.map(|target| target.digest);
     let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
+    context.memory.recovery_began_isolated = probes::is_isolated(context);
     context.memory.is_restore_protected = false;
     context.memory.restore_protection_failures = 0;
     context.ledger.recovery = Some(match candidate {
@@ -181,19 +182,21 @@ pub(super) fn handle_recovery_result(
         context.ledger.recovery = Some(IsolatedRecovery::Restored);
     }
     // With a quorum, the restore undid an external change, so it is reported as a follow-up to
-    // that change.
+    // that change. The quorum may also have returned since the recovery began.
     reports::report(
         context,
-        Report::Noticed(if probes::is_isolated(context) {
-            Notice::ActedIsolated {
-                detail: format!("while it had no quorum, this host {outcome}"),
-            }
-        } else {
-            Notice::ExternalChange {
-                detail: format!(
-                    "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
-                ),
-            }
-        }),
+        Report::Noticed(
+            if probes::is_isolated(context) || context.memory.recovery_began_isolated {
+                Notice::ActedIsolated {
+                    detail: format!("while it had no quorum, this host {outcome}"),
+                }
+            } else {
+                Notice::ExternalChange {
+                    detail: format!(
+                        "a binary installed outside aegis-updates did not become healthy; this host {outcome}"
+                    ),
+                }
+            },
+        ),
     );
 }

@@ -104,11 +104,14 @@ fn preflight(
         let detail = format!("{drift}; fix this or add `--allow-drift`");
         return work::fail(context, Step::Staging, Class::StagingFailed, detail);
     }
-    // There must be a binary to roll back to.
-    let Some(rollback_target) = probe
-        .healthy_binary()
-        .or_else(|| context.ledger.last_good.clone())
-    else {
+    // There must be a binary to roll back to. One that may have lost data is the last choice.
+    let (healthy, last_good) = (probe.healthy_binary(), context.ledger.last_good.clone());
+    let rollback_target = if data_checks::is_comparison_due(context) {
+        last_good.or(healthy)
+    } else {
+        healthy.or(last_good)
+    };
+    let Some(rollback_target) = rollback_target else {
         let detail = format!(
             "no binary to roll back to: {} and has never been seen healthy",
             probe.describe()

@@ -122,8 +122,9 @@ async fn try_protect(
     let fence = host.fence();
     let mut facts = observe(host, records, task, process, Sampling::Settled).await?;
     let mut findings = match shut_out {
-        Ok(()) => Vec::new(),
-        Err(why) => without_write_store(records, &facts, why)?,
+        // Otherwise the fence of an earlier attempt stands, and so does its write store.
+        Err(why) if facts.files == Files::Live => without_write_store(records, &facts, why)?,
+        _ => Vec::new(),
     };
     check_room_for(host, records, &facts).await?;
     let mut start = answer_and_decide(host, &mut facts).await?;

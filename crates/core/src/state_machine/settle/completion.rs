@@ -7,6 +7,7 @@
 use super::awaits_retry_on_new_binary;
 use crate::base::ids::NodeName;
 use crate::base::text::format_names;
+use crate::base::version::Cluster;
 use crate::fleet::node::Node;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress::{self, Progress};
@@ -174,6 +175,16 @@ pub(super) fn node_in_progress<'a>(state: &'a State, plan: &'a Plan) -> Option<&
                 progress::Status::Skipped { .. } | progress::Status::NeedsOperator { .. } => true,
                 // A cancellation leaves a failed node as it is, so its host has no more work.
                 progress::Status::Failed { .. } => any_needs_operator || plan.cancelling,
+                // The slot is from an earlier plan, and this rollback will not touch the node.
+                progress::Status::Pending
+                | progress::Status::Staging
+                | progress::Status::Staged
+                    if state.head.version >= Cluster::THIRD
+                        && plan.rolls_back(name)
+                        && !progress.permitted =>
+                {
+                    true
+                }
                 _ => any_needs_operator && node.result.is_some(),
             };
             let is_working =

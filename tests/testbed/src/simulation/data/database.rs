@@ -72,6 +72,14 @@ impl Conduct {
         content
     }
 
+    /// Whether it would read all that the model's file holds, and leave it unharmed.
+    pub fn keeps(self, files: &Directory, model: &str) -> bool {
+        self.harm.is_none_or(|(_, harmed)| harmed != model)
+            && files
+                .get(model)
+                .is_none_or(|file| file.format <= self.format)
+    }
+
     /// Writes a model's file, whatever it held.
     pub fn write(self, files: &mut Directory, model: &'static str, rows: &Rows) {
         if model != VAULT {

@@ -93,8 +93,9 @@ pub fn complete<T>(step: impl Future<Output = T>) -> T {
 impl ModelHost<'_> {
     /// Lets a client send a write, if one can reach the database.
     pub fn serve_client(&mut self) {
-        let is_reachable = self.host.serves(self.now_ms)
-            || self.config.has_direct_clients && self.host.is_healthy(self.now_ms);
+        let is_direct = !self.host.serves(self.now_ms);
+        let is_reachable =
+            !is_direct || self.config.has_direct_clients && self.host.is_healthy(self.now_ms);
         let Some(process) = self.host.process.as_ref().filter(|_| is_reachable) else {
             return;
         };
@@ -111,8 +112,7 @@ impl ModelHost<'_> {
         write.apply(rows);
         let conduct = self.config.conduct_of(process.digest);
         conduct.write(&mut data.files, model, rows);
-        let is_unverified = data.records.restart.is_some();
-        data.promises.acknowledge(model, write, is_unverified);
+        data.promises.acknowledge(model, write, is_direct);
     }
 
     /// Begins an operation, during which a client may write. It may fail, or kill the daemon.

@@ -19,7 +19,7 @@ pub struct Promises {
     pub accepted: BTreeSet<String>,
     /// The models whose loss the product has reported since then.
     reported: BTreeSet<String>,
-    /// The models that clients changed during the restart, because they could not be refused. Their
+    /// The models that clients changed while the node was out of rotation, because they could not be refused. Their
     /// counts may hide a loss or suggest one.
     exposed: BTreeSet<&'static str>,
     /// The binary that served last.
@@ -37,9 +37,9 @@ impl Promises {
         }
     }
 
-    pub fn acknowledge(&mut self, model: &'static str, write: Write, is_unverified: bool) {
+    pub fn acknowledge(&mut self, model: &'static str, write: Write, is_direct: bool) {
         write.apply(self.acknowledged.entry(model).or_default());
-        self.exposed.extend(is_unverified.then_some(model));
+        self.exposed.extend(is_direct.then_some(model));
     }
 
     pub fn begin_restore(&mut self, is_running: bool) {
@@ -179,9 +179,8 @@ impl Data {
         match hold {
             Hold::Missing(losses) => losses.iter().for_each(|it| self.check_alarm(&it.model)),
             Hold::WouldLose { losses, .. } => {
-                let read = target.start(&mut self.files.clone(), false);
                 for Loss { model, .. } in losses.iter().filter(is_predicted) {
-                    if read.get(model.as_str()) == self.memory.get(model.as_str()) {
+                    if target.keeps(&self.files, model) {
                         self.check_alarm(model);
                     }
                 }
@@ -191,7 +190,11 @@ impl Data {
     }
 
     fn check_alarm(&mut self, model: &str) {
-        let is_real = !STORED_MODELS.contains(&model)
+        // A model's file may be gone or unreadable although clients had deleted all its records.
+        let is_real = self
+            .files
+            .get(model)
+            .is_none_or(|file| file.rows.is_empty())
             || self.lacks(model)
             || self.promises.exposed.contains(model);
         let what = "reports a loss that did not happen in";

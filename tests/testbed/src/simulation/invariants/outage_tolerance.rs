@@ -34,11 +34,13 @@ pub fn check(step: &Step<'_>) -> Result<(), String> {
             // A cause that mentions the voters is a loss of the Raft quorum, not of the databases.
             Fact::QuorumLost { cause, .. } if cause.contains("voters") => check_quorum_loss(step)?,
             // A plan may hit its progress deadline only after that much true time without progress.
+            // If it is then cancelled, it keeps that reason.
             Fact::PlanStatus {
                 plan,
+                to,
                 detail: Some(detail),
                 ..
-            } if detail.contains("progress_deadline") => {
+            } if detail.contains("progress_deadline") && to != "Cancelled" => {
                 let (since_ms, _) = step
                     .times
                     .plan_progressed
