@@ -41,10 +41,15 @@ pub fn from_status(status: &Status, fixed_version: &str) -> Vec<String> {
 /// Returns the commands in `text`. A `MODEL` placeholder becomes the models that `context` names.
 pub fn from_text(text: &str, context: &str, fixed_version: &str) -> Vec<String> {
     let models = mentioned_models(context).join(",");
-    // The CLI wraps long lines and indents the continuation.
-    let text = text.replace("\n    ", " ");
-    let commands = text.split(PROGRAM).skip(1).filter_map(|rest| {
-        let command = rest.split(['`', '\n']).next()?.trim().split("  ").next()?;
+    let commands = text.match_indices(PROGRAM).filter_map(|(start, _)| {
+        // A quoted command may be wrapped. Any other ends with its line.
+        let end = if text[..start].ends_with('`') {
+            '`'
+        } else {
+            '\n'
+        };
+        let words = text[start..].split(end).next()?.split_whitespace().skip(1);
+        let command = Vec::from_iter(words).join(" ");
         let mut command = command
             .replace("VERSION", fixed_version)
             .replace("TEXT", "advised");
@@ -100,7 +105,7 @@ pub fn preference(command: &str) -> Option<usize> {
 fn finds_commands_and_flags_in_wrapped_output() {
     let output = "keys are missing. Run `aegis-updates doctor`, or `aegis-updates restart\n    \
                   --accept-loss MODEL`. To proceed anyway, add\n    --accept-loss graph,keys\n  \
-                  to roll a fix:  aegis-updates roll VERSION\n";
+                  to roll a fix:  aegis-updates roll VERSION\n    to wait:  aegis-updates watch\n";
     let commands = from_text(output, "keys are missing", "0.3.0");
     assert_eq!(commands, ["restart --accept-loss keys", "roll 0.3.0"]);
     let run = CommandRun {

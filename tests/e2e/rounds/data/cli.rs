@@ -109,7 +109,7 @@ fn abridge(output: &str) -> String {
         .filter(|line| {
             // An indented line continues the previous one.
             if !line.starts_with(' ') {
-                is_shown = !["20", "Release:", "warning:"]
+                is_shown = !["20", "Release:", "UPDATING", "warning:"]
                     .iter()
                     .any(|start| line.starts_with(start));
             }
@@ -124,9 +124,10 @@ fn added_flags(round: &Round, line: &str) -> String {
         Some("roll" | "restart") => PLAN_FLAGS.to_owned(),
         _ => return String::new(),
     };
-    // Only a release that never starts has to wait for this deadline.
+    // A release that never starts may have to wait for this deadline. It also limits the
+    // rehearsal, so a shorter one fails every roll on a loaded machine.
     if round.script.release != Release::Good {
-        flags += " --verify-deadline 12s";
+        flags += " --verify-deadline 30s";
     }
     if round.script.nodes == 1 && !line.contains("--allow-downtime") {
         flags += " --allow-downtime";

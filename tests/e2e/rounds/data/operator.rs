@@ -79,7 +79,8 @@ pub async fn recover(round: &Round) {
         let idle_for = round.now() - idle_since;
         let is_due =
             (status.needs_operator() && idle_for > 3 * CHECK_INTERVAL) || idle_for > SETTLE_TIME;
-        let command = choose(round, &status, &tries).filter(|_| is_due);
+        // If `status` is OK, the node is about to return to rotation and earlier advice is stale.
+        let command = choose(round, &status, &tries).filter(|_| is_due && status.verdict() != "ok");
         if round.now() > deadline || (command.is_none() && idle_for > DEAD_END_TIME) {
             round.history().dead_end = Some(status.describe());
             return;
