@@ -110,6 +110,7 @@ fn finds_commands_and_flags_in_wrapped_output() {
     assert_eq!(commands, ["restart --accept-loss keys", "roll 0.3.0"]);
     let run = CommandRun {
         started: std::time::Duration::ZERO,
+        ended: std::time::Duration::ZERO,
         line: "rollback --accept-loss keys".to_owned(),
         exit_code: 13,
         output: output.to_owned(),

@@ -153,11 +153,16 @@ fn check_commands(script: &Script, history: &History, report: &mut impl FnMut(Ha
         .iter()
         .min_by_key(|run| run.started)
         .unwrap();
-    if script.is_undisturbed() && roll.exit_code != 0 {
+    let is_interrupted = history
+        .commands
+        .iter()
+        .any(|run| run.started > roll.started && run.started < roll.ended);
+    let must_pass = script.release == Release::Good && script.faults.is_empty();
+    if must_pass && !is_interrupted && roll.exit_code != 0 {
         report(Harm::FalseAlarm, describe(roll));
     }
     let must_fail = !matches!(script.release, Release::Good | Release::CrashesLater(_));
-    if must_fail && script.interruption.is_none() && roll.exit_code == 0 {
+    if must_fail && !is_interrupted && roll.exit_code == 0 {
         report(Harm::BadReleasePassed, describe(roll));
     }
     if script.mode == Mode::Good {

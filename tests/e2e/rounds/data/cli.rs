@@ -87,6 +87,7 @@ pub async fn run(round: &Round, line: &str) -> CommandRun {
         .unwrap();
     let run = CommandRun {
         started,
+        ended: round.now(),
         line: line.to_owned(),
         exit_code: output.status.code().unwrap_or(-1),
         output: String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),

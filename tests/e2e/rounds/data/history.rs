@@ -38,6 +38,7 @@ pub struct Audit {
 #[derive(Debug, Clone)]
 pub struct CommandRun {
     pub started: Duration,
+    pub ended: Duration,
     /// The arguments, without the flags that the harness adds.
     pub line: String,
     pub exit_code: i32,

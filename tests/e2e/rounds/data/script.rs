@@ -178,11 +178,6 @@ impl Script {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
-    /// Whether the roll has no reason to fail.
-    pub fn is_undisturbed(&self) -> bool {
-        self.release == Release::Good && self.faults.is_empty() && self.interruption.is_none()
-    }
-
     /// Whether Aegis replicates SQL. With a login, the peers reject each other's requests.
     pub fn replicates(&self) -> bool {
         self.nodes > 1 && self.login == Login::Disabled
