@@ -50,6 +50,8 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
     world.set_required_approvals(0);
     // Holds two items per command: the command, and what the leader was waiting for afterwards.
     let mut transcript = Vec::new();
+    // With data, each node can refuse a command and each loss needs an acknowledgement.
+    let commands_max = COMMANDS_MAX * if world.config.data.is_some() { 4 } else { 1 };
     let mut deadline_ms = world.now + REPORT_TIMEOUT_MS;
     loop {
         let waits = explain_on_leader(world)?;
@@ -93,7 +95,7 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
         // Strip the bracketed reason from the suggestion.
         let command = suggestion.split(" [").next().unwrap_or_default().to_owned();
         transcript.push(suggestion);
-        if transcript.len() > 2 * COMMANDS_MAX * (1 + usize::from(world.config.data.is_some())) {
+        if transcript.len() > 2 * commands_max {
             return Err(format!(
                 "recovery did not finish within the command limit: {transcript:#?}"
             ));

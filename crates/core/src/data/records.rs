@@ -72,6 +72,9 @@ pub struct Restart {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
     pub binary: Digest,
+    /// It served, and only the login kept it from being counted. It can therefore read its copy.
+    #[serde(default)]
+    pub refused_login: bool,
     /// What it held before it stopped, and the fence at that time.
     pub reading: Option<(Reading, Option<Fence>)>,
     /// The copy of the files that it left, and the fence at that time.

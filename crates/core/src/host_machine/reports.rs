@@ -203,7 +203,13 @@ pub(super) fn prune_outbox(context: &mut StepContext, applied: &AppliedState) {
         if is_notice && pending.generation < applied.generation {
             pending.generation = applied.generation;
         }
-        pending.sequence > applied.sequence && pending.generation >= applied.generation
+        let is_unapplied = pending.sequence > applied.sequence;
+        let is_obsolete = pending.generation < applied.generation;
+        // The log never saw the database's state in this answer, so a notice must repeat it.
+        if is_unapplied && is_obsolete && matches!(pending.report, Report::Finished { .. }) {
+            context.ledger.reported = None;
+        }
+        is_unapplied && !is_obsolete
     });
 }
 

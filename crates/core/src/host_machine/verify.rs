@@ -106,6 +106,10 @@ fn count_crashes(context: &mut StepContext, work: &Work, probe: &HealthProbe) ->
     let probed_restarts = probed_restarts
         .filter(|(at_ms, _)| *at_ms > work.since_ms)
         .count();
+    // An earlier probe lacks the attempts to start the binary while its files were being prepared.
+    if probe.at_ms < work.since_ms {
+        return probed_restarts as u64;
+    }
     let count = probe.manager.restarts;
     let baseline = *context.memory.restart_count_baseline.get_or_insert(count);
     (probed_restarts as u64).max(count.saturating_sub(baseline))

@@ -219,7 +219,11 @@ pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result
             "a membership change is in progress",
         ));
     }
-    let is_idle = |node: &Node| node.result.is_some() && node.open_permits.is_empty();
+    let is_idle = |node: &Node| {
+        // A plan that ends while the node is staging withdraws its work, which leaves no result.
+        let is_withdrawn = node.intent.is_none() && state.head.version >= Cluster::THIRD;
+        (node.result.is_some() || is_withdrawn) && node.open_permits.is_empty()
+    };
     let blocks_start = |node: &&Node| {
         let is_included = names.contains(&node.name) && is_idle(node);
         let is_in_active_plan = state.active_plan_of(&node.name).is_some();

@@ -41,6 +41,8 @@ pub struct Copied {
     pub links: Links,
     /// The files that changed during every attempt to copy them.
     pub torn: Vec<PathBuf>,
+    /// A running database may have truncated these files in order to rewrite them.
+    pub empty: Vec<PathBuf>,
     pub bytes: u64,
 }
 
@@ -243,6 +245,7 @@ impl DataDir {
             };
             if let Some(bytes) = copy().map_err(io_context("copy to", to))? {
                 copied.bytes += bytes;
+                copied.empty.extend((bytes == 0).then(|| entry.to_owned()));
                 return Ok(());
             }
         }

@@ -21,7 +21,9 @@ use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-use super::data_dir::{DataDir, Links, copy_attributes, data_entries, open_directory, path_of};
+use super::data_dir::{
+    Copied, DataDir, Links, copy_attributes, data_entries, open_directory, path_of,
+};
 use super::restore::{SavedFiles, remove};
 use crate::binary::install::copy::copy_contents;
 use crate::files::{self, Error, errno_context, io_context};
@@ -191,26 +193,22 @@ impl Store {
     }
 
     /// Fills the scratch directory from the live data or from a copy, and gives it to the database's
-    /// user. Returns the files that never stopped changing.
-    pub fn fill_scratch(
-        &self,
-        data: &DataDir,
-        copy: Option<&CopyId>,
-    ) -> Result<Vec<PathBuf>, Error> {
+    /// user.
+    pub fn fill_scratch(&self, data: &DataDir, copy: Option<&CopyId>) -> Result<Copied, Error> {
         self.with_scratch(|scratch| {
-            let torn = match copy {
+            let copied = match copy {
                 Some(id) => {
                     let saved = self.files_of(id)?.directory;
                     duplicate(&saved, Path::new(""), scratch)
                         .map_err(io_context("copy", &saved))?;
-                    Vec::new()
+                    Copied::default()
                 }
-                None => data.copy_to(scratch)?.torn,
+                None => data.copy_to(scratch)?,
             };
             if let Some(owner) = &data.owner {
                 give_to(owner.user, scratch).map_err(io_context("set the owner of", scratch))?;
             }
-            Ok(torn)
+            Ok(copied)
         })
     }
 

@@ -124,6 +124,7 @@ impl Stored {
             let reading = old.baseline.reading();
             let reading = reading.only(|model| !restored.iter().any(|it| it == model));
             let origin = Origin {
+                refused_login: false,
                 binary: old.baseline.binary,
                 reading: Some((reading, None)),
                 copy: None,

@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::OTHER_FILES;
@@ -23,6 +23,7 @@ use super::file_jobs::{Location, check_room, model_of};
 use super::helper::{describe_failure, run_tool, tool_command};
 use super::io_failure;
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
+use super::session::unix_ms;
 use crate::adapter::Adapter;
 use crate::copies::{DataDir, Store};
 use crate::install::Install;
@@ -100,12 +101,8 @@ pub async fn run(
         Files::Live => None,
         Files::Copy(id) => Some(id),
     };
-    let torn = store.fill_scratch(&data, copy).map_err(io_failure)?;
-    let model_files = adapter.model_files();
-    let torn = torn.iter().map(|path| model_of(&model_files, path));
-    let torn = torn
-        .filter(|model| *model != OTHER_FILES)
-        .map(str::to_owned);
+    let copied_at = SystemTime::UNIX_EPOCH + Duration::from_millis(unix_ms());
+    let copied = store.fill_scratch(&data, copy).map_err(io_failure)?;
     let cancelled = async {
         while is_wanted() {
             sleep(POLL_INTERVAL * 5).await;
@@ -120,9 +117,22 @@ pub async fn run(
         sleep(Duration::from_secs(1)).await;
         store.remove_scratch().map_err(io_failure)?;
     }
+    // On a busy host, a writer can pause for long between truncating a file and filling it.
+    let was_rewritten = |path: &&PathBuf| {
+        let now = data.inspect(path).ok().flatten();
+        now.is_some_and(|now| now.len() > 0 || now.modified().is_ok_and(|at| at > copied_at))
+    };
+    let model_files = adapter.model_files();
+    let torn = copied
+        .empty
+        .iter()
+        .filter(was_rewritten)
+        .chain(&copied.torn);
+    let torn = torn.map(|path| model_of(&model_files, path));
+    let torn = torn.filter(|model| *model != OTHER_FILES);
     Ok(TrialOutcome {
         steps: steps?,
-        torn: torn.collect(),
+        torn: torn.map(str::to_owned).collect(),
     })
 }
 

@@ -136,6 +136,7 @@ async fn try_protect(
             let earlier = earlier.filter(|_| facts.live == Live::Stopped);
             let origin = Origin {
                 binary: facts.writer,
+                refused_login: matches!(&facts.live, Live::Uncounted { why, .. } if why.is_login()),
                 reading: counted.or(earlier.as_ref().and_then(|it| it.origin.reading.clone())),
                 copy: None,
             };

@@ -38,6 +38,7 @@ pub async fn before_start(
     let mut restart = records.restart.clone().unwrap_or_else(|| {
         let origin = Origin {
             binary: records.writer.unwrap_or(binary),
+            refused_login: false,
             reading: None,
             copy: None,
         };

@@ -125,6 +125,12 @@ async fn read_origin(
             restart.origin.reading = Some((reading, fence));
             break;
         }
+        // The new binary would only confirm its own losses.
+        let origin = &restart.origin;
+        if origin.refused_login && origin.binary != binary && !restart.task.policy.skip_rehearsal {
+            let detail = "the previous binary did not become healthy on its copy".to_owned();
+            return Err(Unknown::Failed { detail });
+        }
     }
     Ok(())
 }

@@ -116,6 +116,17 @@ impl World {
             return;
         }
         for id in self.member_ids() {
+            // A node gives up its slot once its database stays down by itself.
+            let member = self.member(id);
+            let node = self.oracle.state.nodes.get(&member.name);
+            let keeps_failing = member
+                .host
+                .process
+                .as_ref()
+                .is_none_or(|it| !it.is_stable());
+            if keeps_failing && node.is_some_and(|it| it.slot.is_none() && it.database.drained) {
+                self.truth.stop_counting_as_down(id);
+            }
             let is_awake = self.is_awake(id);
             // A balancer learns of readiness only from a running daemon.
             let is_polled = is_awake && self.member(id).agent.machine.is_some();
