@@ -167,7 +167,7 @@ impl fmt::Display for Hold {
             Self::NotRehearsed(why) => write!(f, "the rehearsal cannot run: {why}. {SKIP_ADVICE}"),
             Self::NoSuchCopy(copy) => write!(
                 f,
-                "this host has no copy {copy}; `aegis-updates node copies` lists its copies"
+                "this host has no copy {copy}; `aegis-updates node copies NODE` lists its copies"
             ),
             Self::UnreadableCopy { copy, losses } => write!(
                 f,

@@ -20,7 +20,7 @@ pub enum Unknown {
     NotCountable,
     #[error(
         "the data directory needs {} MiB of free space for copies, and has {} MiB. Free some, or delete a copy \
-         that `aegis-updates node copies` lists",
+         that `aegis-updates node copies NODE` lists",
         .needed_bytes.div_ceil(1 << 20), .free_bytes >> 20
     )]
     NoRoom { needed_bytes: u64, free_bytes: u64 },

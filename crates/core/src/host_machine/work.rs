@@ -62,6 +62,11 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
         Goal::Update { .. } | Goal::Drain if is_active => request_drain(context, work),
         // A database that is down may be rolled back even after its plan has ended.
         Goal::Rollback { .. } if is_active || probe.is_down() => request_drain(context, work),
+        // This node cannot return to rotation by itself, and the next plan needs a result first.
+        _ if context.ledger.missing_data.is_some() => {
+            let detail = "the plan ended before this host began its work".to_owned();
+            fail(context, Step::Staging, Class::StagingFailed, detail)
+        }
         // The plan ended while this host was unreachable. Do not disrupt the database for it.
         Goal::Stage { .. } | Goal::Update { .. } | Goal::Rollback { .. } | Goal::Drain => {
             revert::clean_up(context, probe)

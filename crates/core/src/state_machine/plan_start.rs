@@ -220,8 +220,10 @@ pub fn check_ready_to_start(state: &State, names: &BTreeSet<NodeName>) -> Result
         ));
     }
     let is_idle = |node: &Node| {
-        // A plan that ends while the node is staging withdraws its work, which leaves no result.
-        let is_withdrawn = node.intent.is_none() && state.head.version >= Cluster::THIRD;
+        // A host does not begin, and so never answers, the work of a plan that has ended.
+        let is_withdrawn = state.head.version >= Cluster::THIRD
+            && state.active_plan_of(&node.name).is_none()
+            && !node.is_past_commit_point();
         (node.result.is_some() || is_withdrawn) && node.open_permits.is_empty()
     };
     let blocks_start = |node: &&Node| {

@@ -174,7 +174,8 @@ mod tests {
             "inventory": { "keys": { "Exact": { "keys": 7 } }, "graph": { "Unknown": "timed out" } }
         });
         let task = json!({
-            "generation": 2, "target": new, "is_rollback": false, "needs_no_copy": false, "is_quiesced": false,
+            "generation": {"incarnation": 1, "number": 2},
+            "target": new, "is_rollback": false, "needs_no_copy": false, "is_quiesced": false,
             "policy": {}, "start_timeout": 1000, "stop_timeout": 1000
         });
         let file = json!({

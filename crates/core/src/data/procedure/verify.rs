@@ -98,7 +98,7 @@ async fn compare(
     read_origin(host, restart, binary).await?;
     // Read after the count, so that the fence covers it.
     let fence = host.fence();
-    let expected = expected(records, restart, fence.as_ref());
+    let expected = expected(records, restart, fence.as_ref(), &host.layout().restorable);
     let tolerance = tolerance(host, records, restart, binary);
     let mut verdict = judge(&expected, &actual, &tolerance);
     // Find out whether clients are still changing a model that has shrunk.
@@ -158,7 +158,12 @@ async fn read(
 
 /// Returns what the database should hold: the restored models as their copies had them, and the
 /// others as the origin had them.
-fn expected(records: &Records, restart: &Restart, fence: Option<&Fence>) -> Vec<Expected> {
+fn expected(
+    records: &Records,
+    restart: &Restart,
+    fence: Option<&Fence>,
+    restorable: &BTreeSet<String>,
+) -> Vec<Expected> {
     let basis_since = |then: &Option<Fence>| match is_unbroken(then.as_ref(), fence) {
         true => Basis::Exact,
         false => Basis::Drained,
@@ -175,18 +180,17 @@ fn expected(records: &Records, restart: &Restart, fence: Option<&Fence>) -> Vec<
         restored.extend(models.iter().cloned());
     }
     // These files hold the models that name none.
-    if restored.contains(OTHER_FILES) {
-        return parts;
-    }
+    let is_restored = |model: &str| {
+        restored.contains(model) || restored.contains(OTHER_FILES) && !restorable.contains(model)
+    };
     let (reading, basis) = match (&restart.origin.reading, &records.last_reading) {
         (Some((reading, then)), _) => (reading, basis_since(then)),
         (None, Some(reading)) => (reading, Basis::Old),
         (None, None) => return parts,
     };
     for is_suspect in [false, true] {
-        let is_selected = |model: &str| {
-            !restored.contains(model) && restart.suspect.contains(model) == is_suspect
-        };
+        let is_selected =
+            |model: &str| !is_restored(model) && restart.suspect.contains(model) == is_suspect;
         parts.push(Expected {
             reading: reading.only(is_selected),
             basis: match basis {

@@ -82,7 +82,7 @@ fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
     // A retry finds the target running and healthy, which must not count as updated.
     assert!(matches!(
         run_with_data_checks(&mut harness, stage(Some("url"))),
-        IntentResult::Failed { .. }
+        IntentResult::Staged
     ));
     assert!(!harness.ready && harness.host.ledger.drained);
     assert_eq!(position(&harness, "replay_writes"), None);

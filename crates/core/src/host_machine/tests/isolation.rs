@@ -19,6 +19,17 @@ use crate::host_machine::{Failure, FailureKind, Input, Process};
 use crate::plans::deadlines::Deadlines;
 use crate::plans::progress::Step;
 
+/// The effects with which a host restores a binary by itself.
+const RESTORE: [&str; 7] = [
+    "protect_data",
+    "prepare",
+    "swap",
+    "stop",
+    "start",
+    "compare_data",
+    "replay_writes",
+];
+
 #[test]
 fn isolation_before_commit_point_reverts_node() {
     let mut harness = Harness::new();
@@ -254,10 +265,7 @@ fn isolated_restore_waits_for_plan_timeouts() {
     harness.now.ms += 1;
     harness.send(Input::HealthProbe(harness.probe()));
     harness.run_for(1_000);
-    assert_eq!(
-        harness.effects,
-        ["start", "prepare", "swap", "stop", "start"]
-    );
+    assert_eq!(harness.effects, [&["start"], &RESTORE[..]].concat());
     assert_eq!(harness.running, Some(old().digest));
 }
 
@@ -295,7 +303,7 @@ fn unhealthy_external_binary_is_replaced_by_last_good() {
         "no restore before the timeouts"
     );
     harness.run_for(5_000);
-    assert_eq!(harness.effects, ["prepare", "swap", "stop", "start"]);
+    assert_eq!(harness.effects, RESTORE);
     assert_eq!(harness.running, Some(old().digest));
     let notices = harness.notices();
     assert!(
@@ -327,7 +335,7 @@ fn recovery_after_swap_undoes_restore() {
     assert!(
         harness
             .effects
-            .starts_with(&["prepare", "swap", "prepare", "swap"]),
+            .starts_with(&["protect_data", "prepare", "swap", "prepare", "swap"]),
         "{:?}",
         harness.effects
     );

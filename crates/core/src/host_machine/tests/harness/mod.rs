@@ -396,9 +396,10 @@ impl Harness {
             used_restart_permit: is_committed,
         } = &observation.report
         {
-            let lacks_data = self.host.ledger.missing_data.is_some();
+            let ledger = &self.host.ledger;
+            let may_lack_data = ledger.missing_data.is_some() || ledger.is_unverified;
             assert!(
-                self.ready || *is_committed || lacks_data,
+                self.ready || *is_committed || may_lack_data,
                 "the node must be ready before an uncommitted result is reported"
             );
             self.applied.open_permits.clear();
