@@ -209,7 +209,10 @@ fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
                     && recorded_value["status"] == "RolledBack"
                     && recorded_value["class"].is_null()
             };
-            let fields = fields.iter().filter(|(name, _)| !is_corrected(name));
+            // A join token lasts an hour, which the fake wall clock alone does not preserve.
+            let may_expire = |name: &str| name == "valid" && recorded_value["grants"] == "join";
+            let fields = fields.iter();
+            let fields = fields.filter(|(name, _)| !is_corrected(name) && !may_expire(name));
             for (name, value) in fields.filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str())) {
                 assert_contains(&current[name], value, &format!("{path}/{name}"));
             }
