@@ -33,12 +33,12 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "then.is_some() && then == now",
         "PLANTED || then.is_some() && then == now",
     ),
-    // R5: the files that a failed attempt left take the place of the copy from before it.
+    // R5: a binary starts on files that were not saved.
     patch(
-        "retry-replaces-copy",
+        "files-not-saved",
         "crates/core/src/data/procedure/start.rs",
-        "    if is_first {",
-        "    if is_first || PLANTED {",
+        "|| task.is_irreversible",
+        "|| task.is_irreversible || PLANTED",
     ),
     // R6: a node with missing data returns to rotation.
     patch(
@@ -47,12 +47,12 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "if !verdict.missing.is_empty() {",
         "if !verdict.missing.is_empty() && !PLANTED {",
     ),
-    // R8: the advice repeats a rollback that a host has refused.
+    // R8: missing data is reported without a remedy.
     patch(
-        "advice-lacks-flags",
+        "missing-data-lacks-advice",
         "crates/core/src/decision/data_advice.rs",
-        "help.command += &flags;",
-        "if !PLANTED { help.command += &flags; }",
+        "wait.help.extend(accept_loss(state, view, name));",
+        "wait.help.extend(accept_loss(state, view, name)); wait.help.retain(|_| !PLANTED);",
     ),
     // R9: root reads and writes the live files with its own rights.
     patch(
