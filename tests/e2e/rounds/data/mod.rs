@@ -29,9 +29,9 @@ mod workload;
 use self::script::{Mode, Script};
 use super::env_number;
 
-/// A rollback without credentials, a rollback of three replicating nodes without a rehearsal, and a
+/// A rollback without credentials, a good release while documents change, and a
 /// release that damages a live node while the login changes and a daemon is killed.
-const CI_SEEDS: [u64; 3] = [1, 25, 36];
+const CI_SEEDS: [u64; 3] = [1, 3, 36];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fixed_seeds_do_no_harm() {
