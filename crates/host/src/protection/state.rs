@@ -176,7 +176,7 @@ mod tests {
         let task = json!({
             "generation": {"incarnation": 1, "number": 2},
             "target": new, "is_rollback": false, "needs_no_copy": false, "is_quiesced": false,
-            "policy": {}, "start_timeout": 1000, "stop_timeout": 1000
+            "policy": {}, "start_timeout": "1s", "stop_timeout": "1s"
         });
         let file = json!({
             "last_known": baseline, "copies": [baseline], "hold": null, "notes": [],

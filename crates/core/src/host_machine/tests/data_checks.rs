@@ -70,10 +70,9 @@ fn failed_rehearsal_drains_nothing() {
 #[test]
 fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
     let mut harness = Harness::new();
-    // The comparison after the restart finds that data is missing.
-    harness
-        .failures
-        .push(("compare_data", Failure::new(FailureKind::Permanent, "keys")));
+    // Every comparison after the restart finds that data is missing.
+    let missing = ("compare_data", Failure::new(FailureKind::Permanent, "keys"));
+    harness.failures = vec![missing; 1_000];
     assert!(matches!(
         run_with_data_checks(&mut harness, update()),
         IntentResult::Failed { .. }
@@ -87,6 +86,7 @@ fn node_with_missing_data_stays_out_of_rotation_until_it_is_rolled_back() {
     assert!(!harness.ready && harness.host.ledger.drained);
     assert_eq!(position(&harness, "replay_writes"), None);
 
+    harness.failures.clear();
     assert!(matches!(
         run_with_data_checks(&mut harness, rollback(false)),
         IntentResult::RolledBack { .. }
