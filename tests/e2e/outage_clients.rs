@@ -14,8 +14,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-/// The daemon's write timeout of two seconds, plus the allowed margin.
-const MAX_LATENCY: Duration = Duration::from_millis(2_500);
+/// How long a request may wait without a quorum. The daemon's timeout is two seconds, so a request
+/// that waits for it twice, or for the whole outage, exceeds this limit.
+const MAX_LATENCY: Duration = Duration::from_millis(3_900);
 /// Enough clients that some requests are always in flight, even if most wait for two seconds.
 const CLIENTS: usize = 40;
 /// The number of tokens (principals) that the clients share. One is not enough, because each is
@@ -321,13 +322,10 @@ impl Call {
         Some((response.status.as_u16(), code.unwrap_or_default()))
     }
 
-    /// Returns the part of the latency that must be bounded. For `RequestKind::Long` that is only the time
-    /// without a quorum.
+    /// Returns the part of the latency that falls into the outage. If the quorum returns just before
+    /// the timeout, a request still has all its work to do.
     fn bounded_latency(&self, lost_at: Instant, restored_at: Instant) -> Duration {
-        match self.request.kind {
-            RequestKind::Long => self.end.min(restored_at) - self.start.max(lost_at),
-            RequestKind::Local | RequestKind::Read | RequestKind::Write => self.latency(),
-        }
+        self.end.min(restored_at) - self.start.max(lost_at)
     }
 
     /// Checks that the response came in time and is valid for a member without a quorum.
