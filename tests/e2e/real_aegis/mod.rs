@@ -29,6 +29,7 @@ use aegis_updates_testbed::stage::{FAST_ROLL_FLAGS, WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::wait_for;
 use aegis_updates_testbed::timings::Timings;
 use serde_json::json;
+use tokio::time::Instant;
 
 use self::traffic::{AcknowledgedIds, Client, Model, Traffic};
 
@@ -108,9 +109,25 @@ async fn seed(nodes: &[Client], models: &[Model]) -> AcknowledgedIds {
     written
 }
 
+/// Waits until every node has these rows, or until Aegis has given up replicating them. It tries
+/// each of two peers three times, for up to 5 s each.
+async fn wait_for_replication(nodes: &[Client], ids: &BTreeSet<u64>) {
+    let deadline = Instant::now() + Duration::from_secs(32);
+    for node in nodes {
+        while !node.read(Model::Sql).await.is_superset(ids) && Instant::now() < deadline {
+            println!("waiting for replication to {}", node.address);
+            // Aegis allows a client 100 queries a minute.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+        }
+    }
+}
+
 /// Asserts that every acknowledged SQL row is on every node, and every other record on some node.
 /// Vault secrets are skipped, because they do not survive a restart.
 async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, phase: &str) {
+    if let Some(ids) = written.get(&Model::Sql) {
+        wait_for_replication(nodes, ids).await;
+    }
     for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
         let mut stored_ids = Vec::new();
         for node in nodes {

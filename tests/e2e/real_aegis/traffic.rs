@@ -248,7 +248,5 @@ impl Traffic {
         for (model, ids) in self.written.lock().unwrap().iter() {
             written.entry(*model).or_default().extend(ids);
         }
-        // Replication is asynchronous.
-        tokio::time::sleep(Duration::from_secs(1)).await;
     }
 }
