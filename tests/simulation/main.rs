@@ -11,11 +11,13 @@
 //!
 //! - `scenarios` holds scripted runs in the same model.
 //! - `data_recovery` runs seeds in which the databases hold data.
+//! - `data_procedure` runs single steps of the data checks on one model host.
 //! - `explorer` searches a smaller model exhaustively.
 //! - `fabricated` tests the invariant checks themselves.
 //! - `operator_recovery` follows the product's suggestions after each run.
 //! - `stored_text` checks that the state machine stays compatible with older releases.
 
+mod data_procedure;
 mod data_recovery;
 mod explorer;
 mod fabricated;

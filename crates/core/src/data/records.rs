@@ -30,6 +30,8 @@ pub struct Records {
     pub may_miss_writes: bool,
     /// Why the last rollback was refused, until a restart is allowed.
     pub refused_rollback: Option<Hold>,
+    /// The losses that may not have reached the ledger yet. Each comparison reports them again.
+    pub unreported: Vec<Finding>,
     /// The number of the newest copy. Numbers are never reused.
     pub last_copy: u64,
     pub retained: Retained,

@@ -48,7 +48,8 @@ pub enum DataEffect {
     Protect(DataTask),
     /// Counts the data again. A `Permanent` failure means that data is missing.
     Compare,
-    /// Delivers the stored writes, and lets clients and peers reach the database again.
+    /// Delivers the stored writes, and lets clients and peers reach the database again. It also
+    /// confirms that the ledger has the losses that `Compare` reported.
     Replay,
 }
 
@@ -266,6 +267,7 @@ pub(super) fn data_effect_done(
     if pause || !notes.is_empty() {
         reports::report(context, Report::Data { notes, pause });
     }
+    let has_lost = !lost.is_empty();
     for lost in lost {
         reports::report(context, Report::Noticed(Notice::DataLost(lost)));
     }
@@ -281,6 +283,8 @@ pub(super) fn data_effect_done(
         }
         DataEffect::Compare => {
             (context.ledger.missing_data, context.ledger.is_unverified) = (None, false);
+            // Only a `Replay` keeps the next comparison from reporting these losses again.
+            context.ledger.holds_writes |= has_lost;
             context.update_work(|work| {
                 if let Some(protection) = &mut work.protection {
                     protection.comparison_due = false;

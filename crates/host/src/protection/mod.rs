@@ -115,8 +115,13 @@ impl Protector {
                 DataOutcome::from_findings(&procedure::verify(&mut session).await?)
             }
             DataEffect::Replay => {
-                let replayed = session.replay().await;
-                replayed.map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
+                let replay = async {
+                    procedure::confirm_reported(&mut session).await?;
+                    session.replay().await
+                };
+                replay
+                    .await
+                    .map_err(|why| Failure::new(FailureKind::Transient, why.to_string()))?
             }
         };
         for note in &outcome.notes {

@@ -18,4 +18,4 @@ mod verify;
 pub use self::copies::{check_room, expire_by_age, expire_unusable};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::start::{abandon, before_start};
-pub use self::verify::verify;
+pub use self::verify::{confirm_reported, verify};

@@ -18,7 +18,7 @@ use crate::data::verification::{Basis, Expected, Tolerance, Verdict, judge};
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     let mut records = host.load().await.map_err(Hold::NotVerified)?;
     let Some(mut restart) = records.restart.clone() else {
-        return Ok(Vec::new());
+        return Ok(records.unreported);
     };
     let Process::Running(binary) = host.process().await.map_err(Hold::NotVerified)? else {
         let detail = "it is not running".to_owned();
@@ -28,7 +28,7 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     if restart.started.is_none() && binary == restart.origin.binary {
         records.restart = None;
         host.store(&records).await.map_err(Hold::NotVerified)?;
-        return Ok(Vec::new());
+        return Ok(records.unreported);
     }
     // Lost records do not return, and new ones must not hide them. A route may start to work.
     let mut missing = restart.missing.iter();
@@ -46,6 +46,8 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         return Err(Hold::Missing(verdict.missing));
     }
     retain_lost_data(host, &mut records, &restart, &verdict.findings);
+    let findings = [records.unreported, restart.findings, verdict.findings].concat();
+    records.unreported = findings.iter().filter(|it| is_lost(it)).cloned().collect();
     (records.restart, records.refused_rollback) = (None, None);
     (records.writer, records.last_reading) = (Some(binary), reading);
     // Stored before any copy is deleted, because the restart refers to them.
@@ -61,7 +63,20 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     {
         let _ = host.store(&records).await;
     }
-    Ok([restart.findings, verdict.findings].concat())
+    Ok(findings)
+}
+
+/// Forgets the losses that `verify` returned, once the ledger has them.
+pub async fn confirm_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
+    let mut records = host.load().await?;
+    if std::mem::take(&mut records.unreported).is_empty() {
+        return Ok(());
+    }
+    host.store(&records).await
+}
+
+const fn is_lost(finding: &Finding) -> bool {
+    matches!(finding, Finding::Lost(_))
 }
 
 /// Returns the verdict, and what the database holds if that could be counted.
@@ -102,7 +117,6 @@ async fn compare(
     let tolerance = tolerance(host, records, restart, binary);
     let mut verdict = judge(&expected, &actual, &tolerance);
     // Find out whether clients are still changing a model that has shrunk.
-    let is_lost = |finding: &Finding| matches!(finding, Finding::Lost(_));
     if is_live && verdict.findings.iter().any(is_lost) {
         actual = host.count(Sampling::Settled).await?;
         verdict = judge(&expected, &actual, &tolerance);

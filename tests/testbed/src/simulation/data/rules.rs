@@ -163,12 +163,15 @@ impl Data {
         }
     }
 
-    /// Records the reported losses, and checks that each is real.
-    pub fn check_findings(&mut self, findings: &[Finding]) {
+    /// Records the reported losses, and checks that each is real. A restore may have undone the
+    /// `earlier` ones since they were found.
+    pub fn check_findings(&mut self, findings: &[Finding], earlier: &[Finding]) {
         for finding in findings {
             if let Finding::Lost(lost) = finding {
                 self.promises.reported.insert(lost.model.clone());
-                self.check_alarm(&lost.model);
+                if !earlier.contains(finding) {
+                    self.check_alarm(&lost.model);
+                }
             }
         }
     }

@@ -48,6 +48,7 @@ impl World {
         effect: &DataEffect,
     ) -> Option<Result<DataOutcome, Failure>> {
         let result = self.with_data(id, |host| {
+            let earlier = host.host.data.records.unreported.clone();
             let (result, target) = match effect {
                 DataEffect::Rehearse(task) => {
                     let prepared = complete(procedure::rehearse(host, task));
@@ -61,13 +62,18 @@ impl World {
                 }
                 DataEffect::Compare => (complete(procedure::verify(host)), None),
                 DataEffect::Replay => {
-                    (host.host.data.wants_fence, host.host.data.fence) = (false, None);
-                    (Ok(Vec::new()), None)
+                    let confirmed = complete(procedure::confirm_reported(host));
+                    if confirmed.is_ok() {
+                        (host.host.data.wants_fence, host.host.data.fence) = (false, None);
+                    }
+                    (confirmed.map(|()| Vec::new()).map_err(Hold::Failed), None)
                 }
             };
             let target = target.map(|target| host.config.conduct_of(target));
             match &result {
-                Ok(findings) => host.host.data.check_findings(findings),
+                // A daemon that was killed reports nothing.
+                Ok(_) if host.is_killed => {}
+                Ok(findings) => host.host.data.check_findings(findings, &earlier),
                 Err(hold) => host.host.data.check_hold(hold, target.unwrap_or_default()),
             }
             result

@@ -1,0 +1,112 @@
+//! Runs the data checks step by step on one model host, for cases that need an exact sequence.
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::CopyId;
+use aegis_updates_core::data::expiry::REPLACED_KEPT_MS;
+use aegis_updates_core::data::procedure;
+use aegis_updates_core::data::reasons::{Finding, Hold};
+use aegis_updates_core::host_machine::DataTask;
+use aegis_updates_core::plans::data_policy::DataPolicy;
+use aegis_updates_testbed::simulation::config::{WorldConfig, fixed_config};
+use aegis_updates_testbed::simulation::data::config::DataConfig;
+use aegis_updates_testbed::simulation::data::database::{Conduct, Harm};
+use aegis_updates_testbed::simulation::data::host::{ModelHost, complete};
+use aegis_updates_testbed::simulation::random::Random;
+use aegis_updates_testbed::simulation::world::World;
+
+/// Runs `test` on a drained host. The release "bad" drops a key, but not in trials.
+fn with_host(config: DataConfig, test: impl FnOnce(&mut ModelHost<'_>)) {
+    let conduct = Conduct {
+        harm: Some((Harm::DropsRecords, "keys")),
+        ..Conduct::default()
+    };
+    let config = DataConfig {
+        conduct: [(Digest::of(b"bad"), conduct)].into(),
+        has_direct_clients: false,
+        ..config
+    };
+    let world_config = WorldConfig {
+        data: Some(config.clone()),
+        ..fixed_config(1)
+    };
+    let mut world = World::new(1, world_config, false);
+    world.form();
+    let host = &mut world.members[0].host;
+    host.ready = false;
+    test(&mut ModelHost {
+        host,
+        config: &config,
+        random: &mut Random::new(1),
+        now_ms: world.now + 1_000,
+        has_faults: false,
+        is_killed: false,
+    });
+}
+
+fn without_fence() -> DataConfig {
+    DataConfig {
+        can_refuse_clients: false,
+        ..DataConfig::default()
+    }
+}
+
+fn update_to(release: &str) -> DataTask {
+    DataTask {
+        is_rollback: false,
+        policy: DataPolicy::default(),
+        ..DataTask::recovery(Digest::of(release.as_bytes()))
+    }
+}
+
+/// Runs every step up to the comparison.
+fn restart(host: &mut ModelHost<'_>, task: &DataTask) {
+    complete(procedure::protect(host, task)).unwrap();
+    let mut process = host.host.process.take().unwrap();
+    complete(procedure::before_start(host, task.target, None)).unwrap();
+    host.host
+        .data
+        .start(task.target, host.config.conduct_of(task.target));
+    process.digest = task.target;
+    host.host.process = Some(process);
+}
+
+fn verify(host: &mut ModelHost<'_>) -> Result<Vec<Finding>, Hold> {
+    complete(procedure::verify(host))
+}
+
+/// Makes a good update, and returns the task that restores a model from its copy.
+fn restore_after_update(host: &mut ModelHost<'_>, model: &str) -> DataTask {
+    let mut task = update_to("good");
+    restart(host, &task);
+    verify(host).unwrap();
+    task.policy.restore_copy = Some(CopyId::numbered(1));
+    task.policy.accept_loss.insert(model.to_owned());
+    task
+}
+
+#[test]
+fn replaced_files_expire_after_seven_days() {
+    with_host(DataConfig::default(), |host| {
+        let task = restore_after_update(host, "keys");
+        restart(host, &task);
+        verify(host).unwrap();
+        for (elapsed_ms, remaining) in [(REPLACED_KEPT_MS - 1, "c-1 c-2"), (1, "c-1")] {
+            host.now_ms += elapsed_ms;
+            complete(procedure::expire_by_age(host)).unwrap();
+            let copies = Vec::from_iter(host.host.data.copies.keys().map(CopyId::as_str));
+            assert_eq!(copies.join(" "), remaining);
+        }
+    });
+}
+
+#[test]
+fn loss_is_reported_again_until_the_daemon_has_recorded_it() {
+    with_host(without_fence(), |host| {
+        restart(host, &update_to("bad"));
+        let findings = verify(host).unwrap();
+        assert!(matches!(findings[..], [Finding::Lost(_)]), "{findings:?}");
+        assert_eq!(verify(host), Ok(findings));
+        complete(procedure::confirm_reported(host)).unwrap();
+        assert_eq!(verify(host), Ok(Vec::new()));
+    });
+}
