@@ -50,6 +50,7 @@ impl FakeCluster {
             observe_only: false,
             others_unverified: false,
             drain_over: false,
+            cannot_record_loss: false,
         };
         Self {
             applied: watch::channel(initial).0,

@@ -110,3 +110,13 @@ fn loss_is_reported_again_until_the_daemon_has_recorded_it() {
         assert_eq!(verify(host), Ok(Vec::new()));
     });
 }
+
+#[test]
+fn possible_loss_fails_the_node_if_the_cluster_cannot_record_it() {
+    with_host(without_fence(), |host| {
+        let mut task = update_to("bad");
+        task.cannot_record_loss = true;
+        restart(host, &task);
+        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+    });
+}

@@ -104,6 +104,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         observe_only: false,
         others_unverified: false,
         drain_over: false,
+        cannot_record_loss: false,
     };
     vec![
         Input::Contact { at_ms: uptime_ms },

@@ -67,7 +67,7 @@ impl Model {
             return;
         };
         // `false`: no timed drain has expired.
-        let applied = AppliedState::for_node(node, state.active_plan(), false);
+        let applied = AppliedState::for_node(node, state.active_plan(), false, state.head.version);
         self.send_input(index, Input::AppliedState(applied));
     }
 

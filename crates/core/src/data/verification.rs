@@ -28,6 +28,8 @@ pub(super) struct Tolerance {
     pub accepted: BTreeSet<String>,
     /// No file ever held these models, so keeping the node out would not bring them back.
     pub unrecoverable: BTreeSet<String>,
+    /// A lower count that direct clients could explain is reported, which pauses the plan.
+    pub reports_possible_loss: bool,
 }
 
 #[derive(Default)]
@@ -66,8 +68,11 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
                 continue;
             } else if reading.changing.contains(model) || actual.changing.contains(model) {
                 Finding::FewerRecords(loss)
-            } else {
+            } else if tolerance.reports_possible_loss {
                 lost(LossCause::Unexplained)
+            } else {
+                verdict.missing.push(loss);
+                continue;
             };
             verdict.findings.push(finding);
         }
@@ -85,6 +90,7 @@ mod tests {
         let tolerance = Tolerance {
             accepted: BTreeSet::new(),
             unrecoverable: BTreeSet::new(),
+            reports_possible_loss: true,
         };
         let judge = |basis, actual| {
             let expected = Expected {

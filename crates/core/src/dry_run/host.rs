@@ -113,7 +113,7 @@ impl Simulation {
         }
         if let Some(node) = self.state.nodes.get(name) {
             // `false`: the model never ends an operator's drain.
-            let applied = AppliedState::for_node(node, self.plan(), false);
+            let applied = AppliedState::for_node(node, self.plan(), false, self.state.head.version);
             self.send(name, Input::AppliedState(applied));
         }
         self.probe(name);

@@ -66,6 +66,9 @@ pub struct DataTask {
     #[serde(default)]
     pub rollback_target: Option<Digest>,
     pub policy: DataPolicy,
+    /// The cluster cannot record a possible loss and pause the plan, so such a loss fails the node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cannot_record_loss: bool,
     /// How long a rehearsed binary may take to become healthy.
     pub start_timeout: Millis,
     /// How long a rehearsed binary may take to exit.
@@ -109,6 +112,7 @@ impl DataTask {
             is_irreversible: false,
             rollback_target: None,
             policy: DataPolicy::recovery(),
+            cannot_record_loss: false,
             start_timeout: deadlines.verify,
             stop_timeout: deadlines.stop,
         }
@@ -140,7 +144,7 @@ impl DataEffect {
 
 /// Runs the rehearsal, the last part of staging. Returns `None` if the plan has no data checks.
 pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(work)?;
+    let task = data_task(context, work)?;
     Some(match &work.failure {
         Some(failure)
             if failure.kind == FailureKind::Transient && work.failed_attempts < ATTEMPTS_MAX =>
@@ -156,7 +160,7 @@ pub(super) fn rehearse(context: &mut StepContext, work: &Work) -> Option<Flow> {
 
 /// Runs `Protect`, the last part before the swap. Returns `None` if it is done or not needed.
 pub(super) fn protect_data(context: &mut StepContext, work: &Work) -> Option<Flow> {
-    let task = data_task(work).filter(|_| work.protection.is_none())?;
+    let task = data_task(context, work).filter(|_| work.protection.is_none())?;
     let effect = begin_protection(context, task);
     Some(context.run_for_work(effect))
 }
@@ -194,7 +198,11 @@ fn retry(context: &mut StepContext) -> Flow {
 /// Keeps the node out of rotation until it is verified, because the database is about to be started
 /// outside a plan.
 pub(super) fn expect_unplanned_start(context: &mut StepContext) {
-    if context.work().and_then(data_task).is_some() {
+    if context
+        .work()
+        .and_then(|work| data_task(context, work))
+        .is_some()
+    {
         context.set_ready(false);
         context.ledger.is_unverified = true;
     }
@@ -296,8 +304,8 @@ pub(super) fn data_effect_done(
 }
 
 /// Builds the task for this work. Returns `None` if the intent has no data checks.
-fn data_task(work: &Work) -> Option<DataTask> {
-    let intent = &work.intent;
+fn data_task(context: &StepContext, work: &Work) -> Option<DataTask> {
+    let (intent, applied) = (&work.intent, context.memory.applied.as_ref());
     let (target, is_rollback, is_irreversible, rollback_target) = match &intent.goal {
         // Staging without a URL uses a saved binary, which means a rollback unless the plan is a
         // restart.
@@ -324,6 +332,7 @@ fn data_task(work: &Work) -> Option<DataTask> {
         is_irreversible,
         rollback_target,
         policy: intent.data_policy.clone()?,
+        cannot_record_loss: applied.is_some_and(|applied| applied.cannot_record_loss),
         start_timeout: intent.deadlines.verify,
         stop_timeout: intent.deadlines.stop,
     })

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::data_checks::DataOutcome;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
+use crate::base::version::Cluster;
 use crate::fleet::intent::{Intent, Permit};
 use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
@@ -107,6 +108,9 @@ pub struct AppliedState {
     pub others_unverified: bool,
     /// The duration of an operator's drain has elapsed.
     pub drain_over: bool,
+    /// The cluster version is too old for `Notice::DataLost`.
+    #[serde(default)]
+    pub cannot_record_loss: bool,
 }
 
 /// The result of one check of the database's process, installed binary and health.
@@ -236,10 +240,11 @@ pub enum FailureKind {
 
 impl AppliedState {
     /// Extracts a node's state. `plan` is the plan of the node's newest intent.
-    pub fn for_node(node: &Node, plan: Option<&Plan>, drain_over: bool) -> Self {
+    pub fn for_node(node: &Node, plan: Option<&Plan>, drain_over: bool, version: Cluster) -> Self {
         let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
         Self {
             drain_over,
+            cannot_record_loss: version < Cluster::THIRD,
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,
             intent: node.intent.clone(),

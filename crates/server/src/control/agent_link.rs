@@ -58,6 +58,7 @@ impl ClusterLink for AgentLink {
             node,
             plan,
             expiry.is_some_and(has_expired),
+            state.head.version,
         ))
     }
 

@@ -117,7 +117,8 @@ async fn compare(
     let tolerance = tolerance(host, records, restart, binary);
     let mut verdict = judge(&expected, &actual, &tolerance);
     // Find out whether clients are still changing a model that has shrunk.
-    if is_live && verdict.findings.iter().any(is_lost) {
+    let is_doubtful = !tolerance.reports_possible_loss && !verdict.missing.is_empty();
+    if is_live && (is_doubtful || verdict.findings.iter().any(is_lost)) {
         actual = host.count(Sampling::Settled).await?;
         verdict = judge(&expected, &actual, &tolerance);
     }
@@ -240,6 +241,7 @@ fn tolerance(
     Tolerance {
         accepted: accepted.cloned().collect(),
         unrecoverable,
+        reports_possible_loss: !restart.task.cannot_record_loss,
     }
 }
 

@@ -182,7 +182,12 @@ impl World {
         {
             self.send_input(
                 id,
-                Input::AppliedState(AppliedState::for_node(node, plan, is_drain_expired)),
+                Input::AppliedState(AppliedState::for_node(
+                    node,
+                    plan,
+                    is_drain_expired,
+                    member.state.head.version,
+                )),
             );
         }
     }

@@ -184,6 +184,7 @@ impl Harness {
                 observe_only: false,
                 others_unverified: false,
                 drain_over: false,
+                cannot_record_loss: false,
             },
             contact: true,
             allowed_permits: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),
