@@ -24,8 +24,8 @@ pub struct Reading {
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
     /// Hashes of all records, for the models that were requested and can be listed.
     pub digests: BTreeMap<String, Digest>,
-    /// The models whose counts changed while they were sampled.
-    pub changing: BTreeSet<String>,
+    /// The items whose counts changed while they were sampled, each after its model.
+    pub changing: BTreeSet<(String, String)>,
 }
 
 /// The record counts of one model.
@@ -97,11 +97,17 @@ impl Reading {
         })
     }
 
-    /// Returns the models whose counts differ.
-    pub fn differences(&self, other: &Self) -> BTreeSet<String> {
-        let models = self.models.keys();
-        let differing = models.filter(|model| self.items(model) != other.items(model));
-        differing.cloned().collect()
+    /// Returns the items whose counts differ, each after its model.
+    pub fn differences(&self, other: &Self) -> BTreeSet<(String, String)> {
+        let mut differing = BTreeSet::new();
+        for model in self.models.keys() {
+            if let Some((first, second)) = self.items(model).zip(other.items(model)) {
+                let names = first.keys().chain(second.keys());
+                let names = names.filter(|name| first.get(*name) != second.get(*name));
+                differing.extend(names.map(|name| (model.clone(), name.clone())));
+            }
+        }
+        differing
     }
 
     /// Returns the reading of the models that `keep` selects.

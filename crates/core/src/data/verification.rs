@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::reading::{Loss, Reading, merge, models_of};
+use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::Finding;
 use super::status::{LossCause, LostData};
 
@@ -66,7 +66,7 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
             } else if *basis == Basis::Exact || !is_served || damaged.contains(model) {
                 verdict.missing.push(loss);
                 continue;
-            } else if reading.changing.contains(model) || actual.changing.contains(model) {
+            } else if is_changing(&loss, [reading, actual]) {
                 Finding::FewerRecords(loss)
             } else if tolerance.reports_possible_loss {
                 lost(LossCause::Unexplained)
@@ -78,6 +78,15 @@ pub(super) fn judge(expected: &[Expected], actual: &Reading, tolerance: &Toleran
         }
     }
     verdict
+}
+
+/// Whether clients were seen to change every table or collection that has shrunk.
+fn is_changing(loss: &Loss, readings: [&Reading; 2]) -> bool {
+    let Amount::Records { items, .. } = &loss.amount else {
+        return false;
+    };
+    let mut items = items.iter().map(|item| (loss.model.clone(), item.clone()));
+    items.all(|item| readings.iter().any(|it| it.changing.contains(&item)))
 }
 
 #[cfg(test)]
@@ -105,5 +114,19 @@ mod tests {
         assert_eq!(judge(Basis::Old, "keys=8"), (0, 0));
         // No client makes a model's files disappear.
         assert_eq!(judge(Basis::Old, "keys=0"), (1, 0));
+    }
+
+    #[test]
+    fn writes_to_one_table_do_not_explain_a_loss_in_another() {
+        let mut before = reading("sql/busy=5 sql/quiet=9");
+        before.changing = before.differences(&reading("sql/busy=6 sql/quiet=9"));
+        for (after, is_explained) in [
+            ("sql/busy=2 sql/quiet=9", true),
+            ("sql/busy=2 sql/quiet=0", false),
+        ] {
+            let after = reading(after);
+            let loss = before.loss("sql", &after).unwrap();
+            assert_eq!(is_changing(&loss, [&before, &after]), is_explained);
+        }
     }
 }

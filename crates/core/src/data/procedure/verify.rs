@@ -262,7 +262,7 @@ fn retain_lost_data(
                 records.retained.insert(copy.clone(), None);
             }
             // The copy from before an update stays for its rollback.
-            Finding::Accepted(loss)
+            Finding::Accepted(loss) | Finding::FewerRecords(loss)
                 if !in_memory.contains(&loss.model)
                     && (restart.task.is_rollback
                         || restart.task.target == restart.origin.binary) =>
