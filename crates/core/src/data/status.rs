@@ -42,6 +42,9 @@ pub enum LossCause {
     StoreFull,
     /// Replicated writes were not stored or not applied for some time.
     Interrupted,
+    /// New replicated writes were applied before stored ones, so an update or a delete may have
+    /// missed its row.
+    Reordered,
 }
 
 impl fmt::Display for LostData {
@@ -58,6 +61,7 @@ impl fmt::Display for LostData {
                 format!("{amount} disappeared during a restart, unless clients deleted them")
             }
             LossCause::StoreFull => format!("the write store was full and refused {amount}"),
+            LossCause::Reordered => format!("{amount} reached the database out of order"),
             LossCause::Interrupted => {
                 format!("{amount} may not have reached the database during its restart")
             }

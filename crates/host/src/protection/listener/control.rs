@@ -70,6 +70,7 @@ impl Report {
         let losses = [
             (self.dropped > 0).then(|| lost(None, LossCause::StoreFull)),
             (doubtful != Some(0)).then(|| lost(doubtful, LossCause::Interrupted)),
+            self.reordered.then(|| lost(None, LossCause::Reordered)),
         ];
         losses.into_iter().flatten().collect()
     }

@@ -9,7 +9,8 @@
 //! storing --released, database healthy--> replaying --queue empty--> forwarding --> rule removed
 //! ```
 //!
-//! Writes are still stored during the replay, so a new write cannot overtake an older one. The
+//! Writes are still stored during the replay, so a new write cannot overtake an older one. If the
+//! queue does not shrink, new writes are let past it, and that is reported as a possible loss. The
 //! daemon releases the listener (allows the replay) after it has checked the data. If the daemon
 //! stops renewing its lease, the listener starts the replay without it.
 

@@ -237,4 +237,18 @@ mod tests {
             (1, 2)
         );
     }
+
+    #[test]
+    fn reordering_is_reported_as_a_loss() {
+        let directory = tempfile::tempdir().unwrap();
+        let control = Control::new(directory.path());
+        let mut queue = Queue::open(control.clone(), BLOCK_BYTES).unwrap();
+        assert_eq!(control.report().unwrap().lost(), []);
+        queue.note_reordering().unwrap();
+        assert!(
+            control.report().unwrap().lost()[0]
+                .to_string()
+                .ends_with("out of order")
+        );
+    }
 }
