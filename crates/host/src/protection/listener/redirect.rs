@@ -92,11 +92,25 @@ impl Redirect {
         let _ = self.nft.wait().await;
     }
 
-    /// Deletes the rules but keeps the chains, which established connections still need.
+    /// Deletes the rules but keeps the chains, which established connections still need. Returns
+    /// once they are gone, because until then a peer's write can still arrive at the listener.
     pub async fn stop_redirecting(&mut self) {
         let line = format!("flush table inet {}\n", self.table);
         // If `nft` has exited, the table is gone already.
         let _ = self.commands.write_all(line.as_bytes()).await;
+        let deadline = Instant::now() + INSTALL_TIMEOUT;
+        while self.has_rules().await && Instant::now() < deadline {
+            sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    async fn has_rules(&self) -> bool {
+        let mut list = tool_command("nft");
+        let output = list.args(["list", "table", "inet", &self.table]).output();
+        output
+            .await
+            .ok()
+            .is_none_or(|it| String::from_utf8_lossy(&it.stdout).contains("dport"))
     }
 
     /// Deletes the table, by closing the input of `nft` so that it exits.
