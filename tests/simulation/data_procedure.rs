@@ -120,3 +120,27 @@ fn possible_loss_fails_the_node_if_the_cluster_cannot_record_it() {
         assert!(matches!(verify(host), Err(Hold::Missing(_))));
     });
 }
+
+#[test]
+fn restore_that_would_restore_nothing_is_refused() {
+    for (model, is_uncountable) in [("key", false), ("vault", false), ("keys", true)] {
+        with_host(DataConfig::default(), |host| {
+            let task = restore_after_update(host, model);
+            // A running model database is always countable.
+            host.host.process = None;
+            host.host.data.records.is_uncountable = is_uncountable;
+            let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
+            assert!(matches!(hold, Hold::NothingToRestore { .. }), "{hold}");
+        });
+    }
+}
+
+#[test]
+fn restored_model_must_be_complete() {
+    with_host(DataConfig::default(), |host| {
+        let task = restore_after_update(host, "keys");
+        restart(host, &task);
+        host.host.data.memory.get_mut("keys").unwrap().pop_first();
+        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+    });
+}

@@ -235,8 +235,9 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
     }
     let models = accepted_restorable(facts);
     if models.is_empty() {
-        let losses = uncounted_changes(&facts.layout.restorable);
-        return Ok(losses);
+        let mut restorable = facts.layout.restorable.clone();
+        restorable.insert(OTHER_FILES.to_owned());
+        return Err(Hold::NothingToRestore { restorable }.into());
     }
     let mut expected = None;
     if !facts.task.policy.skip_rehearsal {

@@ -33,6 +33,11 @@ pub enum Hold {
     },
     NotRehearsed(Unknown),
     NoSuchCopy(CopyId),
+    /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
+    /// count its data.
+    NothingToRestore {
+        restorable: BTreeSet<String>,
+    },
     /// The binary cannot read these parts of the copy that an operator chose.
     UnreadableCopy {
         copy: CopyId,
@@ -168,6 +173,15 @@ impl fmt::Display for Hold {
             Self::NoSuchCopy(copy) => write!(
                 f,
                 "this host has no copy {copy}; `aegis-updates node copies NODE` lists its copies"
+            ),
+            Self::NothingToRestore { restorable } if restorable.is_empty() => f.write_str(
+                "--restore-copy needs a database that can count its data. Stop the database and copy the files \
+                 from `.aegis-updates-copies` in its data directory",
+            ),
+            Self::NothingToRestore { restorable } => write!(
+                f,
+                "--accept-loss names no model that a copy can restore. Choose from: {}",
+                join(restorable, ", ")
             ),
             Self::UnreadableCopy { copy, losses } => write!(
                 f,

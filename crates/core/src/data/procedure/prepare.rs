@@ -67,7 +67,7 @@ async fn try_rehearse(
     task: &DataTask,
 ) -> Result<Prepared, Hold> {
     let Some(process) = begin(host, records).await? else {
-        return Ok(Prepared::default());
+        return without_checks(task);
     };
     let mut facts = observe(host, records, task, process, Sampling::Once).await?;
     facts.is_rehearsal = true;
@@ -81,7 +81,7 @@ async fn try_rehearse(
     let start = match (answer_and_decide(host, &mut facts).await, write_store) {
         (Err(Hold::NotRehearsed(Unknown::NotCountable)), _) if facts.earlier.is_none() => {
             records.is_uncountable = true;
-            return Ok(Prepared::default());
+            return without_checks(task);
         }
         // One flag must allow the next attempt.
         (
@@ -115,7 +115,7 @@ async fn try_protect(
     task: &DataTask,
 ) -> Result<Prepared, Hold> {
     let Some(process) = begin(host, records).await? else {
-        return Ok(Prepared::default());
+        return without_checks(task);
     };
     let shut_out = host.shut_out_clients().await;
     // Read before the count, so that a fence that is raised later does not vouch for it.
@@ -165,6 +165,15 @@ async fn try_protect(
         is_checked: true,
         findings,
     })
+}
+
+/// Handles a database that cannot count its data.
+fn without_checks(task: &DataTask) -> Result<Prepared, Hold> {
+    if task.policy.restore_copy.is_some() {
+        let restorable = BTreeSet::new();
+        return Err(Hold::NothingToRestore { restorable });
+    }
+    Ok(Prepared::default())
 }
 
 /// Completes an interrupted restore, and returns the process. Returns `None` if the database cannot

@@ -235,7 +235,8 @@ fn tolerance(
     let restores = restart.restores.iter();
     let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();
     let accepted = restart.task.policy.accept_loss.iter();
-    let accepted = accepted.filter(|model| !restart.task.is_rollback || !restored.contains(model));
+    let is_restore = restart.task.is_rollback || restart.task.policy.restore_copy.is_some();
+    let accepted = accepted.filter(|model| !is_restore || !restored.contains(model));
     // A loss that was accepted for an update is not accepted for its rollback, unless it is final.
     let accepted = accepted.chain(restart.accepted.intersection(&unrecoverable));
     Tolerance {
