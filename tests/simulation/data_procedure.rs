@@ -144,3 +144,12 @@ fn restored_model_must_be_complete() {
         assert!(matches!(verify(host), Err(Hold::Missing(_))));
     });
 }
+
+#[test]
+fn next_update_clears_a_refused_rollback() {
+    with_host(DataConfig::default(), |host| {
+        host.host.data.records.refused_rollback = Some(Hold::Missing(Vec::new()));
+        complete(procedure::rehearse(host, &update_to("good"))).unwrap();
+        assert_eq!(host.host.data.records.refused_rollback, None);
+    });
+}

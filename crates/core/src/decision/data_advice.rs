@@ -197,10 +197,10 @@ pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
         .collect();
     let models = || statuses.iter().flat_map(|(_, data)| &data.rollback_loses);
     let (mut flags, mut cost) = (String::new(), String::new());
-    if statuses
+    let is_unrehearsed = statuses
         .iter()
-        .any(|(_, it)| it.rollback_needs_skip_rehearsal)
-    {
+        .any(|(_, it)| it.rollback_needs_skip_rehearsal);
+    if is_unrehearsed {
         flags += " --skip-rehearsal";
         cost += ", without a rehearsal";
     }
@@ -210,7 +210,12 @@ pub(super) fn add_rollback_flags(view: &ClusterView, waits: &mut [Wait]) {
             .iter()
             .filter(|(_, it)| !it.rollback_loses.is_empty());
         let nodes: Vec<&str> = nodes.map(|(name, _)| name.as_str()).collect();
-        let (lost, nodes) = (join_models(models(), " and "), format_names(&nodes));
+        // Without a rehearsal, every host restores the named models.
+        let nodes = match is_unrehearsed {
+            true => "every node".to_owned(),
+            false => format_names(&nodes),
+        };
+        let lost = join_models(models(), " and ");
         flags += &format!(" --accept-loss {}", join_models(models(), ","));
         cost += &format!(", losing changes to {lost} on {nodes}");
     }

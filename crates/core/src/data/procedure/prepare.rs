@@ -101,6 +101,10 @@ async fn try_rehearse(
         }
         (start, write_store) => start.and_then(|start| write_store.map(|()| start))?,
     };
+    // The refusal concerned an earlier plan, and must not add its flags to the advice for this one.
+    if !task.is_rollback && !task.policy.rehearse_only && task.target != facts.writer {
+        records.refused_rollback = None;
+    }
     records.rehearsed = start.survivors.map(|survivors| (task.target, survivors));
     findings.extend(start.findings);
     Ok(Prepared {

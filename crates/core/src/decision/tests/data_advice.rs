@@ -235,7 +235,10 @@ fn lossy_rollback_gets_the_flags_of_all_hosts_and_comes_last() {
     let lossy = "rollback p-1 --skip-rehearsal --accept-loss documents,sql";
     assert_eq!(commands(&mixed), ["roll 1.1.0", lossy]);
     let when = &mixed.help[1].when;
-    assert!(when.ends_with("losing changes to documents and sql on n2, n3"));
+    assert!(when.ends_with("losing changes to documents and sql on every node"));
+    let data = &mut sample(&mut fixture, 3).remarks.data;
+    data.rollback_needs_skip_rehearsal = false;
+    assert!(wait(&fixture, "mixed").help[1].when.ends_with("on n2, n3"));
 }
 
 #[test]
