@@ -37,7 +37,7 @@ use crate::plans::progress::Step;
 
 const RETRY_PAUSE: Millis = Millis(500);
 /// How often a rehearsal, or the protection of a healthy database, is tried if its failure may pass.
-pub(super) const ATTEMPTS_MAX: u32 = 3;
+const ATTEMPTS_MAX: u32 = 3;
 
 /// An effect that belongs to the data checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -78,7 +78,7 @@ fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
 
 /// Recovers an unhealthy database on an isolated host.
 fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    if probe.database.healthy {
+    if probe.database.healthy || context.now.ms < context.memory.restore_retry_at_ms {
         return None;
     }
     match context.ledger.recovery {
@@ -171,7 +171,7 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let already_restored = context.ledger.recovery == Some(IsolatedRecovery::Restored);
     let must_wait =
         in_progress || probe.manager.stopped_by_operator || !is_persistently_unhealthy(context);
-    if already_restored || must_wait {
+    if already_restored || must_wait || context.now.ms < context.memory.restore_retry_at_ms {
         return None;
     }
     let last_good = context.ledger.last_good.clone();

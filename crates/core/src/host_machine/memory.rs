@@ -9,7 +9,7 @@
 //! operation on the host, such as a download or a stop.
 
 use super::input::{Acknowledgement, AppliedState, HealthProbe};
-use super::ledger::{Ledger, Phase};
+use super::ledger::{IsolatedRecovery, Ledger, Phase};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::Generation;
@@ -78,8 +78,10 @@ pub struct Memory {
     pub is_restore_protected: bool,
     /// The host had no quorum when the current recovery began.
     pub recovery_began_isolated: bool,
-    /// How often they have failed to run for it.
-    pub restore_protection_failures: u32,
+    /// The state to which the recovery returns if the data checks of its restore cannot run.
+    pub recovery_before_restore: Option<IsolatedRecovery>,
+    /// The earliest time to try that restore again.
+    pub restore_retry_at_ms: u64,
     /// When the cluster was last known to commit.
     pub contact_ms: Option<u64>,
     /// What the load balancers have acknowledged, as last received.

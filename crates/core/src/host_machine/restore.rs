@@ -35,7 +35,7 @@ pub(super) fn begin_restore(
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
     context.memory.recovery_began_isolated = probes::is_isolated(context);
     context.memory.is_restore_protected = false;
-    context.memory.restore_protection_failures = 0;
+    context.memory.recovery_before_restore = context.ledger.recovery;
     context.ledger.recovery = Some(match candidate {
         Some(digest) => IsolatedRecovery::Restoring { part: 0, digest },
         None => IsolatedRecovery::Restored,
@@ -148,12 +148,14 @@ pub(super) fn handle_recovery_result(
     let memory = &mut *context.memory;
     let outcome = match (restoring, result) {
         (_, Ok(_)) if is_protection => return memory.is_restore_protected = true,
+        // The cause may go away. Until the retry, the leader's work is not held up.
         (_, Err(failure))
             if is_protection
-                && failure.kind == FailureKind::Transient
-                && memory.restore_protection_failures + 1 < data_checks::ATTEMPTS_MAX =>
+                && matches!(failure.kind, FailureKind::Transient | FailureKind::DiskFull) =>
         {
-            return memory.restore_protection_failures += 1;
+            memory.restore_retry_at_ms = context.now.ms.saturating_add(revert::RECHECK_INTERVAL.0);
+            context.ledger.recovery = memory.recovery_before_restore;
+            return;
         }
         (Some((part, digest)), Ok(_)) if part < STOPPED => {
             let part = part.saturating_add(1);

@@ -24,7 +24,7 @@ use crate::fleet::observation::IntentResult;
 use crate::plans::deadlines::Deadlines;
 
 const RETRY_INTERVAL: Millis = Millis(1_000);
-const RECHECK_INTERVAL: Millis = Millis(5_000);
+pub(super) const RECHECK_INTERVAL: Millis = Millis(5_000);
 const BACKUP_RETRY_INTERVAL: Millis = Millis(60_000);
 /// A part is skipped after this many failures, so that it cannot block the answer. `clean_up`
 /// retries a skipped undrain later.

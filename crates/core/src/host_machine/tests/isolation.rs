@@ -379,3 +379,22 @@ fn flapping_database_is_swapped_only_once() {
         "a database that stays unhealthy should be restored"
     );
 }
+
+#[test]
+fn isolated_restore_resumes_when_its_data_checks_can_run() {
+    for kind in [FailureKind::Transient, FailureKind::DiskFull] {
+        let mut harness = Harness::new();
+        harness.apply_intent(update());
+        harness.finish();
+        harness.contact = false;
+        harness.unhealthy.insert(new().digest);
+        harness.running = None;
+        harness.failures = vec![("protect_data", Failure::new(kind, "no room")); 1_000];
+        let deadlines = Harness::deadlines();
+        harness.run_for(deadlines.start.0 + deadlines.verify.0 + 60_000);
+        assert_eq!(harness.installed, new().digest);
+        harness.failures.clear();
+        harness.run_for(6_000);
+        assert_eq!(harness.running, Some(old().digest));
+    }
+}
