@@ -153,3 +153,19 @@ fn next_update_clears_a_refused_rollback() {
         assert_eq!(host.host.data.records.refused_rollback, None);
     });
 }
+
+#[test]
+fn skipped_rehearsal_does_not_excuse_a_failed_comparison() {
+    with_host(DataConfig::default(), |host| {
+        let mut task = update_to("bad");
+        task.policy.skip_rehearsal = true;
+        // The database cannot be counted before its stop, and its copy cannot be afterwards.
+        host.host.data.stalled_until_ms = u64::MAX;
+        restart(host, &task);
+        host.host.data.stalled_until_ms = 0;
+        host.host.data.disk_full_until_ms = u64::MAX;
+        assert!(matches!(verify(host), Err(Hold::NotVerified(_))));
+        host.host.data.disk_full_until_ms = 0;
+        assert!(matches!(verify(host), Err(Hold::Missing(_))));
+    });
+}

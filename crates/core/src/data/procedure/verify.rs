@@ -166,9 +166,23 @@ async fn read(
             Some(model) => Err(Unknown::Torn { model }),
             None => Ok(outcome.step(0).ok().cloned()),
         },
-        Err(why) if why.may_pass() && !restart.task.policy.skip_rehearsal => Err(why),
+        Err(why) if why.may_pass() && !is_waived(restart, &why) => Err(why),
         Err(_) => Ok(None),
     }
+}
+
+/// Whether `--skip-rehearsal` waives a trial that failed for this reason. The flag exists for hosts
+/// that are too small for one. It does not excuse a trial that was interrupted, or one whose space
+/// the update has checked.
+fn is_waived(restart: &Restart, why: &Unknown) -> bool {
+    let task = &restart.task;
+    let is_update = !task.is_rollback && task.target != restart.origin.binary;
+    task.policy.skip_rehearsal
+        && match why {
+            Unknown::NoMemory { .. } => true,
+            Unknown::NoRoom { .. } => !is_update || task.is_irreversible,
+            _ => false,
+        }
 }
 
 /// Returns what the database should hold: the restored models as their copies had them, and the
