@@ -14,7 +14,7 @@ use aegis_updates_testbed::support::release::reference_node;
 use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
-use crate::data_loss::assert_output;
+use crate::data_loss::{NEEDS_OPERATOR, assert_output};
 
 const BACK_UP_DATA: &[&str] = &["--back-up-data"];
 
@@ -108,6 +108,32 @@ async fn rollback_restores_data_directory_copy() {
         let copies = run_cli(&cluster, "n1", &["node", "copies", name]).await;
         assert_output(&copies, 0, &["replaced-p-2-"]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn rollback_fails_if_its_copy_is_deleted_meanwhile() {
+    let cluster = stage::cluster().await;
+    stage::observe(&cluster).await;
+    let recipe = Recipe::faulty("1.1.0", "slow-stop=4000");
+    let (release, url) = cluster.publish(&recipe, "1.1.0").await.unwrap();
+    let flags = ["--back-up-data", "--nodes", "n2"];
+    assert_output(
+        &roll(&cluster, "1.1.0", &url, &release.sha256, &flags).await,
+        0,
+        &[],
+    );
+    let delete_during_stop = async {
+        let host = &cluster.hosts[1];
+        let start_lock = host.directory.join("database.locked-by-aegis-updates");
+        wait_for(WAIT_TIMEOUT, "the old binary is installed", async || {
+            start_lock.exists().then_some(())
+        })
+        .await;
+        std::fs::remove_dir_all(host.database_dir().join(".aegis-updates-copies")).unwrap();
+    };
+    let rollback = run_cli(&cluster, "n1", &["--yes", "rollback"]);
+    let (refused, ()) = tokio::join!(rollback, delete_during_stop);
+    assert_output(&refused, NEEDS_OPERATOR, &["this host has no copy p-1-"]);
 }
 
 /// Sets every host's restore hook to `script`, which runs in the database directory with the

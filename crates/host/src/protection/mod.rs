@@ -98,7 +98,7 @@ impl Protector {
                 DataOutcome::from_findings(&prepared.ok_or_else(Failure::cancelled)??.findings)
             }
             DataEffect::Protect(task) => {
-                session.check_whole_restore(task).await?;
+                session.prepare_whole_restore(task).await?;
                 let prepared = procedure::protect(&mut session, task).await?;
                 DataOutcome {
                     protection: Protection {
@@ -138,7 +138,7 @@ impl Protector {
             self.memory.last_rehearsal.send_replace(text);
         };
         record("not run");
-        session.check_whole_restore(task).await?;
+        session.prepare_whole_restore(task).await?;
         let result = procedure::rehearse(session, task).await;
         match &result {
             Ok(_) if session.state.records.rehearsed.is_some() => record("passed"),
@@ -161,9 +161,9 @@ impl Protector {
     /// files have to be copied or restored first. If that is unknown, it must.
     pub async fn delays_start_of(&self, binary: Digest) -> bool {
         let state = state::State::load(&self.helper).await;
-        state
-            .ok()
-            .is_none_or(|it| it.records.delays_start_of(binary))
+        state.ok().is_none_or(|it| {
+            it.records.delays_start_of(binary) || it.half_restored_copy().is_some()
+        })
     }
 
     /// Copies and restores data while the database is down. `copy` is the copy that `--back-up-data`
@@ -175,6 +175,8 @@ impl Protector {
         is_rollback: bool,
     ) -> Result<(), Failure> {
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
+        session.finish_whole_restore().await.map_err(Hold::Failed)?;
+        session.require_whole_copy(binary).await?;
         let whole_copy = copy.map(whole_directory::copy_id).transpose()?;
         let label = whole_copy.as_ref().zip(copy.map(|copy| copy.binary));
         procedure::before_start(&mut session, binary, label).await?;

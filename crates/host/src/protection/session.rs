@@ -244,6 +244,9 @@ impl DataHost for Session<'_> {
             let installed = run_blocking(move || digests.hash_path(install.program()).ok()).await;
             return Ok(Process::Stopped { installed });
         };
+        // A binary that runs needs no restore, and its copy may expire from now on.
+        self.state.whole_restore.take_if(|due| due.binary == digest);
+        self.persist().await?;
         // The settings of a process that is not verified yet may be what is wrong with it.
         let restart = self.state.records.restart.as_ref();
         let is_verified = restart.is_none_or(|restart| restart.started.is_none());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::records::{Origin, Records, Restart};
 use aegis_updates_core::data::unknown::Unknown;
@@ -33,6 +34,16 @@ pub struct State {
     pub confinement: Confinement,
     /// Whether peers were last seen to replicate writes to this node.
     pub replicates: bool,
+    pub whole_restore: Option<WholeRestore>,
+}
+
+/// The `--back-up-data` copy that the newest rollback has to restore before `binary` starts.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct WholeRestore {
+    pub binary: Digest,
+    pub copy: CopyId,
+    /// The live files may be half restored, so no binary may start before the restore completes.
+    pub has_begun: bool,
 }
 
 /// The state of the listener that refuses clients and stores the peers' replicated writes.
@@ -89,6 +100,12 @@ impl State {
             json_file::write(&helper.directory.join(FILE), &state)
         });
         saved.await.map_err(io_failure)
+    }
+
+    /// Returns the `--back-up-data` copy whose restore has begun and not completed.
+    pub fn half_restored_copy(&self) -> Option<&CopyId> {
+        let restore = self.whole_restore.as_ref()?;
+        restore.has_begun.then_some(&restore.copy)
     }
 
     pub fn launch_of(&self, binary: Digest) -> Option<&Launch> {

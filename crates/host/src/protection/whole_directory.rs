@@ -17,6 +17,7 @@ use tokio::time::timeout;
 use super::Protector;
 use super::file_jobs::FileJob;
 use super::session::Session;
+use super::state::WholeRestore;
 
 /// One copy is made per plan, however often the start is retried.
 pub fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {
@@ -85,13 +86,23 @@ impl Session<'_> {
         Ok(copies.rfind(|it| it.binary == Some(binary)).map(|it| it.id))
     }
 
-    /// Checks, before the stop, that the files which this task's restore replaces can be saved.
-    pub(super) async fn check_whole_restore(&mut self, task: &DataTask) -> Result<(), Hold> {
-        if task.is_rollback && self.whole_copy_of(task.target).await?.is_some() {
+    /// Checks, before the stop, that the files which this task's restore replaces can be saved, and
+    /// records the copy that it relies on.
+    pub(super) async fn prepare_whole_restore(&mut self, task: &DataTask) -> Result<(), Hold> {
+        self.finish_whole_restore().await?;
+        self.state.whole_restore = None;
+        if task.is_rollback
+            && let Some(copy) = self.whole_copy_of(task.target).await?
+        {
             let records = self.load().await?;
             procedure::check_room(self, &records, 1).await?;
+            self.state.whole_restore = Some(WholeRestore {
+                binary: task.target,
+                copy,
+                has_begun: false,
+            });
         }
-        Ok(())
+        Ok(self.persist().await?)
     }
 
     /// Copies the data of the stopped database.
@@ -115,9 +126,37 @@ impl Session<'_> {
         };
         self.save_replaced(&parse_id(format!("replaced-{copy}"))?)
             .await?;
-        self.restore(&copy, None).await?;
-        tracing::warn!("restored the data directory from the copy made before the update");
+        self.state.whole_restore = Some(WholeRestore {
+            binary,
+            copy: copy.clone(),
+            has_begun: true,
+        });
+        self.persist().await?;
+        self.finish_whole_restore().await?;
         self.delete(&copy).await
+    }
+
+    /// Fails if the copy that this binary's rollback relies on has been deleted since.
+    pub(super) async fn require_whole_copy(&mut self, binary: Digest) -> Result<(), Hold> {
+        match self.state.whole_restore.clone() {
+            Some(due) if due.binary == binary && self.whole_copy_of(binary).await?.is_none() => {
+                Err(Hold::NoSuchCopy(due.copy))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Completes a restore that has begun, unless the database was started outside a plan since.
+    pub(super) async fn finish_whole_restore(&mut self) -> Result<(), Unknown> {
+        let Some(copy) = self.state.half_restored_copy().cloned() else {
+            return Ok(());
+        };
+        if matches!(self.process().await?, Process::Stopped { .. }) {
+            self.restore(&copy, None).await?;
+            tracing::warn!("restored the data directory from the copy made before the update");
+        }
+        self.state.whole_restore = None;
+        self.persist().await
     }
 
     async fn save_replaced(&mut self, id: &CopyId) -> Result<(), Unknown> {
