@@ -39,7 +39,7 @@ StateDirectory=aegis
 Restart=always
 ${seconds:+TimeoutStopSec=$seconds}
 Environment=$preload
-User=${ADOPT_ONLY:+nobody}
+${UNIT_USER:-User=${ADOPT_ONLY:+nobody}}
 [Install]
 WantedBy=multi-user.target
 UNIT

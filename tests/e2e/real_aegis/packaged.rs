@@ -147,7 +147,9 @@ async fn roll_and_rollback() {
     let (old, new) = (prebuilt_server(OLD).unwrap(), prebuilt_server(NEW).unwrap());
     let directory = tempfile::tempdir().unwrap();
     let lab = &directory.path().join("lab");
-    let mut setup = start_hosts(lab, &[&old, &new], &[]).await;
+    // systemd keeps the data of such a service below a directory that only root may enter.
+    let settings = [("UNIT_USER", "DynamicUser=yes")];
+    let mut setup = start_hosts(lab, &[&old, &new], &settings).await;
     let nodes = nodes();
     let mut written = seed(&nodes, &SEEDED_MODELS).await;
     let documents_before_roll = written[&Model::Documents].clone();

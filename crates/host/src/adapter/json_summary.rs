@@ -230,4 +230,11 @@ mod tests {
                 .contains("secret")
         );
     }
+
+    #[test]
+    fn only_a_records_own_ttl_makes_it_expire() {
+        let keys =
+            r#"[{"ttl":60},{"ttl":null},{"ttl":null,"value":{"ttl":5}},{"value":[{"ttl":5}]}]"#;
+        assert_eq!(records(keys).expiring, 1);
+    }
 }

@@ -251,4 +251,25 @@ mod tests {
         assert_eq!(unread("graph"), ["graph_store.json"]);
         assert_eq!(unread("documents"), ["documents/compressed.json"]);
     }
+
+    #[test]
+    fn vault_is_in_use_only_if_the_running_process_stored_a_secret() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("vault")).unwrap();
+        let vault = File::create(directory.path().join("vault/vault.dat")).unwrap();
+        let written = std::time::UNIX_EPOCH + std::time::Duration::from_secs(100);
+        for (bytes, started_ms, is_in_use) in [
+            (42, 90_000, false),
+            (300, 90_000, true),
+            (300, 110_000, false),
+        ] {
+            vault.set_len(bytes).unwrap();
+            vault.set_modified(written).unwrap();
+            let survey = Survey::read(&DataDir::open(directory.path(), None).unwrap()).unwrap();
+            assert_eq!(
+                survey.written_since(started_ms).contains(VAULT_MODEL),
+                is_in_use
+            );
+        }
+    }
 }
