@@ -99,7 +99,7 @@ const PATCHES: &[Patch] = &[
         "leader-first",
         "crates/core/src/decision/order.rs",
         "is_in_service, is_leader, &node.name)",
-        "is_in_service, is_leader != PLANTED, &node.name)",
+        "is_in_service, (is_leader.0, is_leader.1 != PLANTED), &node.name)",
     ),
     // A health check passes regardless of the version that the database reports.
     patch(
