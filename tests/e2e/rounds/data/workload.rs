@@ -134,6 +134,11 @@ impl Workload {
             (Dataset::TimeSeries, ..) | (_, None, _) | (_, _, 0..=4) => {
                 (self.counter, Write::Insert(self.counter))
             }
+            // Aegis 0.3.0 does not compress a smaller collection. A rollback that needed consent
+            // would then lose nothing.
+            (Dataset::Documents, Some(id), _) if ids.len() <= INITIAL_RECORDS => {
+                (id, Write::Update(self.counter))
+            }
             (Dataset::Graph, Some(id), _) | (_, Some(id), 5..=7) => (id, Write::Delete),
             (_, Some(id), _) => (id, Write::Update(self.counter)),
         };
