@@ -7,6 +7,7 @@
 use std::process::Command;
 
 use crate::executables::{SeedCount, build_replay};
+use crate::rocksdb::cache_home;
 use crate::setup::{BuildEnv, FEATURES};
 use crate::shell::{Failure, cargo, log, run, succeeds};
 use crate::{counts, old_etcd, packages, real_aegis, setup};
@@ -24,7 +25,7 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     } else {
         setup::build_env_with_checks(check_lints)?
     };
-    check_release_build(&build_env)?;
+    check_release_build(&build_env, is_ci)?;
     // Some tests run the real database, `aegis-server`.
     let servers = real_aegis::ensure_servers(&build_env)?;
     let old_etcd = old_etcd::program().map(|program| (old_etcd::ENV_VAR, program));
@@ -81,13 +82,21 @@ fn check_lints(build_env: &BuildEnv) -> Result<(), Failure> {
 }
 
 /// Lints the product and builds its API documentation without the `testing` feature, as it is released.
-fn check_release_build(build_env: &BuildEnv) -> Result<(), Failure> {
+///
+/// CI runs in a fresh clone, so it keeps the checked dependencies in the user's cache.
+fn check_release_build(build_env: &BuildEnv, is_ci: bool) -> Result<(), Failure> {
+    let cache = cache_home()?.join("aegis-updates/release-check");
     let cargo = || {
         let mut command = build_env.cargo();
         // `cargo clippy` sets its own wrapper, and rustdoc needs none.
         command.env_remove("RUSTC_WORKSPACE_WRAPPER");
+        command.envs(is_ci.then_some(("CARGO_TARGET_DIR", &cache)));
         command
     };
+    if is_ci {
+        // Cargo compares modification times, which say nothing about another clone's files.
+        run(cargo().args(["clean", "--workspace"]))?;
+    }
     run(cargo().args([
         "clippy",
         "--workspace",
