@@ -132,7 +132,9 @@ impl Session<'_> {
             has_begun: true,
         });
         self.persist().await?;
-        self.finish_whole_restore().await?;
+        if !self.finish_whole_restore().await? {
+            return Err(Unknown::failed("the database started before its restore"));
+        }
         self.delete(&copy).await
     }
 
@@ -147,16 +149,18 @@ impl Session<'_> {
     }
 
     /// Completes a restore that has begun, unless the database was started outside a plan since.
-    pub(super) async fn finish_whole_restore(&mut self) -> Result<(), Unknown> {
+    /// Returns whether it restored the files.
+    pub(super) async fn finish_whole_restore(&mut self) -> Result<bool, Unknown> {
         let Some(copy) = self.state.half_restored_copy().cloned() else {
-            return Ok(());
+            return Ok(false);
         };
-        if matches!(self.process().await?, Process::Stopped { .. }) {
+        let is_stopped = matches!(self.process().await?, Process::Stopped { .. });
+        if is_stopped {
             self.restore(&copy, None).await?;
             tracing::warn!("restored the data directory from the copy made before the update");
         }
         self.state.whole_restore = None;
-        self.persist().await
+        self.persist().await.map(|()| is_stopped)
     }
 
     async fn save_replaced(&mut self, id: &CopyId) -> Result<(), Unknown> {
