@@ -7,6 +7,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::base::ids::{NodeName, PlanId};
+use crate::base::version::Cluster;
+use crate::fleet::intent::Goal;
 use crate::journal::fact::{Fact, RELEASED};
 use crate::plans::progress::{Progress, Status};
 use crate::state_machine::apply::Context;
@@ -55,20 +57,27 @@ pub(super) fn release(
     context: &mut Context<'_>,
     name: &NodeName,
 ) -> Result<(), Refusal> {
+    let version = state.head.version;
     let node = state.node_mut(name)?;
     let Some(slot) = node.slot.take() else {
         return Ok(());
     };
+    context.facts.push(Fact::SlotFreed {
+        node: name.clone(),
+        how: RELEASED.to_owned(),
+    });
+    // The slot is left from an earlier plan. Staging needs none, and nothing would request it again.
+    let goal = node.intent.as_ref().map(|intent| &intent.goal);
+    let is_staging = matches!(goal, Some(Goal::Stage { .. })) && node.result.is_none();
+    if is_staging && version >= Cluster::THIRD {
+        return Ok(());
+    }
     // The commit point is the restart permit. Before it, the binary is unchanged.
     let is_untouched = !node.is_past_commit_point();
     node.generation = node.generation.next();
     node.intent = None;
     node.result = None;
     node.open_permits.clear();
-    context.facts.push(Fact::SlotFreed {
-        node: name.clone(),
-        how: RELEASED.to_owned(),
-    });
     if is_untouched {
         reset_untouched_node(state, context, slot.plan, name)?;
     }
