@@ -209,7 +209,11 @@ fn run_command(world: &mut World, command: &str) -> Result<(), String> {
                 release: None,
                 drain_ms: None,
                 nodes: Some(names.split(',').map(node).collect::<Result<_, _>>()?),
-                strategy: world.config.strategy.clone(),
+                strategy: Strategy {
+                    allow_drift: flags.contains(&"--allow-drift")
+                        || world.config.strategy.allow_drift,
+                    ..world.config.strategy.clone()
+                },
                 data: data_policy(flags),
             };
             return create_and_execute(world, spec);

@@ -1,5 +1,6 @@
 //! Adds the flags without which a suggested `roll` or `restart` would be rejected or blocked,
-//! because the cluster has a single node or several nodes are out of service.
+//! because the cluster has a single node, several nodes are out of service, or a node does not run
+//! its installed binary.
 //!
 //! A *slot* is a node's share of the limit on how many nodes may be out of service at once.
 
@@ -10,6 +11,8 @@ use crate::fleet::view::{ClusterView, Host};
 use crate::plans::strategy::Strategy;
 use crate::state_machine::state::State;
 use crate::state_machine::validation::check_budget;
+
+const DRIFT_FLAG: &str = " --allow-drift";
 
 /// Adds the flags to each suggested command that starts an update or a restart.
 pub fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
@@ -22,13 +25,27 @@ pub fn add_flags(state: &State, view: &ClusterView, waits: &mut [Wait]) {
             let mut words = help.command.split(' ');
             let starts_plan = words.next() == Some("aegis-updates")
                 && matches!(words.next(), Some("roll" | "restart"));
+            let needs_drift_flag = starts_plan && is_repair && includes_drift(state, &help.command);
             if help.command == ROLL_FORWARD_COMMAND
                 || (starts_plan && (is_repair || state.nodes.len() == 1))
             {
                 help.command += &flags(&strategy);
             }
+            if needs_drift_flag && !help.command.contains(DRIFT_FLAG) {
+                help.command += DRIFT_FLAG;
+            }
         }
     }
+}
+
+/// Returns whether the command includes a node whose running and installed binaries differ.
+fn includes_drift(state: &State, command: &str) -> bool {
+    let names = command.split(' ').skip_while(|it| *it != "--nodes").nth(1);
+    state.nodes.values().any(|node| {
+        let binaries = node.database.digest.zip(node.database.installed);
+        binaries.is_some_and(|(running, installed)| running != installed)
+            && names.is_none_or(|names| names.split(',').any(|it| it == node.name.as_str()))
+    })
 }
 
 /// Returns whether the cluster accepts an update or a restart with these flags. It does not if the
