@@ -16,7 +16,8 @@ use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
-    automatic, ca_rotation, data_advice, degraded, down_hosts, mixed_versions, outage, wait_reasons,
+    automatic, ca_rotation, data_advice, degraded, down_hosts, mixed_versions, outage, paused,
+    wait_reasons,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
@@ -46,6 +47,12 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     // Only the leader has the health samples that the rest depends on.
     if !view.is_leader {
         return waits;
+    }
+    // `decide` returns no waits while it has a command to propose, but the plan stays paused.
+    if waits.is_empty() {
+        let is_paused = |plan: &&Plan| matches!(plan.status, Status::Paused { .. });
+        let plans = state.active_plans().filter(is_paused);
+        waits.extend(plans.map(|plan| paused::wait(state, view, plan)));
     }
     let is_pending = |plan: &&Plan| plan.status == Status::Pending;
     let plans = state.plans.open().filter(is_pending);
