@@ -24,11 +24,12 @@
 //! | Processes | `process`, `supervisor`, `session`, `subprocess` |
 //! | Health and traffic | `adapter`, `health`, `checks`, `readiness` |
 //! | Data | `copies`, `protection` |
-//! | Utilities | `files`, `json_file`, `mirrored`, `boot_clock` |
+//! | Utilities | `background`, `files`, `json_file`, `mirrored`, `boot_clock` |
 //!
 //! See `docs/internals/host-agent.md` for the design.
 
 pub mod adapter;
+pub mod background;
 mod balancers;
 pub mod binary;
 pub mod checks;

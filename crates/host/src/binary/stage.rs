@@ -9,7 +9,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_fail_point::fail_point;
 
 use super::{Error, elf, verify};
-use crate::files;
+use crate::background;
 use crate::files::io_context;
 
 /// A verified, executable binary.
@@ -38,7 +38,7 @@ pub struct Staged {
 /// - the file cannot be read, or its mode cannot be set
 pub async fn stage_binary(path: &Path, expected: &Digest) -> Result<Staged, Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::run_blocking(move || stage(path, &expected)).await
+    background::run_blocking(move || stage(path, &expected)).await
 }
 
 fn stage(path: PathBuf, expected: &Digest) -> Result<Staged, Error> {

@@ -28,9 +28,9 @@ use crate::binary::{
     is_durably_installed, prepare, prepared, require_space, require_writable, stage_binary,
     verify_sha256,
 };
-use crate::files;
 use crate::process::{ProcessManager, proc};
 use crate::session::Owner;
+use crate::{background, files};
 
 /// The number of files that one swap creates in a directory: the new file and a temporary one.
 const INODES_NEEDED: u64 = 2;
@@ -262,7 +262,8 @@ impl Executor {
         let locked_work = async {
             let prepared_guard = self.prepared_binary.clone().lock_owned().await;
             // A spawned task keeps running if this future is dropped.
-            tokio::spawn(work(prepared_guard)).await
+            let is_background = background::is_background_task();
+            tokio::spawn(background::scope(is_background, work(prepared_guard))).await
         };
         match timeout(time_limit.as_duration(), locked_work).await {
             Ok(Ok(result)) => result.map(|()| EffectOutput::Nothing),

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::failures::{binary_failure, trust_failure};
 use super::{Executor, HostPaths};
+use crate::background;
 use crate::binary::fetch::download::Downloaded;
 use crate::binary::fetch::peer_fetch::{FetchTarget, fetch};
 use crate::binary::{Client, Limits};
@@ -60,7 +61,7 @@ impl Executor {
         }
         let fetcher = self.fetcher();
         let task = tokio::spawn(async move {
-            if let Err(failure) = fetcher.prefetch(&release).await {
+            if let Err(failure) = background::scope(true, fetcher.prefetch(&release)).await {
                 let why = failure.detail;
                 tracing::debug!(
                     why,

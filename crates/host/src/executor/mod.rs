@@ -23,6 +23,7 @@ mod traffic;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
@@ -49,6 +50,7 @@ use super::process::{self as manager, ProcessManager};
 use super::protection::Protector;
 use super::readiness::ReadinessSwitch;
 use super::trust::Keyring;
+use crate::background;
 use crate::cluster_link::ClusterLink;
 
 /// Performs actions on this host's files, the database's process and the database's API.
@@ -76,6 +78,8 @@ pub struct Executor {
     last_pruned: std::sync::Mutex<Option<Instant>>,
     /// The most recent prefetch of an upcoming release.
     prefetch: std::sync::Mutex<fetching::PrefetchTask>,
+    /// Whether the ledger allows client traffic. The ledger is saved before each action starts.
+    is_in_rotation: AtomicBool,
 }
 
 /// This host's paths and related settings.
@@ -117,6 +121,7 @@ impl Executor {
             prepared_binary: Arc::default(),
             needed_binaries: Arc::default(),
             last_pruned: std::sync::Mutex::default(),
+            is_in_rotation: AtomicBool::new(false),
             prefetch: std::sync::Mutex::default(),
         }
     }
@@ -236,6 +241,7 @@ impl HostEffects for Executor {
 
     fn persist_ledger(&self, ledger: &Ledger) -> BoxFuture<'_, Result<(), files::Error>> {
         self.record_needed(ledger);
+        self.is_in_rotation.store(ledger.ready, Ordering::Relaxed);
         let (file, ledger) = (self.ledger.clone(), ledger.clone());
         Box::pin(run_blocking(move || file.save(&ledger)))
     }
@@ -245,7 +251,11 @@ impl HostEffects for Executor {
         effect: &'a Effect,
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
-        Box::pin(self.run_effect(effect, cancel))
+        // Work on binaries yields to a database that serves clients. Out of rotation, it is urgent.
+        let is_background = matches!(effect, Effect::Stage { .. } | Effect::BackUp { .. })
+            && self.is_in_rotation.load(Ordering::Relaxed);
+        let work = Box::pin(self.run_effect(effect, cancel));
+        Box::pin(background::scope(is_background, work))
     }
 
     fn probe(&self, drained: bool, timeout: Millis) -> BoxFuture<'_, HealthProbe> {

@@ -21,8 +21,8 @@ use super::origin::Client;
 use super::source::{ArtifactSource, Limits, Transfer};
 use crate::binary::install::copy::ThrottledWriter;
 use crate::binary::{Error, archive, verify};
-use crate::files;
 use crate::files::io_context;
+use crate::{background, files};
 
 /// Capacity of the channel from the network to the disk: enough to keep both busy with little
 /// memory.
@@ -98,7 +98,7 @@ pub async fn download_from(
         }
     };
     let (expected, name) = (*expected, PathBuf::from(source.name()));
-    files::run_blocking(move || complete.verify_and_store(path, &name, &expected)).await
+    background::run_blocking(move || complete.verify_and_store(path, &name, &expected)).await
 }
 
 /// Downloads a file with the digest `expected`, and returns it open and already deleted. Nothing
@@ -147,7 +147,7 @@ async fn remove_partial(path: &Path) {
 /// Returns the file's size if it exists and matches `expected`. Removes a corrupt file.
 async fn verified_size(path: &Path, expected: &Digest) -> Result<Option<u64>, Error> {
     let (path, expected) = (path.to_owned(), *expected);
-    files::run_blocking(move || {
+    background::run_blocking(move || {
         match fs::metadata(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(Error::Staging(io_context("stat", &path)(error))),
@@ -176,7 +176,8 @@ async fn receive(
 ) -> Result<PartialFile, Error> {
     let (chunks, receiver) = mpsc::channel(CHUNKS_IN_FLIGHT);
     let part = files::sibling_path(path, ".", ".part");
-    let writer = tokio::task::spawn_blocking(move || write_partial_file(part, receiver));
+    let write = background::with_task_priority(move || write_partial_file(part, receiver));
+    let writer = tokio::task::spawn_blocking(write);
     let mut transfer = Transfer::new(source, limits, chunks);
     let sent = source.send(&mut transfer).await;
     drop(transfer);

@@ -20,7 +20,7 @@ use crate::binary::plain_file::{apply_error, digest_at, open_plain, plain_identi
 use crate::binary::verify::{DigestCache, FileIdentity};
 use crate::binary::{Error, verify};
 use crate::install::Install;
-use crate::{boot_clock, files};
+use crate::{background, boot_clock, files};
 
 /// A verified binary next to the install path, ready for `apply_binary`.
 ///
@@ -71,7 +71,7 @@ pub async fn prepare(
     expected: &Digest,
 ) -> Result<Prepared, Error> {
     let (source, install, expected) = (source.to_owned(), install.into(), *expected);
-    files::run_blocking(move || {
+    background::run_blocking(move || {
         write_prepared(&source, &install, &expected)?;
         let (path, candidate) = (prepared_path(&install), open_prepared(&install)?);
         match candidate {
@@ -100,7 +100,7 @@ pub async fn prepared(
 /// update that has not reached this node yet.
 pub async fn find_any_prepared(install: impl Into<Install>) -> Result<Option<Prepared>, Error> {
     let install = install.into();
-    files::run_blocking(move || open_prepared(&install)).await
+    background::run_blocking(move || open_prepared(&install)).await
 }
 
 /// Atomically replaces the installed binary with the file that `prepare` wrote.

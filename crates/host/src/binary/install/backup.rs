@@ -11,9 +11,9 @@ use aegis_updates_fail_point::fail_point;
 
 use super::copy;
 use crate::binary::{DigestCache, Error, verify};
-use crate::files;
 use crate::files::io_context;
 use crate::process::proc;
+use crate::{background, files};
 
 /// Selects the binary that `backup_current_binary` saves.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct Backup {
 /// the copy cannot be written, or if the copy's digest differs from the original's.
 pub async fn backup_current_binary(running: Running, directory: &Path) -> Result<Backup, Error> {
     let directory = directory.to_owned();
-    files::run_blocking(move || backup(&running, &directory)).await
+    background::run_blocking(move || backup(&running, &directory)).await
 }
 
 /// Whether `directory` has an intact copy of this binary. If so, also syncs the directory, because
@@ -60,7 +60,7 @@ pub async fn has_durable_backup(
     digests: &Arc<DigestCache>,
 ) -> Result<bool, Error> {
     let (path, digest, digests) = (directory.join(digest.to_string()), *digest, digests.clone());
-    files::run_blocking(move || has_backup(&path, &digest, &digests)).await
+    background::run_blocking(move || has_backup(&path, &digest, &digests)).await
 }
 
 /// Whether `path` is an intact copy. If so, also syncs its directory. Uses the digest cache to

@@ -4,12 +4,21 @@
 use std::fs::File;
 use std::io::{self, Read, Seek as _, SeekFrom, Write};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
+
+use crate::background;
 
 const CHUNK_SIZE: usize = 256 << 10;
 /// How many bytes may be written between syncs. A slow disk writes this much in about a second.
 const UNSYNCED_MAX: usize = 16 << 20;
+/// The same limit for a low-priority thread. An SSD writes this much in a few milliseconds.
+pub(crate) const PACED_BATCH_SIZE: usize = 1 << 20;
+/// The longest pause of a low-priority thread after a sync.
+const PAUSE_MAX: Duration = Duration::from_millis(5);
+/// A sync that takes this long indicates a congested disk.
+const SLOW_SYNC: Duration = Duration::from_millis(50);
 
 /// Copies `from` into the empty file `to`, preserving holes. The cursor of `from` must be at the
 /// start.
@@ -80,24 +89,69 @@ fn next_data(file: &File, offset: u64, length: u64) -> io::Result<Option<(u64, u
 ///
 /// A backlog of dirty pages would delay every other sync on the disk during writeback. That
 /// includes the database's syncs and the daemon's own, which time out after ten seconds.
+///
+/// On a low-priority thread, it syncs small batches and pauses after each, so that a sync of the
+/// database waits for one batch at most.
 pub struct ThrottledWriter<'a> {
     file: &'a File,
     unsynced: usize,
+    batch_size: usize,
+    is_paced: bool,
 }
 
 impl<'a> ThrottledWriter<'a> {
-    pub const fn new(file: &'a File) -> Self {
-        Self { file, unsynced: 0 }
+    pub fn new(file: &'a File) -> Self {
+        Self::with_pacing(file, background::has_low_priority())
     }
+
+    const fn with_pacing(file: &'a File, is_paced: bool) -> Self {
+        let batch_size = if is_paced {
+            PACED_BATCH_SIZE
+        } else {
+            UNSYNCED_MAX
+        };
+        Self {
+            file,
+            unsynced: 0,
+            batch_size,
+            is_paced,
+        }
+    }
+
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "paces a real disk, on a blocking thread"
+    )]
+    fn sync_batch(&mut self) -> io::Result<()> {
+        let started = self.is_paced.then(Instant::now);
+        self.file.sync_data()?;
+        self.unsynced = 0;
+        if let Some(started) = started {
+            let sync_time = started.elapsed();
+            self.batch_size = next_batch_size(self.batch_size, sync_time);
+            std::thread::sleep(sync_time.min(PAUSE_MAX));
+        }
+        Ok(())
+    }
+}
+
+/// Returns the size of the next paced batch. On a congested disk every sync is slow, however little
+/// it writes. The batch then grows, or a large file would miss its deadline.
+fn next_batch_size(current: usize, sync_time: Duration) -> usize {
+    let next = if sync_time >= SLOW_SYNC {
+        current * 2
+    } else {
+        current / 2
+    };
+    next.clamp(PACED_BATCH_SIZE, UNSYNCED_MAX)
 }
 
 impl Write for ThrottledWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.file.write(bytes)?;
         self.unsynced += written;
-        if self.unsynced >= UNSYNCED_MAX {
-            self.file.sync_data()?;
-            self.unsynced = 0;
+        if self.unsynced >= self.batch_size {
+            self.sync_batch()?;
         }
         Ok(written)
     }
@@ -112,6 +166,26 @@ mod tests {
     use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 
     use super::*;
+
+    #[test]
+    fn only_paced_writer_syncs_small_batches() {
+        let batch = vec![7; PACED_BATCH_SIZE];
+        for (is_paced, unsynced) in [(true, 0), (false, PACED_BATCH_SIZE)] {
+            let file = tempfile::tempfile().unwrap();
+            let mut writer = ThrottledWriter::with_pacing(&file, is_paced);
+            writer.write_all(&batch).unwrap();
+            assert_eq!(writer.unsynced, unsynced);
+        }
+    }
+
+    #[test]
+    fn batch_grows_only_while_syncs_are_slow() {
+        let (small, large, fast) = (PACED_BATCH_SIZE, UNSYNCED_MAX, Duration::ZERO);
+        assert_eq!(next_batch_size(small, fast), small);
+        assert_eq!(next_batch_size(small, SLOW_SYNC), small * 2);
+        assert_eq!(next_batch_size(large, SLOW_SYNC), large);
+        assert_eq!(next_batch_size(large, fast), large / 2);
+    }
 
     #[test]
     fn copy_preserves_content_and_holes() {

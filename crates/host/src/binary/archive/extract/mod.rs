@@ -8,6 +8,7 @@ use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Seek};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Component, Path};
+use std::time::{Duration, UNIX_EPOCH};
 
 use zip::ZipArchive;
 
@@ -15,7 +16,7 @@ use super::sparse::PaxSparse;
 use super::{Content, LimitedReader, open, violation};
 use crate::binary::ArchiveFault;
 use crate::binary::fetch::source::RELEASE_MAX;
-use crate::binary::install::copy::ThrottledWriter;
+use crate::binary::install::copy::{PACED_BATCH_SIZE, ThrottledWriter};
 use crate::files;
 
 /// Unpacks `archive` into `directory`, which must be empty.
@@ -78,7 +79,7 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
     });
     tar.set_overwrite(false);
     // The holes of sparse files are not in the stream.
-    let mut sparse_remaining = RELEASE_MAX;
+    let mut output_remaining = RELEASE_MAX;
     for entry in tar.entries()? {
         let mut entry = entry?;
         let kind = entry.header().entry_type();
@@ -119,10 +120,17 @@ fn tar(unpacked: &mut dyn Read, directory: &Path) -> io::Result<()> {
                 &path,
                 mode,
                 &mut sparse.expand(entry)?,
-                &mut sparse_remaining,
+                &mut output_remaining,
             )?;
         } else if kind.is_gnu_sparse() {
-            write_file(&path, mode, &mut entry, &mut sparse_remaining)?;
+            write_file(&path, mode, &mut entry, &mut output_remaining)?;
+        } else if kind.is_file() && entry.size() > PACED_BATCH_SIZE as u64 {
+            // `unpack_in` would leave the whole file to one long sync.
+            write_file(&path, mode, &mut entry, &mut output_remaining)?;
+            let since_epoch = Duration::from_secs(entry.header().mtime().unwrap_or(0));
+            if let Some(modified) = UNIX_EPOCH.checked_add(since_epoch) {
+                fs::File::open(&path)?.set_modified(modified)?;
+            }
         } else if !entry.unpack_in(directory)? {
             return Err(escape_error(&name.to_string_lossy()));
         }

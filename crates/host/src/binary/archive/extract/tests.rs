@@ -43,6 +43,34 @@ fn try_extract(entries: &[Entry]) -> Result<(), &'static str> {
 }
 
 #[test]
+fn large_file_keeps_its_attributes_and_must_be_complete() {
+    let content = vec![7_u8; PACED_BATCH_SIZE + 1];
+    let mut header = tar::Header::new_ustar();
+    header.set_mode(0o4750);
+    header.set_mtime(1_000);
+    header.set_size(content.len() as u64);
+    let mut builder = tar::Builder::new(tempfile::tempfile().unwrap());
+    builder
+        .append_data(&mut header, "bin/large", content.as_slice())
+        .unwrap();
+    let archive = builder.into_inner().unwrap();
+
+    let directory = tempfile::tempdir().unwrap();
+    extract(&archive, directory.path()).unwrap();
+    let path = directory.path().join("bin/large");
+    assert_eq!(fs::read(&path).unwrap(), content);
+    let metadata = fs::metadata(&path).unwrap();
+    assert_eq!(metadata.permissions().mode() & 0o7777, 0o750);
+    assert_eq!(
+        metadata.modified().unwrap(),
+        UNIX_EPOCH + Duration::from_secs(1_000)
+    );
+
+    archive.set_len(PACED_BATCH_SIZE as u64 / 2).unwrap();
+    extract(&archive, tempfile::tempdir().unwrap().path()).unwrap_err();
+}
+
+#[test]
 fn escaping_and_special_entries_have_distinct_codes() {
     // Files and links that stay inside the directory are accepted.
     let file = (EntryType::Regular, "lib/words", "");

@@ -16,6 +16,7 @@ use aegis_updates_core::base::digest::Digest;
 
 use super::classify_error;
 use super::extract::extract;
+use crate::binary::install::copy::copy_contents;
 use crate::binary::{ArchiveFault, Error, elf, verify};
 use crate::files;
 use crate::files::io_context;
@@ -140,10 +141,17 @@ pub fn store_binary(binary: &Path, install: &Install, digest: &Digest) -> Result
     let directory = files::parent(&copy);
     files::create_public_dirs(directory)
         .map_err(staging_error("create the directory", directory))?;
-    fs::copy(binary, &copy).map_err(staging_error("copy to", &copy))?;
+    copy_file(binary, &copy).map_err(staging_error("copy to", &copy))?;
     // `None`: the binary gets its owner and mode when it is prepared for the swap.
     finalize_tree(&temporary, &temporary, None)?;
     files::rename_durably(&temporary, &release).map_err(Error::Staging)
+}
+
+/// Like `fs::copy`, but throttled.
+fn copy_file(from: &Path, to: &Path) -> std::io::Result<()> {
+    let (source, target) = (File::open(from)?, File::create(to)?);
+    target.set_permissions(source.metadata()?.permissions())?;
+    copy_contents(&source, &target)
 }
 
 /// Returns the directory that the release link currently points to. Blocking.
