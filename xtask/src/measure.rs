@@ -11,6 +11,8 @@ const BENCHMARKS: &str = "  failover [--frozen] [--count N]
   handoff [--count N]
   calm [--minutes N] [--busy THREADS]
   away [--count N]
+  away-large [--count N]
+  conversion
   idle [--seconds N]
   sharing [--megabytes N]
   rehearsal
@@ -34,7 +36,20 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         // Duration of a planned leadership transfer.
         "handoff" => &[("e2e", "measure::leadership::handoff")],
         // Time that a node is out of the load balancer's rotation.
-        "away" => &[("e2e", "real_aegis::rotation_time::measure")],
+        "away" => &[("e2e", "real_aegis::rotation_time::small")],
+        // The same with 300 MB of data.
+        "away-large" => &[("e2e", "real_aegis::rotation_time::large")],
+        // Time and memory of a rollback that converts documents.
+        "conversion" => &[
+            (
+                "e2e",
+                "real_aegis::rotation_time::conversion::documents_10000",
+            ),
+            (
+                "e2e",
+                "real_aegis::rotation_time::conversion::documents_100000",
+            ),
+        ],
         // Unrequested elections under load.
         "calm" => &[("e2e", "measure::leadership::calm")],
         "idle" => &[("e2e", "measure::idle::idle")],
@@ -80,7 +95,10 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
         rest = others;
     }
     let build_env = setup::build_env()?;
-    if matches!(benchmark.as_str(), "rehearsal" | "away") {
+    if tests
+        .iter()
+        .any(|(_, test)| test.starts_with("real_aegis::"))
+    {
         variables.push((
             real_aegis::ENV_VAR,
             real_aegis::ensure_servers(&build_env)?

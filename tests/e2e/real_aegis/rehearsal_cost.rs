@@ -1,22 +1,19 @@
 //! Measures the time, disk space and daemon memory of a rehearsal, which tries a release on a copy
 //! of the data before any node is updated. `cargo xtask measure rehearsal` runs it.
 
-use std::fs::{self, File};
-use std::io::{BufWriter, Write};
+use std::fs;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_testbed::cluster::host::Host;
 use aegis_updates_testbed::ports::Port;
 use aegis_updates_testbed::stage;
 use aegis_updates_testbed::stage::run_cli;
-use aegis_updates_testbed::support::http::request;
 use rustix::process::Signal;
-use serde_json::json;
 use tokio::process::Command;
 use tokio::time::Instant;
 
+use super::rotation_time::data;
 use super::{AegisCluster, NEW, OLD, prebuilt_server};
 use crate::data_loss::assert_output;
 
@@ -31,9 +28,13 @@ async fn measure() {
     for megabytes in [100, 1000] {
         // Generate the data, time the baseline on it, and load it into the first database.
         let source = aegis.cluster.directory().join("generated");
-        generate_data(&source, megabytes);
+        data::write_keys(&source, megabytes * 100, &"x".repeat(10_000));
         let baseline = baseline_time(&source, &aegis.cluster.directory().join("reference")).await;
-        load_into(&aegis, host, &source).await;
+        data::load(&aegis.cluster, &source).await;
+        let totals = aegis.nodes[0]
+            .send(reqwest::Method::GET, "admin/database?local=true", None)
+            .await;
+        assert!(totals.unwrap()["total_keys"].as_u64().unwrap() >= 10_000);
 
         // Run the rehearsal, and sample the size of its data copy meanwhile.
         let (release, url) = &aegis.new;
@@ -73,43 +74,6 @@ async fn measure() {
     }
 }
 
-/// Writes a key-value file with 10 kB values.
-fn generate_data(directory: &Path, megabytes: usize) {
-    fs::create_dir_all(directory).unwrap();
-    let mut file = BufWriter::new(File::create(directory.join("kv_store.json")).unwrap());
-    let (value, time) = ("x".repeat(10_000), "2026-01-01T00:00:00Z");
-    for key in 0..megabytes * 100 {
-        let entry = json!({ "key": key.to_string(), "value": value, "ttl": null, "created_at": time, "updated_at": time });
-        write!(file, "{}{entry}", if key == 0 { '[' } else { ',' }).unwrap();
-    }
-    write!(file, "]").unwrap();
-    file.into_inner().unwrap().sync_all().unwrap();
-}
-
-/// Replaces the host's key-value file with the one in `source`, and waits until the restarted
-/// database serves it. The database is killed, because on SIGTERM Aegis would overwrite the file
-/// from memory.
-async fn load_into(aegis: &AegisCluster, host: &Host, source: &Path) {
-    let port = host.ports.database.number;
-    let install = host.install_path().into();
-    let pid = aegis_updates_host::process::proc::find_database(&install, port).unwrap();
-    // Freeze the database, so that it cannot write to the file before it is killed.
-    stage::signal(pid, Signal::STOP);
-    fs::rename(
-        source.join("kv_store.json"),
-        host.database_dir().join("kv_store.json"),
-    )
-    .unwrap();
-    stage::kill(pid);
-    tokio::time::sleep(Duration::from_secs(1)).await;
-    await_healthy(&host.ports.database.address()).await;
-    let totals = aegis.nodes[0]
-        .send(reqwest::Method::GET, "admin/database?local=true", None)
-        .await;
-    assert!(totals.unwrap()["total_keys"].as_u64().unwrap() >= 10_000);
-    stage::observe(&aegis.cluster).await;
-}
-
 /// Returns the baseline duration: one copy of the data, then a start and a stop of each version.
 async fn baseline_time(source: &Path, copy: &Path) -> Duration {
     let (port, started) = (Port::lease().unwrap(), Instant::now());
@@ -133,28 +97,13 @@ async fn baseline_time(source: &Path, copy: &Path) -> Duration {
             .kill_on_drop(true)
             .spawn()
             .unwrap();
-        await_healthy(&port.address()).await;
+        data::wait_until_healthy(&port.address()).await;
         stage::signal(child.id().unwrap(), Signal::TERM);
         child.wait().await.unwrap();
     }
     let elapsed = started.elapsed();
     fs::remove_dir_all(copy).unwrap();
     elapsed
-}
-
-async fn await_healthy(address: &str) {
-    let is_healthy = async || {
-        request("GET", address, "/health", None)
-            .await
-            .ok()
-            .map(drop)
-    };
-    aegis_updates_testbed::support::wait::wait_for(
-        Duration::from_secs(600),
-        "the database is healthy",
-        is_healthy,
-    )
-    .await;
 }
 
 fn disk_usage(path: &Path) -> u64 {

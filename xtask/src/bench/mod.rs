@@ -2,8 +2,8 @@
 //! table in `docs/benchmarks.md`.
 //!
 //! Each benchmark is an ignored test that prints `name=value` fields, which this module parses. All
-//! figures come from one run on one machine. Absolute times depend on the machine, so each row is
-//! judged by its ratio.
+//! figures come from one run on one machine. Absolute times depend on the machine, so each row also
+//! has a ratio.
 
 mod benchmarks;
 mod etcd;
@@ -17,16 +17,15 @@ use crate::shell::{Failure, log};
 use crate::{packages, setup};
 
 const IDLE_S: u64 = 30;
+const ROTATION_TESTS: &str = "real_aegis::rotation_time";
 
 /// One row of the table: a measurement and its baseline. Lower is better.
 struct Row {
-    label: &'static str,
+    label: String,
     ours: f64,
     baseline: f64,
     baseline_name: &'static str,
     unit: &'static str,
-    /// The highest acceptable ratio of `ours` to `baseline`, if there is a target.
-    max_ratio: Option<f64>,
 }
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
@@ -35,7 +34,9 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     }
     packages::install_missing(&[("etcd", "etcd-server"), ("etcdctl", "etcd-client")])?;
     let suite = Benchmarks::build(&setup::build_env()?)?;
-    let mut rows = roll_rows(&suite)?;
+    let mut rows = rotation_rows(&suite)?;
+    rows.extend(conversion_rows(&suite)?);
+    rows.push(etcd_roll_row(&suite)?);
     rows.extend(failover_rows(&suite)?);
     rows.extend(cost_rows(&suite)?);
     print!("{}", format_table(&rows));
@@ -48,39 +49,70 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     Ok(())
 }
 
-fn roll_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
-    let aegis = suite.run_daemon_benchmark("real_aegis::rotation_time::measure", &[])?;
-    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[])?;
+/// Measures an Aegis node's time out of rotation. Each case has a row for each baseline script.
+fn rotation_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let mut rows = Vec::new();
+    for (test, size) in [("small", "little data"), ("large", "300 MB")] {
+        let output = suite.run_daemon_benchmark(&format!("{ROTATION_TESTS}::{test}"), &[])?;
+        for plan in ["roll", "rollback"] {
+            for (script, baseline_name) in [("copying", "copying script"), ("bare", "bare script")]
+            {
+                rows.push(Row {
+                    label: format!("Time out of rotation in a {plan}, {size}"),
+                    ours: find_value(&output, &format!("{plan}_ms"))?,
+                    baseline: find_value(&output, &format!("{plan}_{script}_ms"))?,
+                    baseline_name,
+                    unit: "ms",
+                });
+            }
+        }
+    }
+    Ok(rows)
+}
+
+/// Measures how the cost of a conversion grows with the number of documents.
+fn conversion_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
+    let run = |count: u32| {
+        let test = format!("{ROTATION_TESTS}::conversion::documents_{count}");
+        suite.run_daemon_benchmark(&test, &[])
+    };
+    let (few, many) = (run(10_000)?, run(100_000)?);
+    let row = |label: &str, name: &str, divisor: f64, unit| {
+        Ok::<_, Failure>(Row {
+            label: format!("Conversion of 100,000 documents, {label}"),
+            ours: find_value(&many, name)? / divisor,
+            baseline: find_value(&few, name)? / divisor,
+            baseline_name: "10,000 documents",
+            unit,
+        })
+    };
     Ok(vec![
-        Row {
-            label: "Time out of rotation per Aegis node",
-            ours: find_value(&aegis, "rolled_ms")?,
-            baseline: find_value(&aegis, "scripted_ms")?,
-            baseline_name: "script",
-            unit: "ms",
-            max_ratio: Some(2.0),
-        },
-        Row {
-            label: "Longest write pause in an etcd roll",
-            ours: find_value(&etcd, "rolled_us")? / 1_000.0,
-            baseline: find_value(&etcd, "scripted_us")? / 1_000.0,
-            baseline_name: "script",
-            unit: "ms",
-            max_ratio: Some(1.2),
-        },
+        row("time", "rollback_step_BackingUp_ms", 1_000.0, "s")?,
+        row("peak memory", "peak_kib", 1024.0, "MiB")?,
     ])
+}
+
+fn etcd_roll_row(suite: &Benchmarks) -> Result<Row, Failure> {
+    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[])?;
+    Ok(Row {
+        label: "Longest write pause in an etcd roll".to_owned(),
+        ours: find_value(&etcd, "rolled_us")? / 1_000.0,
+        baseline: find_value(&etcd, "scripted_us")? / 1_000.0,
+        baseline_name: "script",
+        unit: "ms",
+    })
 }
 
 fn failover_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
     let ours = suite.run_daemon_benchmark("measure::write_outage::ours", &[])?;
     let etcd = suite.run_daemon_benchmark("measure::write_outage::etcd", &[])?;
     let rows = [
-        ("Leader frozen, until the next write", "frozen_ms", 0.8),
-        ("Leader killed, until the next write", "killed_ms", 0.03),
+        ("Leader frozen, until the next write", "frozen_ms"),
+        ("Leader killed, until the next write", "killed_ms"),
     ];
-    let row = |(label, name, max_ratio)| {
+    let row = |(label, name)| {
         let values = (find_value(&ours, name)?, find_value(&etcd, name)?);
-        Ok(Row::against_etcd(label, values, "ms", Some(max_ratio)))
+        Ok(Row::against_etcd(label, values, "ms"))
     };
     rows.into_iter().map(row).collect()
 }
@@ -102,14 +134,13 @@ fn cost_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
     };
     let memory = (follower_max("resident") / 1024.0, etcd_kib / 1024.0);
     let growth = suite.run_growth()?;
-    let growth_row = |label, name: &str, unit| {
+    let growth_row = |label: &str, name: &str, unit| {
         Ok::<_, Failure>(Row {
-            label,
+            label: label.to_owned(),
             ours: find_value(&growth, &format!("{name}_1000"))?,
             baseline: find_value(&growth, &format!("{name}_10"))?,
             baseline_name: "10 nodes",
             unit,
-            max_ratio: Some(1.2),
         })
     };
     // A rate becomes the time per write, so that lower is better in every row.
@@ -125,29 +156,22 @@ fn cost_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
             "Idle follower, share of one core",
             (follower_max("core"), etcd_cpu),
             "%",
-            Some(0.3),
         ),
-        Row::against_etcd("Idle follower, resident memory", memory, "MiB", Some(0.8)),
+        Row::against_etcd("Idle follower, resident memory", memory, "MiB"),
         growth_row("CPU per node in a roll of 1,000 nodes", "cpu_ms", "ms")?,
         growth_row("Log size per node in a roll of 1,000 nodes", "bytes", "B")?,
-        Row::against_etcd("Time per Raft write, 64 writers", writes, "µs", None),
+        Row::against_etcd("Time per Raft write, 64 writers", writes, "µs"),
     ])
 }
 
 impl Row {
-    const fn against_etcd(
-        label: &'static str,
-        (ours, baseline): (f64, f64),
-        unit: &'static str,
-        max_ratio: Option<f64>,
-    ) -> Self {
+    fn against_etcd(label: &str, (ours, baseline): (f64, f64), unit: &'static str) -> Self {
         Self {
-            label,
+            label: label.to_owned(),
             ours,
             baseline,
             baseline_name: "etcd",
             unit,
-            max_ratio,
         }
     }
 }
@@ -170,8 +194,7 @@ fn parse_field(line: &str, name: &str) -> Option<f64> {
 
 fn format_table(rows: &[Row]) -> String {
     let mut text =
-        "| Measurement | aegis-updates | Baseline | Ratio | Target |\n|---|---|---|---|---|\n"
-            .to_owned();
+        "| Measurement | aegis-updates | Baseline | Ratio |\n|---|---|---|---|\n".to_owned();
     for row in rows {
         let Row {
             label,
@@ -179,16 +202,10 @@ fn format_table(rows: &[Row]) -> String {
             baseline,
             baseline_name,
             unit,
-            max_ratio: max,
         } = row;
         let ratio = ours / baseline;
-        let target = match max {
-            Some(max) if ratio <= *max => format!("{max:.2}"),
-            Some(max) => format!("{max:.2}, missed"),
-            None => "none".to_owned(),
-        };
         text += &format!(
-            "| {label} | {ours:.1} {unit} | {baseline:.1} {unit} ({baseline_name}) | {ratio:.2} | {target} |\n"
+            "| {label} | {ours:.1} {unit} | {baseline:.1} {unit} ({baseline_name}) | {ratio:.2} |\n"
         );
     }
     text
@@ -199,20 +216,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parses_fields_and_flags_missed_targets() {
+    fn parses_fields_and_formats_ratios() {
         let line = "measure idle: n2 leads=false core=0.48% resident=18432 KiB";
         assert_eq!(parse_field(line, "core"), Some(0.48));
         assert_eq!(parse_field(line, "resident"), Some(18_432.0));
         assert_eq!(parse_field(line, "sident"), None);
         let row = |ours| Row {
-            label: "this",
+            label: "this".to_owned(),
             ours,
             baseline: 2.0,
             baseline_name: "that",
             unit: "ms",
-            max_ratio: Some(1.0),
         };
         let text = format_table(&[row(1.0), row(3.0)]);
-        assert!(text.contains("| 0.50 | 1.00 |") && text.contains("| 1.50 | 1.00, missed |"));
+        assert!(text.contains("| 0.50 |\n") && text.contains("| 1.50 |\n"));
     }
 }

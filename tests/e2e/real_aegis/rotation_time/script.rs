@@ -1,0 +1,107 @@
+//! The baselines: scripts that drive HAProxy's admin socket. They check no data, and do not replay
+//! the replicated writes that a stopped node misses.
+//!
+//! For each node, the `bare` script drains it, waits for its requests, stops it, starts it, waits for
+//! one healthy response and undrains it. The `copying` script also waits for outgoing replication
+//! before the stop, and copies the data after it.
+
+use std::process::Stdio;
+use std::time::Duration;
+
+use aegis_updates_testbed::ports::Port;
+use aegis_updates_testbed::releases::Release;
+use aegis_updates_testbed::stage;
+use futures_util::future::join_all;
+use rustix::process::Signal;
+use tokio::process::Command;
+use tokio::time::sleep;
+
+use super::{POLL_INTERVAL, Samples, Size, client, data, time_update};
+use crate::balancers::haproxy::ShippedHaproxy;
+use crate::real_aegis::traffic::Traffic;
+use crate::real_aegis::{NEW, OLD, seed};
+
+/// How long Aegis retries an outgoing replicated write.
+const REPLICATION_WAIT: Duration = Duration::from_millis(600);
+
+/// Times a roll and a rollback with each script.
+pub(super) async fn run(size: Size, old: &Release, new: &Release, samples: &mut Samples) {
+    let directory = tempfile::tempdir().unwrap();
+    if size == Size::Large {
+        data::write_large(&directory.path().join("n0"));
+    }
+    let ports = [(); 3].map(|()| Port::lease().unwrap());
+    let start = async |index: usize, release: &Release| {
+        let address = ports[index].address();
+        let peers: Vec<_> = ports
+            .iter()
+            .map(Port::address)
+            .filter(|it| *it != address)
+            .collect();
+        let arguments = format!(
+            "--host 127.0.0.1 --port {} --data-dir n{index} --node-id n{index} --peers {}",
+            ports[index].number,
+            peers.join(",")
+        );
+        let mut command = Command::new(&release.path);
+        command
+            .args(arguments.split(' '))
+            .current_dir(&directory)
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let process = command.kill_on_drop(true).spawn().unwrap();
+        data::wait_until_healthy(&address).await;
+        process
+    };
+    let mut processes = join_all([0, 1, 2].map(|index| start(index, old))).await;
+    let servers = ports
+        .iter()
+        .map(|port| format!("{} no-agent-check", port.address()));
+    let balancer = ShippedHaproxy::start(directory.path(), "balancer", servers.collect()).await;
+    let nodes: Vec<_> = ports.iter().map(|port| client(port.address())).collect();
+    let mut written = seed(&nodes, &size.models()[1..]).await;
+    let traffic = Traffic::start(client(balancer.port.address()), size.models(), 1000);
+    // Let the nodes find each other, as they have when a roll starts.
+    sleep(Duration::from_secs(3)).await;
+    let updated = &nodes[..size.updated_nodes()];
+    for (name, copies, version, release) in [
+        ("roll_bare", false, NEW, new),
+        ("rollback_bare", false, OLD, old),
+        ("roll_copying", true, NEW, new),
+        ("rollback_copying", true, OLD, old),
+    ] {
+        data::wait_until_idle(processes[0].id().unwrap()).await;
+        let copy_dir = tempfile::tempdir().unwrap();
+        let script = async {
+            for (index, process) in processes.iter_mut().take(updated.len()).enumerate() {
+                let server = format!("n{}", index + 1);
+                balancer
+                    .command(&format!("set server databases/{server} state drain"))
+                    .await
+                    .unwrap();
+                while balancer.statistic(&server, "scur").await.unwrap() != "0" {
+                    sleep(POLL_INTERVAL).await;
+                }
+                if copies {
+                    sleep(REPLICATION_WAIT).await;
+                }
+                stage::signal(process.id().unwrap(), Signal::TERM);
+                process.wait().await.unwrap();
+                if copies {
+                    let mut copy = Command::new("cp");
+                    copy.arg("-a")
+                        .arg(directory.path().join(format!("n{index}")))
+                        .arg(copy_dir.path());
+                    assert!(copy.status().await.unwrap().success());
+                }
+                *process = start(index, release).await;
+                balancer
+                    .command(&format!("set server databases/{server} state ready"))
+                    .await
+                    .unwrap();
+            }
+        };
+        time_update(&balancer, updated, version, name, script, samples).await;
+    }
+    traffic.finish(&mut written).await;
+}
