@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::client::Dataset;
 use super::history::{Audit, CommandRun, History};
 use super::lab::name;
-use super::script::{Mode, Release, Script};
+use super::script::{FaultKind, Mode, Release, Script};
 use crate::real_aegis::OLD;
 
 /// How long a loss may take to appear in `status` after a client could see it.
@@ -32,7 +32,7 @@ pub enum Harm {
     NeedlessConsent,
     /// Following the advice did not lead to a healthy cluster on one version.
     DeadEnd,
-    /// A good release failed without a fault.
+    /// A good release failed without a fault, or `status` reported lost secrets without a cause.
     FalseAlarm,
     BadReleasePassed,
     /// The round panicked or hung, so it proves nothing.
@@ -49,7 +49,7 @@ pub fn check(script: &Script, history: &History) -> Harms {
     };
     for node in 0..script.nodes {
         let audits = Vec::from_iter(history.audits.iter().filter(|audit| audit.node == node));
-        for dataset in Dataset::ALL {
+        for dataset in Dataset::all() {
             check_dataset(script, history, &audits, dataset, &mut report);
         }
     }
@@ -61,6 +61,16 @@ pub fn check(script: &Script, history: &History) -> Harms {
             report(
                 Harm::ReplicatedRowsLost,
                 format!("{} lacks {count} rows", name(*node)),
+            );
+        }
+    }
+    for (node, model) in history.reported_losses.keys() {
+        if *model == Dataset::Secrets.model()
+            && !(script.uses_secrets() && script.may_lose_secrets())
+        {
+            report(
+                Harm::FalseAlarm,
+                format!("`status` reported that {} lost secrets", name(*node)),
             );
         }
     }
@@ -79,11 +89,15 @@ fn check_dataset(
     report: &mut impl FnMut(Harm, String),
 ) {
     let lacks_data = |audit: &Audit| audit.discrepancies.contains_key(&dataset);
+    // Neither consent nor a report excuses the loss of secrets that could have been carried.
+    let is_excusable = dataset != Dataset::Secrets || script.may_lose_secrets();
     let is_unexcused = |audit: &Audit| {
         let reported = history.reported_losses.get(&(audit.node, dataset.model()));
-        lacks_data(audit)
-            && consent_time(history, dataset.model()).is_none_or(|time| time > audit.ended)
-            && reported.is_none_or(|time| *time > audit.ended + REPORT_DELAY)
+        let is_known = consent_time(history, dataset.model())
+            .is_some_and(|time| time <= audit.ended)
+            || reported.is_some_and(|time| *time <= audit.ended + REPORT_DELAY);
+        let is_excused = is_excusable && is_known;
+        lacks_data(audit) && !is_excused
     };
     let describe = |audit: &Audit| {
         let (node, found) = (name(audit.node), &audit.discrepancies[&dataset]);
@@ -166,17 +180,11 @@ fn check_commands(script: &Script, history: &History, report: &mut impl FnMut(Ha
         report(Harm::BadReleasePassed, describe(roll));
     }
     if script.mode == Mode::Good {
-        // The old binary cannot read changed documents, so one refusal for them is correct.
         let refusals = history
             .commands
             .iter()
             .filter(|run| run.is("rollback") && run.exit_code != 0);
-        let is_correct = |run: &&CommandRun| {
-            script.documents_change
-                && run.accepted_models().is_empty()
-                && run.output.contains("documents")
-        };
-        for run in refusals.filter(|run| !is_correct(run)) {
+        for run in refusals {
             report(Harm::FalseAlarm, describe(run));
         }
     }
@@ -195,6 +203,13 @@ fn check_commands(script: &Script, history: &History, report: &mut impl FnMut(Ha
 fn may_have_lost(script: &Script, history: &History, model: &str, since: Duration) -> bool {
     // The audits do not cover the rows that a node received from its peers.
     if script.replicates() && matches!(model, "sql" | "replicated-writes") {
+        return true;
+    }
+    // A refused login needs consent, but the secrets are still carried if it works again in time.
+    if model == Dataset::Secrets.model()
+        && script.uses_secrets()
+        && script.has_fault(FaultKind::ChangedLogin)
+    {
         return true;
     }
     let audits = history

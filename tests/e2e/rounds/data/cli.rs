@@ -143,9 +143,11 @@ fn added_flags(round: &Round, line: &str) -> String {
 }
 
 pub fn mentioned_models(text: &str) -> Vec<&'static str> {
-    let mut models = Vec::from(Dataset::ALL.map(Dataset::model));
+    // A note about the vault's audit log does not refer to the model.
+    let text = text.replace("vault's", "");
+    let mut models = Vec::from_iter(Dataset::all().map(Dataset::model));
     models.dedup();
-    models.retain(|model| mentions(text, model));
+    models.retain(|model| mentions(&text, model));
     models
 }
 

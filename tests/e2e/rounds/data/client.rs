@@ -25,10 +25,14 @@ pub enum Dataset {
     Documents,
     Graph,
     TimeSeries,
+    /// The vault, which Aegis forgets at every restart.
+    Secrets,
 }
 
 impl Dataset {
-    pub const ALL: [Self; 7] = [
+    /// The datasets that Aegis reads from its files. Seeds draw from this list, so a change to it
+    /// changes every round.
+    pub const STORED: [Self; 7] = [
         Self::Orders,
         Self::Jobs,
         Self::Shop,
@@ -38,6 +42,10 @@ impl Dataset {
         Self::TimeSeries,
     ];
 
+    pub fn all() -> impl Iterator<Item = Self> {
+        Self::STORED.into_iter().chain([Self::Secrets])
+    }
+
     /// Returns the name that `--accept-loss` takes.
     pub fn model(self) -> &'static str {
         match self {
@@ -46,6 +54,7 @@ impl Dataset {
             Self::Documents => "documents",
             Self::Graph => "graph",
             Self::TimeSeries => "timeseries",
+            Self::Secrets => "vault",
         }
     }
 }
@@ -151,6 +160,11 @@ impl Client {
                 "timeseries/write",
                 json!({ "metric": "items", "tags": { "id": id.to_string() }, "value": value }),
             ),
+            (Dataset::Secrets, Write::Insert(value) | Write::Update(value)) => put(
+                &format!("vault/secrets/{id}"),
+                json!({ "value": text(value) }),
+            ),
+            (Dataset::Secrets, Write::Delete) => delete(&format!("vault/secrets/{id}")),
             (Dataset::Graph | Dataset::TimeSeries, _) => return Err(Failure::Refused),
             (_, Write::Insert(value)) => query(
                 dataset,
@@ -176,6 +190,7 @@ impl Client {
     pub async fn read(&mut self, dataset: Dataset) -> Option<Records> {
         // JSON pointers to the list of records, and to the ID and the value within a record.
         let (request, list, id, value) = match dataset {
+            Dataset::Secrets => return self.read_secrets().await,
             Dataset::Keys => (get("kv/keys?limit=1000000"), "/keys", "/key", "/value"),
             Dataset::Documents => (
                 get("documents/collections/items/documents"),
@@ -210,6 +225,18 @@ impl Client {
             Some((id, record.pointer(value).and_then(parse_value)))
         };
         Some(records.filter_map(parse).collect())
+    }
+
+    async fn read_secrets(&mut self) -> Option<Records> {
+        let (_, list) = self.send(&get("vault/secrets")).await.ok()?;
+        let mut records = Records::new();
+        for name in list["keys"].as_array()? {
+            let id: u64 = name.as_str()?.parse().ok()?;
+            let (_, secret) = self.send(&get(&format!("vault/secrets/{id}"))).await.ok()?;
+            // A listed secret has no value only if the database has restarted since.
+            records.insert(id, parse_value(secret.get("value")?));
+        }
+        Some(records)
     }
 
     fn table(&self, dataset: Dataset) -> String {

@@ -20,7 +20,7 @@ mod history;
 mod lab;
 mod ledger;
 mod operator;
-mod processes;
+pub mod processes;
 pub mod releases;
 mod round;
 mod script;

@@ -141,5 +141,6 @@ fn files(dataset: Dataset) -> &'static str {
         Dataset::Documents => "documents/*",
         Dataset::Graph => "graph_store.json",
         Dataset::TimeSeries => "timeseries/*",
+        Dataset::Secrets => "vault/*",
     }
 }

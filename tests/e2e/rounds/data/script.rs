@@ -107,7 +107,7 @@ pub struct Script {
     pub login: Login,
     /// Whether some clients write to a node even while it is out of rotation.
     pub direct_clients: bool,
-    /// Whether documents change after the roll starts. If so, a rollback may need consent.
+    /// Whether documents change after the roll starts. If so, a rollback must convert them.
     pub documents_change: bool,
     pub release: Release,
     pub on_node_failure: &'static str,
@@ -178,6 +178,28 @@ impl Script {
         self.faults.iter().any(|fault| fault.kind == kind)
     }
 
+    /// Whether clients store secrets. They do unless the daemons need a login and never get one.
+    pub fn uses_secrets(&self) -> bool {
+        match self.login {
+            Login::Configured => true,
+            Login::Disabled => !self.has_fault(FaultKind::ChangedLogin),
+            Login::NotConfigured => false,
+        }
+    }
+
+    /// Whether a secret may be impossible to export. Its loss still needs consent or a report.
+    pub fn may_lose_secrets(&self) -> bool {
+        // These faults can let a direct client write between the export and the stop.
+        let kills = [
+            FaultKind::KilledDaemon,
+            FaultKind::KilledHelper,
+            FaultKind::KilledListener,
+        ];
+        matches!(self.release, Release::CrashesLater(_))
+            || self.has_fault(FaultKind::ChangedLogin)
+            || (self.direct_clients && kills.into_iter().any(|kind| self.has_fault(kind)))
+    }
+
     /// Whether Aegis replicates SQL. With a login, the peers reject each other's requests.
     pub fn replicates(&self) -> bool {
         self.nodes > 1 && self.login == Login::Disabled
@@ -210,7 +232,7 @@ pub fn pick<T: Copy>(random: &mut Random, choices: &[T]) -> T {
 }
 
 fn choose_release(random: &mut Random) -> Release {
-    let dataset = pick(random, &Dataset::ALL);
+    let dataset = pick(random, &Dataset::STORED);
     let reach = pick(
         random,
         &[Reach::Everywhere, Reach::LiveOnly, Reach::LiveOnly],

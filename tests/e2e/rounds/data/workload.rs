@@ -19,11 +19,15 @@ const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
 /// Aegis accepts 100 replicated statements a minute, and a node has two peers.
 const REPLICATED_WRITE_INTERVAL: Duration = Duration::from_millis(1_500);
 const INITIAL_RECORDS: usize = 8;
+/// The share of turns that also write a secret, which is about that of any other dataset.
+const SECRET_WRITE_PERCENT: u64 = 15;
 
 pub struct Workload {
     node: usize,
     pub client: Client,
     random: Random,
+    /// A separate stream, so that a seed draws the same other writes with and without secrets.
+    secret_random: Random,
     ledgers: BTreeMap<Dataset, Ledger>,
     /// The last ID or value that was used. The nodes' ranges do not overlap.
     counter: u64,
@@ -37,10 +41,12 @@ pub struct Workload {
 impl Workload {
     pub fn new(script: &Script, node: usize) -> Self {
         let counter = (node as u64 + 1) * 1_000_000;
+        let mut streams = Random::new(script.seed + counter);
         Self {
             node,
             client: Client::new(node, lab::database_address(node)),
-            random: Random::new(script.seed + counter).split(),
+            random: streams.split(),
+            secret_random: streams.split(),
             ledgers: BTreeMap::new(),
             counter,
             last_sql_write: Duration::ZERO,
@@ -56,7 +62,8 @@ impl Workload {
             .create_datasets(round.script.nodes)
             .await
             .unwrap();
-        for dataset in Dataset::ALL {
+        let secrets = round.script.uses_secrets().then_some(Dataset::Secrets);
+        for dataset in Dataset::STORED.into_iter().chain(secrets) {
             let count = if dataset == Dataset::Jobs {
                 1
             } else {
@@ -112,11 +119,14 @@ impl Workload {
         }
         if is_ready || round.script.direct_clients {
             self.write_at_random(round).await;
+            if round.script.uses_secrets() && self.secret_random.percent(SECRET_WRITE_PERCENT) {
+                self.write_secret().await;
+            }
         }
     }
 
     async fn write_at_random(&mut self, round: &Round) {
-        let dataset = pick(&mut self.random, &Dataset::ALL);
+        let dataset = pick(&mut self.random, &Dataset::STORED);
         if dataset == Dataset::Documents && !round.script.documents_change {
             return;
         }
@@ -147,6 +157,19 @@ impl Workload {
         if self.write(dataset, id, write).await && is_new_order && lab::is_ready(self.node).await {
             self.replicated_orders.insert(id);
         }
+    }
+
+    /// Keeps the number of secrets steady, because an audit reads each with a request of its own.
+    async fn write_secret(&mut self) {
+        self.counter += 1;
+        let ids = self.ledgers[&Dataset::Secrets].writable_ids();
+        let is_update = self.secret_random.percent(30);
+        let (id, write) = match self.secret_random.pick(&ids).copied() {
+            Some(id) if is_update => (id, Write::Update(self.counter)),
+            Some(id) if ids.len() > INITIAL_RECORDS => (id, Write::Delete),
+            _ => (self.counter, Write::Insert(self.counter)),
+        };
+        self.write(Dataset::Secrets, id, write).await;
     }
 
     /// Returns whether the write was acknowledged.
