@@ -4,6 +4,8 @@
 //!
 //! `cargo xtask test` builds both versions once. The tests need root for nftables.
 
+mod interruptions;
+mod leaks;
 mod login;
 mod one_host;
 mod packaged;
@@ -11,6 +13,7 @@ mod rehearsal_cost;
 mod rolls;
 mod rotation_time;
 mod sessions;
+mod single_node;
 mod traffic;
 mod upgrade;
 
@@ -35,6 +38,14 @@ use self::traffic::{AcknowledgedIds, Client, Model, Traffic};
 
 pub const OLD: &str = "0.2.6";
 pub const NEW: &str = "0.3.0";
+
+/// The daemon's export of what a restart forgets, relative to a host's directory.
+const EXPORT_FILE: &str = "updater/data-checks/carried.json";
+
+// Phrases in the output of a plan.
+const CARRIED: &str = "secrets across the restart";
+const CONVERTED: &str = "converted documents for the previous binary";
+const WILL_CONVERT: &str = "so a rollback converts them";
 
 /// The models to fill before a test. SQL rows come only from the traffic.
 const SEEDED_MODELS: [Model; 5] = [
@@ -123,12 +134,11 @@ async fn wait_for_replication(nodes: &[Client], ids: &BTreeSet<u64>) {
 }
 
 /// Asserts that every acknowledged SQL row is on every node, and every other record on some node.
-/// Vault secrets are skipped, because they do not survive a restart.
 async fn assert_nothing_missing(nodes: &[Client], written: &AcknowledgedIds, phase: &str) {
     if let Some(ids) = written.get(&Model::Sql) {
         wait_for_replication(nodes, ids).await;
     }
-    for (model, ids) in written.iter().filter(|(model, _)| **model != Model::Vault) {
+    for (model, ids) in written {
         let mut stored_ids = Vec::new();
         for node in nodes {
             stored_ids.push(node.read(*model).await);

@@ -14,9 +14,11 @@ use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 
-use super::traffic::{Client, Model, STORED_MODELS, Traffic};
-use super::{NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed};
-use crate::data_loss::{FAILED, NEEDS_OPERATOR, ROLLED_BACK, assert_output};
+use super::traffic::{ALL_MODELS, Client, Model, Traffic};
+use super::{
+    CARRIED, CONVERTED, NEW, OLD, SEEDED_MODELS, assert_nothing_missing, prebuilt_server, seed,
+};
+use crate::data_loss::{ROLLED_BACK, assert_output};
 use crate::rounds::data::releases::{build_hook_library, with_hook};
 
 const SCRIPTS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/lab");
@@ -102,7 +104,7 @@ fn nodes() -> [Client; 3] {
 
 fn start_traffic(first_id: u64) -> Traffic {
     let balancer = client("10.91.0.254:8080".to_owned());
-    Traffic::start(balancer, &STORED_MODELS, first_id)
+    Traffic::start(balancer, &ALL_MODELS, first_id)
 }
 
 /// The process manager has its default settings, and the rolls have no data flags.
@@ -126,7 +128,11 @@ async fn bad_releases_are_rolled_back_with_all_data() {
     let lab = &directory.path().join("lab");
     let mut setup = start_hosts(lab, &[&old, &crashes, &drops], &settings).await;
     let nodes = nodes();
-    let mut written = seed(&nodes, &[Model::Keys, Model::Documents, Model::Graph]).await;
+    let mut written = seed(
+        &nodes,
+        &[Model::Keys, Model::Documents, Model::Graph, Model::Vault],
+    )
+    .await;
     for (release, first_id) in [(crashes, 1000), (drops, 2000)] {
         let (name, sha256) = (&release.version, &release.sha256);
         let roll = format!(
@@ -152,22 +158,14 @@ async fn roll_and_rollback() {
     let mut setup = start_hosts(lab, &[&old, &new], &settings).await;
     let nodes = nodes();
     let mut written = seed(&nodes, &SEEDED_MODELS).await;
-    let documents_before_roll = written[&Model::Documents].clone();
     let roll = format!(
         "aegis-updates --yes roll {NEW} --soak 2s --url http://10.91.0.254:8000/{NEW} --sha256 {}",
         new.sha256
     );
 
-    // The roll fails until the operator accepts the loss of the vault, whose secrets do not survive
-    // a restart.
     let writer = start_traffic(1000);
     assert_output(
-        &run_on_host(lab, 1, &roll).await,
-        FAILED,
-        &["add --accept-loss vault"],
-    );
-    assert_output(
-        &run_on_host(lab, 1, &format!("{roll} --accept-loss vault --detach")).await,
+        &run_on_host(lab, 1, &format!("{roll} --detach")).await,
         0,
         &[],
     );
@@ -176,24 +174,15 @@ async fn roll_and_rollback() {
     kill_daemon_at(lab, "var/lib/aegis/.aegis-updates-copies/scratch").await;
     kill_daemon_at(lab, "opt/aegis/aegis-server.locked-by-aegis-updates").await;
     kill_daemon_at(lab, "var/lib/aegis-updates/data-checks/writes/release").await;
-    let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-2").await;
+    let rolled = run_on_host(lab, 1, "sleep 5; aegis-updates watch p-1").await;
     writer.finish(&mut written).await;
-    assert_output(&rolled, 0, &["stored and replayed"]);
+    assert_output(&rolled, 0, &["stored and replayed", CARRIED]);
     assert_nothing_missing(&nodes, &written, "after the roll").await;
 
-    // The rollback restores the documents from before the roll, so it also needs `--accept-loss`.
     let writer = start_traffic(2000);
-    let refused = run_on_host(lab, 1, "aegis-updates --yes rollback").await;
-    assert_output(&refused, NEEDS_OPERATOR, &["add --accept-loss documents"]);
-    let rolled_back = run_on_host(
-        lab,
-        1,
-        "aegis-updates --yes rollback --accept-loss documents",
-    )
-    .await;
+    let rolled_back = run_on_host(lab, 1, "aegis-updates --yes rollback").await;
     writer.finish(&mut written).await;
-    assert_output(&rolled_back, 0, &["restored documents"]);
-    written.insert(Model::Documents, documents_before_roll);
+    assert_output(&rolled_back, 0, &[CONVERTED, CARRIED]);
     assert_nothing_missing(&nodes, &written, "after the rollback").await;
     // The script removes the hosts when its input closes.
     assert!(setup.wait().await.unwrap().success());

@@ -36,6 +36,18 @@ pub const STORED_MODELS: [Model; 5] = [
     Model::Graph,
 ];
 
+pub const ALL_MODELS: [Model; 6] = [
+    Model::Sql,
+    Model::Keys,
+    Model::Documents,
+    Model::TimeSeries,
+    Model::Graph,
+    Model::Vault,
+];
+
+/// Text that is part of every secret's value, and of nothing else.
+pub const SECRET_MARKER: &str = "hush7f3a9c51";
+
 /// The ids of the acknowledged writes.
 pub type AcknowledgedIds = BTreeMap<Model, BTreeSet<u64>>;
 
@@ -77,6 +89,10 @@ impl Client {
         let response = sent.and_then(reqwest::Response::error_for_status);
         let response = response.map_err(|error| format!("{error:?}"))?;
         response.json().await.map_err(|error| error.to_string())
+    }
+
+    pub async fn get(&self, path: &str) -> Result<Value, String> {
+        self.send(Method::GET, path, None).await
     }
 
     pub async fn post(&self, path: &str, body: Value) -> Result<Value, String> {
@@ -123,7 +139,7 @@ impl Client {
                 self.send(
                     Method::PUT,
                     &format!("vault/secrets/{id}"),
-                    Some(json!({ "value": text })),
+                    Some(json!({ "value": secret(id) })),
                 )
                 .await
             }
@@ -132,7 +148,7 @@ impl Client {
 
     /// Returns the ids that this node holds. Panics on a wrong value or a duplicate.
     pub async fn read(&self, model: Model) -> BTreeSet<u64> {
-        let get = async |path| self.send(Method::GET, path, None).await;
+        let get = async |path| self.get(path).await;
         // JSON pointers to the list of records, and to the ID and the value within a record.
         let (response, list_pointer, id, value) = match model {
             Model::Sql => (
@@ -162,7 +178,7 @@ impl Client {
                 "/label",
                 "/properties/text",
             ),
-            Model::Vault => unreachable!("secrets do not survive a restart"),
+            Model::Vault => return self.read_secrets().await,
         };
         let response = response.unwrap_or_else(|error| panic!("cannot read {model:?}: {error}"));
         let mut ids = BTreeSet::new();
@@ -181,6 +197,23 @@ impl Client {
         }
         ids
     }
+
+    async fn read_secrets(&self) -> BTreeSet<u64> {
+        let list = self.get("vault/secrets").await.unwrap();
+        let mut ids = BTreeSet::new();
+        for name in list["keys"].as_array().unwrap() {
+            let id: u64 = name.as_str().unwrap().parse().unwrap();
+            let stored = self.get(&format!("vault/secrets/{id}")).await.unwrap();
+            assert_eq!(stored["value"], secret(id), "secret {id}");
+            ids.insert(id);
+        }
+        ids
+    }
+}
+
+/// Returns the value of the secret `id`. It has characters that an export must escape.
+fn secret(id: u64) -> String {
+    format!("{SECRET_MARKER}-{id} \"é\\\n")
 }
 
 /// Returns the value to store for `id`. It is repetitive, so that Aegis 0.3.0 compresses the

@@ -1,7 +1,7 @@
 //! Tests that this build rolls back the real Aegis, with its data, after a released build rolled it.
 //!
-//! Aegis 0.2.6 cannot read the documents that 0.3.0 has saved, so the rollback depends on the
-//! data-directory copies and the records that the released daemons left on each host.
+//! Aegis 0.2.6 cannot read the documents that 0.3.0 has saved, so the rollback must convert them,
+//! or restore a copy. It starts from the records that the released daemons left on each host.
 //!
 //! `cargo xtask upgrade` builds the release and runs these tests.
 
@@ -12,13 +12,10 @@ use aegis_updates_testbed::support::wait::wait_until;
 use aegis_updates_testbed::timings::Timings;
 use tempfile::TempDir;
 
-use super::traffic::Model;
+use super::traffic::{ALL_MODELS, Model};
 use super::{AegisCluster, OLD};
 use crate::data_loss::assert_output;
 use crate::two_builds::{Build, DatabasePids};
-
-/// The models whose files the old release can still read after the roll.
-const COMPATIBLE_MODELS: [Model; 2] = [Model::Sql, Model::Keys];
 
 struct UpgradedCluster {
     aegis: AegisCluster,
@@ -34,7 +31,7 @@ impl UpgradedCluster {
         let mut aegis = AegisCluster::with_tools(tools, &[Model::Keys, Model::Documents])
             .await
             .expect("the prerequisites are met");
-        write(&mut aegis, 1000).await;
+        write(&mut aegis, &[Model::Sql, Model::Keys], 1000).await;
         assert_output(&aegis.roll(flags).await, 0, &[]);
         aegis.assert_nothing_missing("after the roll").await;
 
@@ -70,9 +67,9 @@ impl UpgradedCluster {
     }
 }
 
-/// Writes rows and keys through the balancer for a few seconds, with record IDs from `first_id`.
-async fn write(aegis: &mut AegisCluster, first_id: u64) {
-    let traffic = aegis.traffic(&COMPATIBLE_MODELS, first_id);
+/// Writes to these models through the balancer for a few seconds, with record IDs from `first_id`.
+async fn write(aegis: &mut AegisCluster, models: &[Model], first_id: u64) {
+    let traffic = aegis.traffic(models, first_id);
     tokio::time::sleep(Duration::from_secs(3)).await;
     traffic.finish(&mut aegis.written).await;
     assert!(aegis.written[&Model::Sql].contains(&first_id));
@@ -94,7 +91,7 @@ async fn run_until_success(aegis: &AegisCluster, host: &str, arguments: &[&str])
 async fn rollback_keeps_every_record() {
     let mut upgraded = UpgradedCluster::after_roll(&[]).await;
     // The copies predate these writes, so restoring a whole copy would lose them.
-    write(&mut upgraded.aegis, 2000).await;
+    write(&mut upgraded.aegis, &ALL_MODELS, 2000).await;
     upgraded.assert_rollback_keeps_data().await;
 }
 
@@ -103,7 +100,7 @@ async fn rollback_keeps_every_record() {
 async fn rollback_keeps_every_record_after_finalize() {
     let mut upgraded = UpgradedCluster::after_roll(&[]).await;
     upgraded.finalize().await;
-    write(&mut upgraded.aegis, 2000).await;
+    write(&mut upgraded.aegis, &ALL_MODELS, 2000).await;
     upgraded.assert_rollback_keeps_data().await;
 }
 
