@@ -15,7 +15,7 @@ use std::time::Duration;
 
 use rustix::fs::{Access, AtFlags, CWD, OFlags, XattrFlags};
 
-use crate::binary::install::copy::copy_contents;
+use crate::binary::install::copy::{copy_contents, copy_unpaced};
 use crate::files::{Error, io_context};
 use crate::session::{Owner, as_user};
 
@@ -222,7 +222,7 @@ impl DataDir {
 
     /// Copies one file, and tries again if it changes meanwhile.
     fn copy_file(&self, entry: &Path, to: &Path, copied: &mut Copied) -> Result<(), Error> {
-        for _ in 0..COPY_ATTEMPTS {
+        for attempt in 0..COPY_ATTEMPTS {
             let source = self.open_file(entry)?;
             let version = || {
                 let metadata = source.metadata()?;
@@ -231,7 +231,11 @@ impl DataDir {
             let copy = || {
                 let before = version()?;
                 let target = File::create(to)?;
-                copy_contents(&source, &target)?;
+                // A file that keeps changing has to be copied between two writes.
+                match attempt {
+                    0 => copy_contents(&source, &target)?,
+                    _ => copy_unpaced(&source, &target)?,
+                }
                 copy_attributes(&source, &target)?;
                 if before.0 == 0 {
                     // Aegis truncates a file before it rewrites it, so see whether the file grows.

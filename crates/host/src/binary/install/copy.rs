@@ -28,12 +28,29 @@ pub fn copy_contents(from: &File, to: &File) -> io::Result<()> {
 
 /// Like `copy_contents`, but fails as soon as `keep_going` becomes false.
 pub fn copy_cancellable(from: &File, to: &File, keep_going: &AtomicBool) -> io::Result<()> {
+    copy_through(from, ThrottledWriter::new(to), keep_going)
+}
+
+/// Like `copy_contents`, but does not pause on a low-priority thread.
+pub fn copy_unpaced(from: &File, to: &File) -> io::Result<()> {
+    copy_through(
+        from,
+        ThrottledWriter::with_pacing(to, false),
+        &AtomicBool::new(true),
+    )
+}
+
+fn copy_through(
+    from: &File,
+    mut throttled: ThrottledWriter<'_>,
+    keep_going: &AtomicBool,
+) -> io::Result<()> {
+    let to = throttled.file;
     // A reflink is instant and uses no space. Most file systems do not support it, so ignore a
     // failure.
     if rustix::fs::ioctl_ficlone(to, from).is_ok() {
         return Ok(());
     }
-    let mut throttled = ThrottledWriter::new(to);
     let metadata = from.metadata()?;
     if !metadata.is_file() {
         return copy_stream(from, &mut throttled, keep_going);
