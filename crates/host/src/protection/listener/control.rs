@@ -8,6 +8,7 @@
 //! | `active` | listener | Peers are redirected to it. If `lock` is free, it was killed |
 //! | `marker` | listener | Clients may be refused, so the daemon must use `FENCE_SOURCE` |
 //! | `fence` | listener | Identifies the period in which nothing has written to the database |
+//! | `open` | listener | Its rules are gone, and it only finishes the open connections |
 //! | `lease` | daemon | Touched every second. If it expires, the replay may start |
 //! | `release` | daemon | The replay may start |
 //! | `report.json`, `error` | listener | The outcome |
@@ -118,6 +119,7 @@ impl Control {
     /// Removes the `release` file, so that the listener stores writes and does not replay them.
     pub fn hold(&self) -> Result<(), String> {
         self.renew_lease()?;
+        self.set_open(false)?;
         self.remove("release")
     }
 
@@ -142,6 +144,15 @@ impl Control {
             self.touch("active")
         } else {
             self.remove("active")
+        }
+    }
+
+    /// Records whether a listener that is still running has removed its rules.
+    pub fn set_open(&self, is_open: bool) -> Result<(), String> {
+        if is_open {
+            self.touch("open")
+        } else {
+            self.remove("open")
         }
     }
 
@@ -192,9 +203,10 @@ impl Control {
         !self.is_running() && self.is_active()
     }
 
-    /// Whether the listener has replayed every write and exited.
+    /// Whether the listener has replayed every write, and clients can connect again.
     pub fn is_finished(&self) -> bool {
-        !self.is_running() && !self.is_active() && self.pending_count() == 0
+        let is_open = !self.is_running() || self.directory.join("open").exists();
+        is_open && !self.is_active() && self.pending_count() == 0
     }
 
     /// Returns the number of stored statements that have not been replayed.

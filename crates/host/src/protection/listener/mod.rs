@@ -51,7 +51,7 @@ pub const FENCE_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 174, 97, 1);
 
 /// If the queue is no shorter after this much replay, new writes are let past it.
 const CATCH_UP_INTERVAL: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// The Aegis database accepts request bodies of up to 10 MB.
 const BODY_MAX: usize = 10 << 20;
@@ -97,6 +97,7 @@ pub async fn run(settings: Settings, directory: &Path) -> Result<(), String> {
 /// Installs the redirect, serves the peers until the replay is complete, and removes the redirect.
 async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
     control.lower_fence()?;
+    control.set_open(false)?;
     control.set_marker(settings.refuses_clients)?;
     let queue = Queue::open(control.clone(), STORE_BYTES_MAX)?;
     let bound = TcpListener::bind((settings.bind, 0)).await;
@@ -125,7 +126,7 @@ async fn listen(settings: Settings, control: &Control) -> Result<(), String> {
         () = redirect.lost() => return Err("nft exited, which removed its rules".to_owned()),
     }
     // Stop redirecting new connections, and let the open ones finish before the table is removed.
-    redirect.stop_redirecting().await;
+    control.set_open(redirect.stop_redirecting().await)?;
     sleep(LINGER).await;
     accept_task.abort();
     connections.close();

@@ -94,14 +94,19 @@ impl Redirect {
 
     /// Deletes the rules but keeps the chains, which established connections still need. Returns
     /// once they are gone, because until then a peer's write can still arrive at the listener.
-    pub async fn stop_redirecting(&mut self) {
+    /// Returns `false` if that takes too long.
+    pub async fn stop_redirecting(&mut self) -> bool {
         let line = format!("flush table inet {}\n", self.table);
         // If `nft` has exited, the table is gone already.
         let _ = self.commands.write_all(line.as_bytes()).await;
         let deadline = Instant::now() + INSTALL_TIMEOUT;
-        while self.has_rules().await && Instant::now() < deadline {
+        while self.has_rules().await {
+            if Instant::now() >= deadline {
+                return false;
+            }
             sleep(Duration::from_millis(10)).await;
         }
+        true
     }
 
     async fn has_rules(&self) -> bool {
