@@ -1,5 +1,7 @@
 //! Runs the data checks step by step on one model host, for cases that need an exact sequence.
 
+mod lossless;
+
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::expiry::REPLACED_KEPT_MS;
@@ -21,7 +23,11 @@ fn with_host(config: DataConfig, test: impl FnOnce(&mut ModelHost<'_>)) {
         ..Conduct::default()
     };
     let config = DataConfig {
-        conduct: [(Digest::of(b"bad"), conduct)].into(),
+        conduct: config
+            .conduct
+            .into_iter()
+            .chain([(Digest::of(b"bad"), conduct)])
+            .collect(),
         has_direct_clients: false,
         ..config
     };

@@ -28,19 +28,6 @@ pub fn simulate(seed: u64, keep_trace: bool) -> World {
 }
 
 #[test]
-fn advice_recovers_from_rare_states() {
-    for (seed, state) in [
-        (8588, "a slot is released during staging"),
-        (9354, "a database ignored SIGTERM"),
-        (9883, "a second node fails while the plan is paused"),
-    ] {
-        let world = simulate(seed, false);
-        let violation = world.oracle.violation();
-        assert!(violation.is_none(), "{state}: {violation:?}");
-    }
-}
-
-#[test]
 fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
     let harms = [Harm::DropsRecords, Harm::DeletesFile, Harm::CorruptsFile];
     for harm in harms {

@@ -24,7 +24,7 @@ use aegis_updates_core::host_machine::{
     Action, Effect, EffectDone, EffectOutput, Failure, FailureKind, HealthProbe, Host, Input,
     advance,
 };
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
@@ -66,6 +66,8 @@ pub struct Driver {
 /// A message from a background task to the loop.
 enum DriverEvent {
     Input(Input),
+    /// Responds once the earlier inputs have reached the ledger.
+    Flush(oneshot::Sender<()>),
     /// The result of a health probe, or `None` if it timed out.
     Probed(Option<HealthProbe>),
 }
@@ -114,6 +116,10 @@ impl Driver {
         // The monitor must end as soon as this future is dropped. During a host shutdown it would
         // otherwise replace the exiting supervisor, which would start the database again.
         let _manager_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_process_manager(
+            self.effects.clone(),
+            events.clone(),
+        )));
+        let _memory_monitor = AbortOnDropHandle::new(tokio::spawn(monitor_memory(
             self.effects.clone(),
             events.clone(),
         )));
@@ -245,6 +251,10 @@ impl Driver {
                     return Ok(());
                 }
                 Input::HealthProbe(probe)
+            }
+            DriverEvent::Flush(done) => {
+                let _ = done.send(());
+                return Ok(());
             }
             DriverEvent::Input(input) => {
                 if let Input::EffectDone(done) = &input
@@ -507,5 +517,39 @@ async fn monitor_process_manager(
                 last_error = Some(text);
             }
         }
+    }
+}
+
+/// Gives a database that restarts by itself its secrets back, and reports those that are gone.
+async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
+    let Some(protector) = effects.protector() else {
+        return;
+    };
+    let mut pause = MANAGER_CHECK_INTERVAL;
+    loop {
+        sleep(pause).await;
+        let report = async {
+            let losses = protector.catch_up().await?;
+            if losses.is_empty() {
+                return Ok(());
+            }
+            for lost in losses {
+                tracing::warn!("{lost}");
+                let _ = events.send(DriverEvent::Input(Input::DataLost(lost)));
+            }
+            let (done, flushed) = oneshot::channel();
+            let _ = events.send(DriverEvent::Flush(done));
+            match flushed.await {
+                Ok(()) => protector.confirm_crash_reported().await,
+                Err(_) => Ok(()),
+            }
+        };
+        pause = match report.await {
+            Ok(()) => MANAGER_CHECK_INTERVAL,
+            Err(why) => {
+                tracing::warn!(%why, "cannot check or import the secrets after a restart");
+                (pause * 2).min(MANAGER_CHECK_INTERVAL * 30)
+            }
+        };
     }
 }

@@ -9,6 +9,7 @@ use aegis_updates_core::host_machine::{Effect, EffectOutput, Failure, HealthProb
 use futures_util::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
+use super::protection::Protector;
 use super::readiness::ReadinessSwitch;
 use super::{adapter, files, process};
 
@@ -51,5 +52,10 @@ pub trait HostEffects: Send + Sync + 'static {
     /// housekeeping here. The default does nothing.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, process::Error>> {
         Box::pin(async { Ok(None) })
+    }
+
+    /// Returns the data checks, which also watch a database that restarts by itself.
+    fn protector(&self) -> Option<&Protector> {
+        None
     }
 }

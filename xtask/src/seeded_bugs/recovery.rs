@@ -23,8 +23,8 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
     patch(
         "live-count-compared",
         "crates/core/src/data/evidence.rs",
-        "if suspected.is_empty() {",
-        "if PLANTED { return Ok(suspected); } else if suspected.is_empty() {",
+        "if suspected.is_empty() &&",
+        "if PLANTED { return Ok(suspected); } else if suspected.is_empty() &&",
     ),
     // R4: a drain is taken for proof that no client has written.
     patch(

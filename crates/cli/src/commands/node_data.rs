@@ -91,6 +91,7 @@ const fn describe_kind(kind: CopyKind) -> &'static str {
         CopyKind::BeforeUpdate => "before update",
         CopyKind::WholeDirectory => "whole directory",
         CopyKind::Replaced => "replaced files",
+        CopyKind::Converted => "converted for a rollback",
     }
 }
 

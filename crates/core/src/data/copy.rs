@@ -30,6 +30,8 @@ pub enum CopyKind {
     WholeDirectory,
     /// The files that a rollback or a restore found.
     Replaced,
+    /// One model, exported for the previous binary. It exists only during a rollback.
+    Converted,
 }
 
 /// One immutable copy of the data directory.
@@ -47,6 +49,14 @@ pub struct CopyInfo {
 impl CopyId {
     pub fn numbered(number: u64) -> Self {
         Self(format!("c-{number}"))
+    }
+
+    pub fn converted(number: u64) -> Self {
+        Self(format!("converted-{number}"))
+    }
+
+    pub fn is_converted(&self) -> bool {
+        self.0.starts_with("converted-")
     }
 
     /// Returns the number of an ID that `numbered` made.

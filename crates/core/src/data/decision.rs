@@ -1,4 +1,5 @@
-//! Decides what happens to a node's data before a binary starts: nothing, a restore, or a refusal.
+//! Decides what happens to a node's data before a binary starts: nothing, a restore, a conversion
+//! or a refusal.
 //!
 //! Every path comes here: updates, restarts, retries, and rollbacks by an operator, by the leader
 //! and by an isolated host. None may lose data unless `--accept-loss` names the model. An automatic
@@ -9,8 +10,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::OTHER_FILES;
+use super::conversion::{Outcome, convert};
 use super::copy::{CopyId, CopyKind};
-use super::evidence::{self, lost_with_process};
+use super::evidence::{self, Evidence, lost_with_process};
 use super::facts::{Facts, Files, Live, Stop, Storage, Trial};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Action, Consent, Finding, Hold};
@@ -26,6 +28,9 @@ pub struct Start {
     pub restores_whole_directory: bool,
     /// The models in memory that the target was seen to keep. `None` without a trial.
     pub survivors: Option<BTreeSet<String>>,
+    /// What the target of a rollback read in its trial, without the models that it could not.
+    #[serde(default)]
+    pub readable: Option<Reading>,
     pub findings: Vec<Finding>,
 }
 
@@ -50,13 +55,17 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
         });
     }
     let whole_copy = facts.targets_copy(CopyKind::WholeDirectory);
-    let losses = match (&facts.task.policy.restore_copy, whole_copy) {
+    let mut losses = match (&facts.task.policy.restore_copy, whole_copy) {
         _ if facts.layout.storage != Storage::Directory => without_directory(facts)?,
         (Some(copy), _) => restore_chosen_copy(facts, copy, &mut start)?,
         (None, Some(copy)) if facts.task.is_rollback => restore_whole(facts, copy, &mut start)?,
         _ if facts.task.is_rollback => roll_back(facts, &mut start)?,
         _ => go_forward(facts, &mut start)?,
     };
+    // What the export holds does not depend on the target reading it from the files.
+    if facts.unexportable.is_some() {
+        losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
+    }
     let none = BTreeSet::new();
     let survivors = start.survivors.as_ref().or(facts.survivors.as_ref());
     let losses = merge(losses, lost_with_process(facts, survivors.unwrap_or(&none)));
@@ -143,7 +152,7 @@ fn go_forward(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     Ok(merge(evidence.unreadable, repeated))
 }
 
-/// Chooses the models that a rollback restores, and returns its losses.
+/// Chooses the models that a rollback converts or restores, and returns its losses.
 fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     let copy = facts.targets_copy(CopyKind::BeforeUpdate);
     // The target gets the very files that it left.
@@ -160,7 +169,11 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
     if facts.task.policy.skip_rehearsal {
         return Ok(roll_back_unrehearsed(facts, copy, start));
     }
-    let evidence = match evidence::gather(facts) {
+    if let Some(conversions) = as_rehearsed(facts)? {
+        start.restores.extend(conversions);
+        return Ok(Vec::new());
+    }
+    let mut evidence = match evidence::gather(facts) {
         // This host can never run a trial, and its node does not serve. Starting the old binary
         // destroys nothing, because the files are saved first and the node is verified afterwards.
         Err(Stop::Hold(Hold::NotRehearsed(Unknown::Unavailable { .. })))
@@ -171,7 +184,64 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         }
         evidence => evidence?,
     };
-    start.findings.extend(evidence.findings);
+    start.findings.append(&mut evidence.findings);
+    start.readable = evidence.target.ok().map(|reading| {
+        let unreadable = models_of(&evidence.unreadable);
+        let is_torn = |model: &str| {
+            start.findings.contains(&Finding::Torn {
+                model: model.to_owned(),
+            })
+        };
+        reading.only(|model| !unreadable.contains(model) && !is_torn(model))
+    });
+    let mut interrupted = Vec::new();
+    for model in models_of(&evidence.unreadable) {
+        match convert(facts, &model)? {
+            Outcome::Proven(restore) => {
+                start.restores.push(restore);
+                evidence.unreadable.retain(|loss| loss.model != model);
+            }
+            Outcome::Interrupted(why) if !facts.task.policy.accepts(&model) => {
+                interrupted.push((model, why))
+            }
+            Outcome::Interrupted(_) | Outcome::Impossible => {}
+        }
+    }
+    let losses = restore_unreadable(facts, copy, evidence, start)?;
+    // Consent is not requested for a loss that another attempt may avoid.
+    let lost = models_of(&losses);
+    match interrupted
+        .into_iter()
+        .find(|(model, _)| lost.contains(model))
+    {
+        Some((model, why)) => Err(Hold::NotConverted { model, why }.into()),
+        None => Ok(losses),
+    }
+}
+
+/// Returns the conversions with which a rehearsed rollback keeps everything, so that the drained
+/// node need not wait for the same trials again.
+fn as_rehearsed(facts: &Facts) -> Result<Option<Vec<Restore>>, Stop> {
+    let Some(models) = evidence::unrehearsed(facts) else {
+        return Ok(None);
+    };
+    let mut conversions = Vec::new();
+    for model in models {
+        match convert(facts, model)? {
+            Outcome::Proven(restore) => conversions.push(restore),
+            Outcome::Interrupted(_) | Outcome::Impossible => return Ok(None),
+        }
+    }
+    Ok(Some(conversions))
+}
+
+/// Restores what the target cannot read from its own copy, and returns the losses.
+fn restore_unreadable(
+    facts: &Facts,
+    copy: Option<&CopyId>,
+    evidence: Evidence<'_>,
+    start: &mut Start,
+) -> Result<Vec<Loss>, Stop> {
     let (models, unrestorable) = match (evidence.target, copy) {
         (Err(detail), None) => return Err(does_not_start(detail).into()),
         // Any file that has changed may be the cause.
@@ -230,7 +300,8 @@ fn restore_whole(facts: &Facts, copy: &CopyId, start: &mut Start) -> Result<Vec<
 
 /// Handles `restart --restore-copy`, which restores the models that `--accept-loss` names.
 fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Result<Vec<Loss>, Stop> {
-    if !facts.copies.iter().any(|known| known.id == *copy) {
+    // A converted copy lacks every other model.
+    if copy.is_converted() || !facts.copies.iter().any(|known| known.id == *copy) {
         return Err(Hold::NoSuchCopy(copy.clone()).into());
     }
     let models = accepted_restorable(facts);
@@ -275,10 +346,15 @@ fn uncounted_changes(models: &BTreeSet<String>) -> Vec<Loss> {
     models.iter().map(loss).collect()
 }
 
-/// Returns the models in memory of which a new process found records.
+/// Returns the models in memory of which a new process found every kind of record.
 fn survivors(facts: &Facts, reading: &Reading) -> BTreeSet<String> {
     let models = facts.layout.in_memory.iter();
-    let survivors = models.filter(|model| reading.has_records(model));
+    let survivors = models.filter(|model| {
+        let is_found = |item| reading.items(model).and_then(|it| it.get(item)) > Some(&0);
+        let live = facts.counted().and_then(|live| live.items(model));
+        let mut live = live.into_iter().flatten();
+        reading.has_records(model) && live.all(|(item, count)| *count == 0 || is_found(item))
+    });
     survivors.cloned().collect()
 }
 

@@ -22,23 +22,21 @@ pub(super) struct Evidence<'a> {
 
 /// Tries the target on the files.
 pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
-    let (target, writer) = (facts.task.target, facts.writer);
-    // In the rehearsal of an update, the old binary runs next, to forecast a rollback.
-    let forecasts = facts.is_rehearsal && !facts.task.is_rollback && target != writer;
-    let binaries = [target, writer];
-    let binaries = &binaries[..=usize::from(forecasts)];
-    let first = facts.trial(Trial::new(&facts.files, binaries))?;
+    let (trial, step) = target_trial(facts)?;
     let mut evidence = Evidence {
-        target: first.step(0),
+        target: trial.step(step),
         unreadable: Vec::new(),
         findings: Vec::new(),
     };
-    let mut torn = first.torn.clone();
+    let mut torn = trial.torn.clone();
     if let Ok(reading) = evidence.target {
         evidence.unreadable = unreadable(facts, reading, &mut torn)?;
-        evidence
-            .findings
-            .extend(forecasts.then(|| forecast(first, reading)).flatten());
+        if forecasts(facts) {
+            evidence.findings = forecast(facts, reading, trial.step(step + 1));
+        }
+        if compares_values(facts) && pair(facts)?.step(1).is_err() {
+            evidence.findings.push(Finding::ValuesNotCompared);
+        }
     }
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
     // undone, but a rollback would replace a healthy process.
@@ -53,6 +51,50 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
     let torn = torn.into_iter().map(|model| Finding::Torn { model });
     evidence.findings.extend(torn);
     Ok(evidence)
+}
+
+/// In the rehearsal of an update, the old binary runs after the new one, to forecast a rollback.
+fn forecasts(facts: &Facts) -> bool {
+    facts.is_rehearsal && !facts.task.is_rollback && facts.task.target != facts.writer
+}
+
+/// Whether the writer is tried even if the counts agree. An automatic rollback must not depend on
+/// the binary that has just failed.
+fn compares_values(facts: &Facts) -> bool {
+    !facts.layout.hashable.is_empty()
+        && facts.task.target != facts.writer
+        && !facts.task.policy.recovery
+}
+
+/// Returns the trial in which the target runs on the files that the writer has just read and saved.
+fn pair(facts: &Facts) -> Result<&TrialOutcome, Stop> {
+    let mut trial = Trial::new(&facts.files, &[facts.writer, facts.task.target]);
+    trial.digests.clone_from(&facts.layout.hashable);
+    if forecasts(facts) && compares_values(facts) {
+        trial.binaries.push(facts.writer);
+    }
+    facts.trial(trial)
+}
+
+/// Returns a trial of the target, and the target's step in it.
+fn target_trial(facts: &Facts) -> Result<(&TrialOutcome, usize), Stop> {
+    // One trial is enough, unless the writer's own start fails or damages the files.
+    if forecasts(facts) && compares_values(facts) && !facts.is_unverified {
+        let pair = pair(facts)?;
+        let is_intact = |control: &Reading| {
+            let damage =
+                control.damage_since(facts.earlier.as_ref().unwrap_or(&Reading::default()));
+            damage
+                .iter()
+                .all(|loss| facts.layout.in_memory.contains(&loss.model))
+        };
+        if pair.step(0).is_ok_and(is_intact) {
+            return Ok((pair, 1));
+        }
+    }
+    let binaries = [facts.task.target, facts.writer];
+    let binaries = &binaries[..=usize::from(forecasts(facts))];
+    Ok((facts.trial(Trial::new(&facts.files, binaries))?, 0))
 }
 
 fn unreadable(
@@ -83,14 +125,14 @@ fn unreadable(
         let mut suspected = live.losses(target);
         // The decision judges a model that is only in memory by itself.
         suspected.retain(|loss| is_stored(loss) || target.has_records(&loss.model));
-        if suspected.is_empty() {
+        if suspected.is_empty() && !compares_values(facts) {
             return Ok(merge(losses, unread));
         }
     }
     let (control, second) = if facts.writer == facts.task.target {
         (Ok(target), Ok(target))
     } else {
-        let pair = facts.trial(Trial::new(&facts.files, &[facts.writer, facts.task.target]))?;
+        let pair = pair(facts)?;
         torn.extend(pair.torn.iter().cloned());
         (pair.step(0), pair.step(1))
     };
@@ -113,7 +155,10 @@ fn unreadable(
     };
     // If the target starts on the files as they are, but not after the writer's restart, the first
     // reading is all that there is.
-    let compared = second.map_or_else(|_| Vec::new(), |second| control.losses(second));
+    let compared = second.map_or_else(
+        |_| Vec::new(),
+        |second| merge(control.losses(second), control.changed_values(second)),
+    );
     let unread = match counted {
         Some(_) => unread,
         None if facts.writer == facts.task.target => Vec::new(),
@@ -147,16 +192,49 @@ fn check_visible(
     Ok(())
 }
 
-/// Returns a warning if the old binary cannot read all that the new one has written.
-fn forecast(trial: &TrialOutcome, new: &Reading) -> Option<Finding> {
-    match trial.step(1).map(|old| new.losses(old)) {
-        Ok(losses) if losses.is_empty() => None,
-        losses => Some(Finding::RollbackWouldLose(losses.unwrap_or_default())),
-    }
+/// Returns warnings if the old binary cannot read all that the new one has written.
+fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Finding> {
+    let Ok(old) = old else {
+        return vec![Finding::RollbackWouldLose(Vec::new())];
+    };
+    let can_convert = |loss: &Loss| {
+        facts.layout.convertible.contains(&loss.model) && new.has_same_records(&loss.model, new)
+    };
+    let (converted, lost): (Vec<_>, Vec<_>) = new.losses(old).into_iter().partition(can_convert);
+    let converted = converted
+        .into_iter()
+        .map(|Loss { model, .. }| Finding::RollbackConverts { model });
+    let lost = (!lost.is_empty()).then_some(Finding::RollbackWouldLose(lost));
+    converted.chain(lost).collect()
+}
+
+/// Returns the stored models for which the rehearsal of a rollback says nothing about the files as
+/// they are now. Returns `None` if that cannot be told.
+pub(super) fn unrehearsed(facts: &Facts) -> Option<BTreeSet<&String>> {
+    let (live, readable) = facts.counted().zip(facts.readable.as_ref())?;
+    let none = BTreeSet::new();
+    let is_rehearsed = |model: &String| {
+        let [now, then] = [live, readable].map(|it| it.encodings.get(model).unwrap_or(&none));
+        readable.items(model).is_some()
+            && now.is_subset(then)
+            && (readable.has_records(model)
+                || !live.has_records(model)
+                || live.is_approximate(model))
+    };
+    let models = live
+        .models
+        .keys()
+        .filter(|model| !facts.layout.in_memory.contains(*model));
+    (!facts.is_unverified && !live.encodings.is_empty())
+        .then(|| models.filter(|model| !is_rehearsed(model)).collect())
 }
 
 /// Returns what only the running process holds. `survivors` are the models that a restart keeps.
 pub(super) fn lost_with_process(facts: &Facts, survivors: &BTreeSet<String>) -> Vec<Loss> {
+    if let Some(left) = &facts.unexportable {
+        let left = left.iter().filter(|loss| !survivors.contains(&loss.model));
+        return left.cloned().collect();
+    }
     let lost = |model: &String| match &facts.live {
         Live::Counted(live) if live.has_records(model) => live.loss(model, &Reading::default()),
         Live::Uncounted { in_use, .. } if in_use.contains(model) => {
@@ -210,8 +288,7 @@ pub(super) fn cost_of_restore<'a>(
                 .counted()
                 .is_none_or(|live| live.items(model) == current.items(model))
             && (saved.has_records(model) || facts.counted().is_some());
-        let digest = saved.digests.get(model);
-        reads_all && digest.is_some() && digest == current.digests.get(model)
+        reads_all && saved.has_same_records(model, current)
     };
     let loss = |model: &String| {
         let now = facts.counted().or(current).and_then(|now| now.total(model));

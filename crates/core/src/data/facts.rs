@@ -33,6 +33,10 @@ pub struct Facts {
     pub lost_by: Option<Digest>,
     /// The models in memory that survived a rehearsal of this target. `None` before a rehearsal.
     pub survivors: Option<BTreeSet<String>>,
+    /// What the target read in the rehearsal of this rollback, without the models that it could not.
+    pub readable: Option<Reading>,
+    /// What the process holds in memory and the host cannot export. `None` if it exports nothing.
+    pub unexportable: Option<Vec<Loss>>,
     /// No node has been drained yet, so clients keep changing the files.
     pub is_rehearsal: bool,
     pub copies: Vec<CopyInfo>,
@@ -47,6 +51,10 @@ pub struct Layout {
     pub restorable: BTreeSet<String>,
     /// The models that a restart loses, unless a rehearsal shows otherwise.
     pub in_memory: BTreeSet<String>,
+    /// The models whose values a trial can compare.
+    pub hashable: BTreeSet<String>,
+    /// The models that can be exported in a form that every version reads.
+    pub convertible: BTreeSet<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -81,7 +89,7 @@ pub enum Live {
 pub struct Trial {
     pub files: Files,
     pub binaries: Vec<Digest>,
-    /// The models whose content the last binary also hashes.
+    /// The models whose content the first two binaries also hash.
     pub digests: BTreeSet<String>,
 }
 
@@ -94,6 +102,20 @@ pub struct TrialOutcome {
     pub torn: BTreeSet<String>,
 }
 
+/// The export of one model into a copy of its own.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Conversion {
+    pub model: String,
+    pub copy: CopyId,
+}
+
+#[derive(Debug, Clone)]
+pub struct Converted {
+    pub copy: CopyId,
+    /// The counts and fingerprints of what was exported.
+    pub reading: Reading,
+}
+
 /// A fact that the decision needs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Question {
@@ -102,12 +124,15 @@ pub enum Question {
     Changes(CopyId),
     /// What does the live database hold by now?
     Recount,
+    /// What does the writer export of this model?
+    Convert(String),
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct Answers {
     pub trials: BTreeMap<Trial, Result<TrialOutcome, Unknown>>,
     pub changes: BTreeMap<CopyId, BTreeSet<String>>,
+    pub conversions: BTreeMap<String, Result<Converted, Unknown>>,
     pub recount: Option<Result<Reading, Unknown>>,
 }
 

@@ -5,9 +5,11 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::carry::{Export, ExportMode, Exported, MemoryState};
 use super::copy::{CopyId, CopyInfo, CopyKind};
-use super::facts::{Layout, Trial, TrialOutcome};
+use super::facts::{Conversion, Layout, Trial, TrialOutcome};
 use super::reading::Reading;
+use super::reasons::Finding;
 use super::records::Records;
 use super::unknown::Unknown;
 use crate::base::digest::Digest;
@@ -27,7 +29,8 @@ pub enum Process {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sampling {
     Once,
-    /// Counts twice, with time for requests in flight to finish, and fills in `Reading::changing`.
+    /// Lets requests in flight finish. Unless clients are shut out, it also counts twice and fills in
+    /// `Reading::changing`.
     Settled,
 }
 
@@ -52,8 +55,21 @@ pub trait DataHost {
     /// Counts the live database.
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown>;
 
-    /// Returns the models in memory that, by their files, the running process has stored records in.
-    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown>;
+    /// Describes the memory of the database that `process` last found.
+    async fn memory(&mut self) -> Result<MemoryState, Unknown>;
+
+    async fn has_secrets(&mut self) -> Result<bool, Unknown>;
+
+    /// Stores what that process holds only in memory, atomically and durably.
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown>;
+
+    /// Adds to that process what it lacks of these parts of the export.
+    async fn import(&mut self, parts: Export) -> Result<(), Unknown>;
+
+    async fn delete_export(&mut self) -> Result<(), Unknown>;
+
+    /// Describes the data that the database has and the checks do not cover, as far as that is known.
+    async fn unprotected(&mut self) -> Vec<Finding>;
 
     /// Fails if peers replicate to this node and the host could not store their writes.
     async fn check_write_store(&mut self) -> Result<(), Unknown>;
@@ -66,6 +82,15 @@ pub trait DataHost {
     fn fence(&mut self) -> Option<Fence>;
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown>;
+
+    /// Exports a model from the live database, or from the one that `source` starts. Returns what was
+    /// exported.
+    async fn convert(
+        &mut self,
+        task: &DataTask,
+        conversion: &Conversion,
+        source: Option<&Trial>,
+    ) -> Result<Reading, Unknown>;
 
     async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown>;
 

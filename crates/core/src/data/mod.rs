@@ -8,18 +8,22 @@
 //!
 //! | Module | Content |
 //! |---|---|
-//! | `reading` | What a binary read from some files, and the comparison of two readings |
-//! | `facts`, `evidence`, `decision` | The decision before a start |
+//! | `reading`, `fingerprint` | What a binary read from some files, and the comparison of two readings |
+//! | `facts`, `evidence`, `conversion`, `decision` | The decision before a start |
+//! | `carry` | What only the running process holds |
 //! | `verification` | The verdict after a start |
 //! | `copy`, `expiry` | Copies of the data directory, and when they are deleted |
 //! | `records`, `procedure`, `host` | The durable state, the steps, and the I/O that they need |
 //! | `unknown`, `reasons`, `status` | What an operator is told |
 
+pub mod carry;
+mod conversion;
 pub mod copy;
 pub mod decision;
 mod evidence;
 pub mod expiry;
 pub mod facts;
+pub mod fingerprint;
 pub mod host;
 pub mod procedure;
 pub mod reading;

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::fingerprint::Content;
 use super::unknown::Unknown;
-use crate::base::digest::Digest;
 use crate::base::text::format_names;
 
 /// Record counts by the name of a table, collection or similar.
@@ -22,8 +22,10 @@ pub struct Reading {
     pub models: BTreeMap<String, Count>,
     /// For each model whose files were compared with its counts, the files that yielded nothing.
     pub unread_files: BTreeMap<String, BTreeSet<String>>,
-    /// Hashes of all records, for the models that were requested and can be listed.
-    pub digests: BTreeMap<String, Digest>,
+    /// Fingerprints of the records, for the models that were requested and can be listed.
+    pub contents: BTreeMap<String, Content>,
+    /// The encodings of each model's files, such as plain or compressed. Empty if unknown.
+    pub encodings: BTreeMap<String, BTreeSet<u8>>,
     /// The items whose counts changed while they were sampled, each after its model.
     pub changing: BTreeSet<(String, String)>,
 }
@@ -57,6 +59,8 @@ pub enum Amount {
     NotServed { total: u64, why: Unknown },
     /// The binary reads nothing from these files.
     Files(Vec<String>),
+    /// The binary reads other IDs or values from these tables or collections.
+    Values(Vec<String>),
     /// Whatever changed after a copy was made. The figures are record counts, if known.
     Changes { now: Option<u64>, copy: Option<u64> },
     /// The model is in use, but could not be counted.
@@ -151,6 +155,39 @@ impl Reading {
         (missing > 0).then(|| Loss::new(model, amount))
     }
 
+    /// Returns the models in which `later` has other IDs or values, as far as both have fingerprints.
+    pub fn changed_values(&self, later: &Self) -> Vec<Loss> {
+        let loss = |(model, before): (&String, &Content)| {
+            let after = later.contents.get(model)?;
+            let differs = |item: &&String| match (before[*item], after.get(*item)) {
+                (Some(before), Some(Some(after))) => !before.matches(after),
+                (Some(before), None) => before != Default::default(),
+                _ => false,
+            };
+            let items: Vec<String> = before.keys().filter(differs).cloned().collect();
+            (!items.is_empty()).then(|| Loss::new(model, Amount::Values(items)))
+        };
+        self.contents.iter().filter_map(loss).collect()
+    }
+
+    /// Whether the fingerprints cover all of a model in both readings, and match.
+    pub fn has_same_records(&self, model: &str, other: &Self) -> bool {
+        let is_covered = |reading: &Self| {
+            let parts = reading.items(model).zip(reading.contents.get(model));
+            parts.is_some_and(|(items, content)| {
+                items.keys().all(|item| content.contains_key(item))
+                    && content.values().all(Option::is_some)
+            })
+        };
+        is_covered(self)
+            && is_covered(other)
+            && self.items(model) == other.items(model)
+            && self
+                .changed_values(other)
+                .iter()
+                .all(|loss| loss.model != model)
+    }
+
     /// Returns the files from which this reading got nothing, unless `other` did not either.
     pub fn newly_unread(&self, other: &Self) -> Vec<Loss> {
         let loss = |(model, files): (&String, &BTreeSet<String>)| {
@@ -222,6 +259,10 @@ impl fmt::Display for Loss {
                 write!(f, " ({})", format_names(items))
             }
             Amount::NotServed { total, why } => write!(f, "{model}: {total} unreadable ({why})"),
+            Amount::Values(items) if items.iter().all(|item| item == model) => {
+                write!(f, "{model}: values differ")
+            }
+            Amount::Values(items) => write!(f, "{model}: values differ in {}", format_names(items)),
             Amount::Files(files) => write!(f, "{model}: all in {}", format_names(files)),
             Amount::Changes {
                 now: Some(now),

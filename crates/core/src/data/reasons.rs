@@ -6,6 +6,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::carry::Export;
 use super::copy::CopyId;
 use super::reading::Loss;
 use super::status::LostData;
@@ -32,6 +33,11 @@ pub enum Hold {
         detail: String,
     },
     NotRehearsed(Unknown),
+    /// The conversion of a model was interrupted.
+    NotConverted {
+        model: String,
+        why: Unknown,
+    },
     NoSuchCopy(CopyId),
     /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
     /// count its data.
@@ -80,6 +86,21 @@ pub enum Finding {
     },
     /// What the old binary cannot read after the new one has run. Empty if it does not start.
     RollbackWouldLose(Vec<Loss>),
+    /// The old binary cannot read this model after the new one has run, but it can be converted.
+    RollbackConverts {
+        model: String,
+    },
+    Converted {
+        models: BTreeSet<String>,
+    },
+    Carried(Export),
+    NotImported(Unknown),
+    /// The kinds of data that a restart loses without needing consent.
+    Forgotten(Vec<String>),
+    /// The files in the data directory that belong to no known model.
+    Unclaimed(Vec<String>),
+    /// The running binary failed in the rehearsal, so there is nothing to compare values with.
+    ValuesNotCompared,
     RehearsalSkipped,
     Torn {
         model: String,
@@ -108,7 +129,9 @@ impl From<Unknown> for Hold {
 impl From<Hold> for Failure {
     fn from(hold: Hold) -> Self {
         let kind = match &hold {
-            Hold::NotRehearsed(why) | Hold::Failed(why) if why.is_disk_full() => {
+            Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::NotConverted { why, .. }
+                if why.is_disk_full() =>
+            {
                 FailureKind::DiskFull
             }
             Hold::NotRehearsed(why) | Hold::Failed(why) | Hold::WouldMissWrites { why, .. }
@@ -116,7 +139,7 @@ impl From<Hold> for Failure {
             {
                 FailureKind::Transient
             }
-            Hold::NotVerified(_) => FailureKind::Transient,
+            Hold::NotVerified(_) | Hold::NotConverted { .. } => FailureKind::Transient,
             _ => FailureKind::Permanent,
         };
         Self::new(kind, hold.to_string())
@@ -170,6 +193,7 @@ impl fmt::Display for Hold {
                 write!(f, "the rehearsal cannot run: {why}")
             }
             Self::NotRehearsed(why) => write!(f, "the rehearsal cannot run: {why}. {SKIP_ADVICE}"),
+            Self::NotConverted { model, why } => write!(f, "cannot convert {model} for the previous binary: {why}"),
             Self::NoSuchCopy(copy) => write!(
                 f,
                 "this host has no copy {copy}; `aegis-updates node copies NODE` lists its copies"
@@ -228,6 +252,38 @@ impl fmt::Display for Finding {
                     "the old binary {problem}, so a rollback would lose later changes to that data"
                 )
             }
+            Self::RollbackConverts { model } => write!(
+                f,
+                "the old binary cannot read the {model} that the new one writes, so a rollback converts them"
+            ),
+            Self::Converted { models } => write!(
+                f,
+                "converted {} for the previous binary",
+                join(models, ", ")
+            ),
+            Self::Carried(Export {
+                secrets,
+                has_settings,
+            }) => {
+                let noun = if *secrets == 1 { "secret" } else { "secrets" };
+                let secrets = (*secrets > 0).then(|| format!("{secrets} {noun}"));
+                let settings = has_settings.then(|| "the shield's settings".to_owned());
+                let parts = join(secrets.into_iter().chain(settings), " and ");
+                write!(f, "carried {parts} across the restart")
+            }
+            Self::NotImported(why) => write!(
+                f,
+                "what the restart forgot is not imported yet, and the daemon keeps trying: {why}"
+            ),
+            Self::Forgotten(kinds) => write!(f, "a restart forgets: {}", kinds.join(", ")),
+            Self::Unclaimed(files) => write!(
+                f,
+                "not checked, because no model claims them: {}",
+                files.join(", ")
+            ),
+            Self::ValuesNotCompared => f.write_str(
+                "only counts were compared, because the current binary failed in the rehearsal",
+            ),
             Self::RehearsalSkipped => f.write_str("the rehearsal was skipped (--skip-rehearsal)"),
             Self::Torn { model } => write!(
                 f,

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+use super::carry::Carry;
 use super::copy::CopyId;
 use super::decision::{Restore, Start};
 use super::expiry::Retained;
@@ -25,7 +26,10 @@ pub struct Records {
     pub last_reading: Option<Reading>,
     /// The binary that was last rehearsed, and the models in memory that it kept.
     pub rehearsed: Option<(Digest, BTreeSet<String>)>,
+    /// The target and the writer of the last rehearsed rollback, and what that target can read.
+    pub readable: Option<([Digest; 2], Reading)>,
     pub restart: Option<Restart>,
+    pub carry: Carry,
     /// The last plan accepted that this host misses replicated writes. So does its automatic rollback.
     pub may_miss_writes: bool,
     /// Why the last rollback was refused, until a restart is allowed.

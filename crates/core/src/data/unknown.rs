@@ -53,6 +53,11 @@ impl Unknown {
         )
     }
 
+    /// Whether the attempt did not reach its end, as opposed to being refused by the database.
+    pub const fn is_interruption(&self) -> bool {
+        self.may_pass() && !matches!(self, Self::BadResponse { .. })
+    }
+
     pub const fn is_login(&self) -> bool {
         matches!(self, Self::LoginRequired | Self::LoginRefused)
     }

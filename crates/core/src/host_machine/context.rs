@@ -106,6 +106,7 @@ impl StepContext<'_> {
             Input::Repaired { detail } => {
                 reports::report(self, Report::Noticed(Notice::ActedIsolated { detail }));
             }
+            Input::DataLost(lost) => reports::report(self, Report::Noticed(Notice::DataLost(lost))),
             Input::Balancers(acknowledgement) => self.memory.balancers = acknowledgement,
             Input::Contact { at_ms } => {
                 self.memory.contact_ms = self.memory.contact_ms.max(Some(at_ms));

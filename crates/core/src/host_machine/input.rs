@@ -2,7 +2,7 @@
 //! state, health probes, results of operations, and time.
 //!
 //! The *driver*, the daemon's loop around `advance`, may repeat an input that describes a state at
-//! any time. `EffectDone`, the rejections and `Repaired` are one-time events.
+//! any time. `EffectDone`, the rejections, `Repaired` and `DataLost` are one-time events.
 //!
 //! The leader assigns work to a node as an *intent*, numbered by an increasing *generation*. The
 //! host carries it out as *effects*, single operations such as a stop. Before it drains or restarts
@@ -16,6 +16,7 @@ use super::data_checks::DataOutcome;
 use crate::base::digest::Digest;
 use crate::base::ids::Generation;
 use crate::base::version::Cluster;
+use crate::data::status::LostData;
 use crate::fleet::intent::{Intent, Permit};
 use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
@@ -60,6 +61,8 @@ pub enum Input {
     Repaired {
         detail: String,
     },
+    /// The database has restarted by itself, and lost what it held only in memory.
+    DataLost(LostData),
     /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
     /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once
     /// per tick.

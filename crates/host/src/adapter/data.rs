@@ -4,13 +4,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::reading::{Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 
 use super::Adapter;
+use super::aegis::documents::DOCUMENTS_MODEL;
 use super::aegis::survey::{Survey, has_users};
-use super::aegis::{Credentials, count};
+use super::aegis::vault::VAULT_MODEL;
+use super::aegis::{Aegis, Credentials, TRIAL_USER, count};
 use crate::copies::DataDir;
 use crate::files;
 
@@ -52,14 +53,6 @@ impl Adapter {
         }
     }
 
-    /// Describes the data that the counts omit, if any.
-    pub const fn count_limits(&self) -> Option<&'static str> {
-        match self {
-            Self::Aegis(_) => Some(count::LIMITS),
-            Self::Http(_) => None,
-        }
-    }
-
     pub const fn surveys_files(&self) -> bool {
         matches!(self, Self::Aegis(_))
     }
@@ -82,16 +75,27 @@ impl Adapter {
         }
     }
 
-    /// Hashes a model's records, regardless of their order and file format. Returns `None` if they
-    /// cannot all be listed.
-    pub async fn content_digest(
-        &self,
-        model: &str,
-        reading: &Reading,
-    ) -> Result<Option<Digest>, Unknown> {
-        match (self, reading.items(model)) {
-            (Self::Aegis(aegis), Some(items)) => aegis.content_digest(model, items).await,
-            _ => Ok(None),
+    /// Returns the client for exports and fingerprints, which only Aegis has.
+    pub const fn as_aegis(&self) -> Result<&Aegis, Unknown> {
+        match self {
+            Self::Aegis(aegis) => Ok(aegis),
+            Self::Http(_) => Err(Unknown::NotCountable),
+        }
+    }
+
+    /// Returns the models whose values a trial can compare.
+    pub fn hashable_models(&self) -> BTreeSet<String> {
+        match self {
+            Self::Aegis(_) => self.model_files().into_keys().collect(),
+            Self::Http(_) => BTreeSet::new(),
+        }
+    }
+
+    /// Returns the models that can be exported in a form that every version reads.
+    pub fn convertible_models(&self) -> BTreeSet<String> {
+        match self {
+            Self::Aegis(_) => [DOCUMENTS_MODEL.to_owned()].into(),
+            Self::Http(_) => BTreeSet::new(),
         }
     }
 
@@ -120,7 +124,7 @@ impl Adapter {
     /// Returns the models that some versions of the database lose at every restart.
     pub fn models_in_memory(&self) -> BTreeSet<String> {
         match self {
-            Self::Aegis(_) => [count::VAULT_MODEL.to_owned()].into(),
+            Self::Aegis(_) => [VAULT_MODEL.to_owned()].into(),
             Self::Http(_) => BTreeSet::new(),
         }
     }
@@ -143,7 +147,7 @@ impl Adapter {
         }
         // Nothing outside the trial's private network can reach this user.
         let credentials = Credentials {
-            username: "aegis-updates-trial".to_owned(),
+            username: TRIAL_USER.to_owned(),
             password: "Trial-login-of-aegis-updates-1".to_owned(),
         };
         for (name, value) in [

@@ -12,7 +12,7 @@ pub mod aegis;
 mod data;
 mod error;
 pub mod http;
-mod json_summary;
+mod json_stream;
 mod request;
 
 pub use aegis::Aegis;

@@ -10,4 +10,4 @@ mod store;
 
 pub use self::data_dir::DataDir;
 pub use self::restore::SavedFiles;
-pub use self::store::{SCRATCH, Store};
+pub use self::store::{EXPORT, SCRATCH, Store};

@@ -35,6 +35,9 @@ const FORMAT_2_DIRECTORY: &str = ".aegis-updates";
 const FORMAT_2_RESTORING: &str = "going-back";
 const MANIFEST: &str = ".aegis-updates-copy.json";
 pub const SCRATCH: &str = "scratch";
+/// In the scratch directory, the files of a converted model. In the store, the copy that is being
+/// made of them.
+pub const EXPORT: &str = ".aegis-updates-export";
 
 #[derive(Serialize, Deserialize)]
 struct Manifest {
@@ -155,6 +158,8 @@ impl Store {
     pub fn files_of(&self, id: &CopyId) -> Result<SavedFiles, Error> {
         let directory = self.find(id).ok_or_else(|| self.not_found(id.as_str()))?;
         let manifest: Option<Manifest> = json_file::read(&directory.join(MANIFEST))?;
+        // A converted model goes wherever the live links lead.
+        let manifest = manifest.filter(|it| it.kind != CopyKind::Converted);
         let links = manifest.map(|manifest| manifest.links);
         Ok(SavedFiles { directory, links })
     }
@@ -192,6 +197,36 @@ impl Store {
         })
     }
 
+    /// Creates an empty scratch directory that belongs to this process's user.
+    pub fn empty_scratch(&self) -> Result<DataDir, Error> {
+        self.with_scratch(|scratch| {
+            fs::create_dir(scratch).map_err(io_context("create", scratch))?;
+            DataDir::open(scratch, None)
+        })
+    }
+
+    /// Makes a copy whose only entry, `directory`, is the scratch directory's export. Returns its
+    /// size. No trial may be running.
+    pub fn save_export(&self, data: &DataDir, id: &CopyId, directory: &str) -> Result<u64, Error> {
+        let root = self.root()?;
+        let copy = root.join(EXPORT);
+        let save = || {
+            fs::create_dir(&copy).map_err(io_context("create", &copy))?;
+            files::rename_durably(&root.join(SCRATCH).join(EXPORT), &copy.join(directory))?;
+            let manifest = Manifest {
+                kind: CopyKind::Converted,
+                binary: None,
+                bytes: size(&copy).map_err(io_context("read", &copy))?,
+                links: Links::new(),
+            };
+            json_file::write(&copy.join(MANIFEST), &manifest)?;
+            rustix::fs::syncfs(data.handle()).map_err(errno_context("sync", &copy))?;
+            files::rename_durably(&copy, &root.join(id.as_str()))?;
+            Ok(manifest.bytes)
+        };
+        save().map_err(|error| self.named(error))
+    }
+
     /// Fills the scratch directory from the live data or from a copy, and gives it to the database's
     /// user.
     pub fn fill_scratch(&self, data: &DataDir, copy: Option<&CopyId>) -> Result<Copied, Error> {
@@ -224,8 +259,11 @@ impl Store {
     }
 
     pub fn remove_scratch(&self) -> Result<(), Error> {
-        let scratch = self.root()?.join(SCRATCH);
-        remove(&scratch).map_err(|error| self.named(io_context("remove", &scratch)(error)))
+        for name in [SCRATCH, EXPORT] {
+            let path = self.root()?.join(name);
+            remove(&path).map_err(|error| self.named(io_context("remove", &path)(error)))?;
+        }
+        Ok(())
     }
 
     /// Deletes a copy. It is renamed first, so that a crash cannot leave a part of it listed.

@@ -275,6 +275,10 @@ impl HostEffects for Executor {
         Box::pin(async move { self.adapter.drain(&self.link.peers()).await })
     }
 
+    fn protector(&self) -> Option<&Protector> {
+        self.protector.as_ref()
+    }
+
     /// Also runs the periodic housekeeping, because the driver calls this every second.
     fn ensure_manager_running(&self) -> BoxFuture<'_, Result<Option<String>, manager::Error>> {
         Box::pin(async move {

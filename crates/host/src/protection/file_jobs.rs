@@ -159,12 +159,24 @@ pub fn model_of<'a>(model_files: &'a BTreeMap<String, Vec<String>>, path: &Path)
 
 /// Fails unless this many copies of the live data fit.
 pub fn check_room(data: &DataDir, store: &Store, copies: u64) -> Result<(), Unknown> {
+    check_room_with(data, store, copies, 0)
+}
+
+/// Fails unless they fit together with another file of `extra_bytes`.
+pub fn check_room_with(
+    data: &DataDir,
+    store: &Store,
+    copies: u64,
+    extra_bytes: u64,
+) -> Result<(), Unknown> {
     store.remove_scratch().map_err(io_failure)?;
     if store.supports_reflinks() {
         return Ok(());
     }
     let bytes = data.disk_usage().map_err(io_failure)?;
-    let needed_bytes = bytes.saturating_mul(copies).saturating_add(RESERVE_BYTES);
+    let needed_bytes = bytes
+        .saturating_mul(copies)
+        .saturating_add(RESERVE_BYTES + extra_bytes);
     let free = free_space(data.path()).map_err(|error| Unknown::failed(error.to_string()))?;
     if free.bytes >= needed_bytes {
         return Ok(());

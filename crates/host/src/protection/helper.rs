@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use aegis_updates_core::data::facts::Conversion;
 use aegis_updates_core::data::unknown::Unknown;
 use rustix::fs::{FlockOperation, flock};
 use serde::de::DeserializeOwned;
@@ -23,7 +24,7 @@ use tokio::process::Command;
 
 use super::file_jobs::{FileJob, Location};
 use super::trial::TrialJob;
-use super::{describe, io_failure, listener, sandbox, trial};
+use super::{conversion, describe, io_failure, listener, sandbox, trial};
 use crate::adapter::Adapter;
 use crate::files::{io_context, run_blocking};
 use crate::install::Install;
@@ -46,6 +47,8 @@ pub enum Job {
     /// Runs binaries on a copy of the data, in a sandbox.
     Trial(Box<TrialJob>),
     Files(Location, FileJob),
+    /// Exports a model from the live database into a copy.
+    Convert(Location, Conversion),
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
 }
@@ -236,6 +239,10 @@ pub async fn execute(
         Job::Trial(trial) => {
             let _lock = lock_copies(directory)?;
             to_json(trial::run(&trial, adapter, || is_wanted(path)).await)
+        }
+        Job::Convert(location, job) => {
+            let _lock = lock_copies(directory)?;
+            to_json(conversion::run(&location, &job, adapter, || is_wanted(path)).await)
         }
         Job::Files(location, job) => {
             let _lock = job

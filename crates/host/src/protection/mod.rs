@@ -4,13 +4,18 @@
 //! The core's `data::procedure` makes every decision. `session` gives it the facts and operations of
 //! this host, and `state` persists its records. `replay` shuts clients out and delivers the writes
 //! that peers replicated meanwhile, and `whole_directory` implements `--back-up-data`. `preview` and
-//! `catalog` serve an operator's requests.
+//! `catalog` serve an operator's requests. `counting` counts the live database, and `carry` keeps what
+//! a restart forgets.
 //!
 //! Work that needs more privileges than the daemon's sandbox grants runs in a helper process
 //! (`helper`): jobs on files (`file_jobs`), trial runs in private namespaces (`trial`, `sandbox`),
-//! and the listener that refuses clients and stores replicated writes (`listener`).
+//! exports for the previous binary (`conversion`), and the listener that refuses clients and stores
+//! replicated writes (`listener`).
 
+mod carry;
 pub mod catalog;
+mod conversion;
+mod counting;
 mod file_jobs;
 pub mod helper;
 mod listener;
@@ -27,6 +32,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::carry::Carry;
 use aegis_updates_core::data::procedure::{self, Prepared};
 use aegis_updates_core::data::reasons::Hold;
 use aegis_updates_core::data::status::DataStatus;
@@ -37,6 +43,7 @@ use aegis_updates_core::host_machine::{
 use tokio::sync::{Mutex, watch};
 use tokio_util::sync::CancellationToken;
 
+pub use self::carry::remaining_export;
 use self::helper::Helper;
 pub use self::listener::{FENCE_SOURCE, fence_marker};
 use self::session::Session;
@@ -66,6 +73,8 @@ pub struct Protector {
     /// The configured data directory. For Aegis, a `--data-dir` argument takes precedence.
     pub data_dir: Option<PathBuf>,
     pub configured_launch: ConfiguredLaunch,
+    /// Whether secrets may be written to this host's disk for a restart.
+    pub carries_secrets: bool,
     pub memory: Memory,
 }
 
@@ -81,6 +90,10 @@ pub struct Memory {
     next_expiry: watch::Sender<Option<Option<u64>>>,
     last_rehearsal: watch::Sender<Option<String>>,
     status: watch::Sender<DataStatus>,
+    /// `None` until the state has been read, and during a planned restart.
+    carry: watch::Sender<Option<Carry>>,
+    /// The last rehearsal has shown that the listener can run.
+    is_listener_probed: AtomicBool,
 }
 
 impl Protector {
@@ -100,6 +113,7 @@ impl Protector {
             DataEffect::Protect(task) => {
                 session.prepare_whole_restore(task).await?;
                 let prepared = procedure::protect(&mut session, task).await?;
+                session.await_outgoing_writes().await;
                 DataOutcome {
                     protection: Protection {
                         comparison_due: prepared.is_checked,
@@ -138,6 +152,7 @@ impl Protector {
             self.memory.last_rehearsal.send_replace(text);
         };
         record("not run");
+        session.is_rehearsal = true;
         session.prepare_whole_restore(task).await?;
         let result = procedure::rehearse(session, task).await;
         match &result {
@@ -224,7 +239,7 @@ fn describe(error: files::Error) -> String {
 }
 
 /// Converts a file error, so that a full disk can be told from other causes.
-fn io_failure(error: files::Error) -> Unknown {
+pub(crate) fn io_failure(error: files::Error) -> Unknown {
     match (error.is_disk_full(), describe(error)) {
         (true, detail) => Unknown::DiskFull { detail },
         (false, detail) => Unknown::Failed { detail },

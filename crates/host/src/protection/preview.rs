@@ -53,7 +53,7 @@ impl DataPreview {
     }
 
     async fn collect_warnings(&self) -> Vec<String> {
-        let mut warnings = Vec::from_iter(self.adapter.count_limits().map(str::to_owned));
+        let mut warnings = Vec::new();
         match self.adapter.probe_count().await {
             Ok(()) => {}
             Err(Unknown::NotCountable) => {

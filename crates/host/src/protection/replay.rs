@@ -12,7 +12,7 @@ use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataOutcome;
 use futures_util::future::join_all;
 use tokio::net::lookup_host;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Protector;
 use super::helper::Job;
@@ -21,7 +21,9 @@ use super::session::Session;
 use super::state::{RowGaps, State, WriteHold};
 use crate::process::launch::argument;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// How long Aegis retries an outgoing replicated write.
+const REPLICATION_RETRIES: Duration = Duration::from_millis(600);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long one attempt waits for the replay. The host state machine retries until its own
 /// deadline.
@@ -36,7 +38,10 @@ impl Session<'_> {
     pub(super) async fn check_listener(&mut self) -> Result<(), Unknown> {
         match self.listener_settings().await? {
             Some(settings) if !settings.peers.is_empty() => {
-                self.protector.helper.run(Job::ProbeListener).await
+                let probed = self.protector.helper.run(Job::ProbeListener).await;
+                let is_probed = &self.protector.memory.is_listener_probed;
+                is_probed.store(probed.is_ok(), Ordering::Relaxed);
+                probed
             }
             _ => Ok(()),
         }
@@ -56,7 +61,13 @@ impl Session<'_> {
         };
         let start = async {
             if self.state.hold.is_none() {
-                protector.helper.run::<()>(Job::ProbeListener).await?;
+                if !protector
+                    .memory
+                    .is_listener_probed
+                    .swap(false, Ordering::Relaxed)
+                {
+                    protector.helper.run::<()>(Job::ProbeListener).await?;
+                }
                 control.clear_report().map_err(Unknown::failed)?;
                 let row_gaps = match settings.peers.is_empty() {
                     true => RowGaps::new(),
@@ -85,6 +96,13 @@ impl Session<'_> {
                 Ok(())
             }
             result => result,
+        }
+    }
+
+    /// Waits until the last client's write has had its time to reach the peers.
+    pub(super) async fn await_outgoing_writes(&self) {
+        if let Some(at) = self.shut_out_at.filter(|_| self.state.replicates) {
+            sleep_until(at + REPLICATION_RETRIES).await;
         }
     }
 

@@ -2,19 +2,21 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::data::facts::{Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::facts::{Conversion, Layout, Storage, Trial, TrialOutcome};
 use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
 use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::records::Records;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 use serde::de::DeserializeOwned;
 use tokio::sync::MutexGuard;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::Instant;
 
 use super::file_jobs::{FileJob, Location};
 use super::helper::Job;
@@ -22,21 +24,10 @@ use super::sandbox::Confinement;
 use super::state::State;
 use super::trial::{self, Step, TrialJob};
 use super::{Protector, io_failure};
-use crate::adapter::aegis::survey::Survey;
 use crate::binary::install::start_lock;
-use crate::boot_clock;
 use crate::files::run_blocking;
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, RunningProcess, proc};
-
-/// How long a settled count takes. Aegis retries an outgoing replicated write for 0.6 s, so waiting
-/// for longer before the stop lets those writes finish.
-const SETTLE_DURATION: Duration = Duration::from_secs(1);
-/// How long a count is retried. With a few hundred megabytes, Aegis stalls for up to 14 s at times.
-const STALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a count is retried while a route returns an error.
-const ERROR_TIMEOUT: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(250);
+use crate::process::{ProcessIdentity, RunningProcess};
 
 /// Exclusive access to the state of the data checks.
 pub struct Session<'a> {
@@ -45,7 +36,10 @@ pub struct Session<'a> {
     /// The state as it is on disk.
     stored: State,
     /// The database's process, when it was last looked for.
-    running: Option<ProcessIdentity>,
+    pub(super) running: Option<ProcessIdentity>,
+    pub(super) is_rehearsal: bool,
+    /// When this step shut clients out.
+    pub(super) shut_out_at: Option<Instant>,
     _lock: MutexGuard<'a, ()>,
 }
 
@@ -79,6 +73,8 @@ impl<'a> Session<'a> {
             stored: state.clone(),
             state,
             running: None,
+            is_rehearsal: false,
+            shut_out_at: None,
             _lock: lock,
         };
         session.publish();
@@ -98,6 +94,8 @@ impl<'a> Session<'a> {
     fn publish(&self) {
         let (memory, records) = (&self.protector.memory, &self.stored.records);
         memory.status.send_replace(records.status());
+        let carry = records.restart.is_none().then(|| records.carry.clone());
+        memory.carry.send_replace(carry);
         let next_expiry = Some(records.next_expiry_unix_ms);
         memory.next_expiry.send_replace(next_expiry);
     }
@@ -112,56 +110,56 @@ impl<'a> Session<'a> {
         )
     }
 
+    fn known_location(&self) -> Result<Location, Unknown> {
+        self.location()
+            .ok_or_else(|| Unknown::unavailable("the data directory is unknown"))
+    }
+
     pub(super) async fn file_job<T: DeserializeOwned>(&self, job: FileJob) -> Result<T, Unknown> {
-        let location = self.location();
-        let location =
-            location.ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?;
+        let location = self.known_location()?;
         self.protector.helper.run(Job::Files(location, job)).await
     }
 
-    async fn survey(&self) -> Result<Option<Survey>, Unknown> {
-        match self.location() {
-            Some(_) if self.protector.adapter.surveys_files() => {
-                self.file_job(FileJob::Survey).await
-            }
-            _ => Ok(None),
-        }
-    }
-
-    /// Returns the tables and collections that earlier readings had.
-    fn known_items(&self) -> BTreeSet<String> {
-        let records = &self.state.records;
-        let origin = records
-            .restart
-            .as_ref()
-            .and_then(|it| it.origin.reading.as_ref());
-        let readings = origin.map(|(reading, _)| reading).into_iter();
-        readings
-            .chain(&records.last_reading)
-            .flat_map(trial::item_names)
-            .collect()
-    }
-
-    /// Counts the live database, and retries while it stalls or returns errors.
-    async fn count_patiently(&self) -> Result<Reading, Unknown> {
-        let (adapter, began) = (&self.protector.adapter, Instant::now());
-        loop {
-            let counted = adapter.count().await;
-            let limit = match &counted {
-                Ok(reading) if reading.refused().next().is_none() => Duration::ZERO,
-                Err(Unknown::NoResponse { .. })
-                    if self.running.is_some_and(|it| it.is_running()) =>
-                {
-                    STALL_TIMEOUT
+    async fn run_trial(
+        &self,
+        task: &DataTask,
+        trial: &Trial,
+        conversion: Option<Conversion>,
+    ) -> Result<TrialOutcome, Unknown> {
+        let (mut steps, mut absent) = (Vec::new(), None);
+        for &binary in &trial.binaries {
+            let why = format!("binary {} is not on this host", binary.short());
+            match self.step(task, binary).await? {
+                Some(step) => steps.push(step),
+                None if binary == task.target => return Err(Unknown::unavailable(why)),
+                None => {
+                    absent = Some(Err(format!("cannot be started: {why}")));
+                    break;
                 }
-                Err(why) if !why.may_pass() => Duration::ZERO,
-                _ => ERROR_TIMEOUT,
-            };
-            if began.elapsed() >= limit {
-                return counted;
             }
-            sleep(RETRY_PAUSE).await;
         }
+        let mut outcome = TrialOutcome::default();
+        if !steps.is_empty() {
+            let job = TrialJob {
+                location: self.known_location()?,
+                files: trial.files.clone(),
+                steps,
+                digests: trial.digests.clone(),
+                conversion,
+                is_background: self.is_rehearsal,
+                known_items: self.known_items(),
+                confinement: self.state.confinement.clone(),
+                address: super::replay::resolve_one(&self.protector.address).await?,
+                memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
+                start_timeout: task.start_timeout,
+                stop_timeout: task.stop_timeout,
+            };
+            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
+        }
+        if outcome.steps.iter().all(Result::is_ok) {
+            outcome.steps.extend(absent);
+        }
+        Ok(outcome)
     }
 
     /// Returns the trial step that runs `binary` as it would really be started, or `None` if the
@@ -273,6 +271,8 @@ impl DataHost for Session<'_> {
             },
             restorable: adapter.model_files().into_keys().collect(),
             in_memory: adapter.models_in_memory(),
+            hashable: adapter.hashable_models(),
+            convertible: adapter.convertible_models(),
         }
     }
 
@@ -281,41 +281,32 @@ impl DataHost for Session<'_> {
     }
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
-        let (adapter, began) = (&self.protector.adapter, Instant::now());
-        let mut reading = self.count_patiently().await;
-        if sampling == Sampling::Settled {
-            sleep_until(began + SETTLE_DURATION).await;
-            let (first, mut second) = (reading?, self.count_patiently().await?);
-            second.changing = first.differences(&second);
-            reading = Ok(second);
-        }
-        let mut reading = reading?;
-        // A database that is still loading its data would count too little.
-        let deadline = Instant::now() + ERROR_TIMEOUT;
-        loop {
-            let health = adapter.health().await;
-            if health.healthy {
-                break;
-            } else if Instant::now() >= deadline {
-                let detail = health.detail;
-                return Err(Unknown::Unhealthy { detail });
-            }
-            sleep(RETRY_PAUSE).await;
-        }
-        if let Some(survey) = self.survey().await? {
-            let known = self.known_items();
-            adapter.complete(&mut reading, &survey, &known).await?;
-        }
-        Ok(reading)
+        self.count_live(sampling).await
     }
 
-    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown> {
-        let Some(survey) = self.survey().await? else {
-            return Ok(self.protector.adapter.models_in_memory());
-        };
-        let started_ms = self.running.and_then(|it| proc::start_ms(it.pid));
-        let age_ms = boot_clock::now_ms().saturating_sub(started_ms.unwrap_or(0));
-        Ok(survey.written_since(unix_ms().saturating_sub(age_ms)))
+    async fn memory(&mut self) -> Result<MemoryState, Unknown> {
+        self.memory_state().await
+    }
+
+    async fn has_secrets(&mut self) -> Result<bool, Unknown> {
+        let vault = self.protector.adapter.as_aegis()?.vault_status().await?;
+        Ok(vault.secret_count + vault.transit_key_count > 0)
+    }
+
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
+        self.export_memory(mode).await
+    }
+
+    async fn import(&mut self, parts: Export) -> Result<(), Unknown> {
+        self.import_memory(parts).await
+    }
+
+    async fn delete_export(&mut self) -> Result<(), Unknown> {
+        self.remove_export().await
+    }
+
+    async fn unprotected(&mut self) -> Vec<Finding> {
+        self.find_unprotected().await
     }
 
     async fn check_write_store(&mut self) -> Result<(), Unknown> {
@@ -323,7 +314,9 @@ impl DataHost for Session<'_> {
     }
 
     async fn shut_out_clients(&mut self) -> Result<(), Unknown> {
-        self.start_listener().await
+        let started = self.start_listener().await;
+        self.shut_out_at = Some(Instant::now());
+        started
     }
 
     fn fence(&mut self) -> Option<Fence> {
@@ -331,40 +324,30 @@ impl DataHost for Session<'_> {
     }
 
     async fn trial(&mut self, task: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
-        let (mut steps, mut absent) = (Vec::new(), None);
-        for &binary in &trial.binaries {
-            let why = format!("binary {} is not on this host", binary.short());
-            match self.step(task, binary).await? {
-                Some(step) => steps.push(step),
-                None if binary == task.target => return Err(Unknown::unavailable(why)),
-                None => {
-                    absent = Some(Err(format!("cannot be started: {why}")));
-                    break;
-                }
-            }
+        self.run_trial(task, trial, None).await
+    }
+
+    async fn convert(
+        &mut self,
+        task: &DataTask,
+        conversion: &Conversion,
+        source: Option<&Trial>,
+    ) -> Result<Reading, Unknown> {
+        tracing::info!(
+            model = conversion.model,
+            "converting data for the previous binary"
+        );
+        let Some(trial) = source else {
+            let job = Job::Convert(self.known_location()?, conversion.clone());
+            return self.protector.helper.run(job).await;
+        };
+        let mut outcome = self
+            .run_trial(task, trial, Some(conversion.clone()))
+            .await?;
+        if let Some(model) = outcome.torn.take(&conversion.model) {
+            return Err(Unknown::Torn { model });
         }
-        let mut outcome = TrialOutcome::default();
-        if !steps.is_empty() {
-            let location = self.location();
-            let job = TrialJob {
-                location: location
-                    .ok_or_else(|| Unknown::unavailable("the data directory is unknown"))?,
-                files: trial.files.clone(),
-                steps,
-                digests: trial.digests.clone(),
-                known_items: self.known_items(),
-                confinement: self.state.confinement.clone(),
-                address: super::replay::resolve_one(&self.protector.address).await?,
-                memory_bytes: self.running.and_then(|it| trial::resident_bytes(it.pid)),
-                start_timeout: task.start_timeout,
-                stop_timeout: task.stop_timeout,
-            };
-            outcome = self.protector.helper.run(Job::Trial(Box::new(job))).await?;
-        }
-        if outcome.steps.iter().all(Result::is_ok) {
-            outcome.steps.extend(absent);
-        }
-        Ok(outcome)
+        outcome.step(0).cloned().map_err(Unknown::unavailable)
     }
 
     async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {

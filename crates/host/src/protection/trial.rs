@@ -11,7 +11,7 @@ use std::time::{Duration, SystemTime};
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::data::OTHER_FILES;
-use aegis_updates_core::data::facts::{Files, TrialOutcome};
+use aegis_updates_core::data::facts::{Conversion, Files, TrialOutcome};
 use aegis_updates_core::data::reading::Reading;
 use aegis_updates_core::data::unknown::Unknown;
 use rustix::process::{Pid, Signal, kill_process};
@@ -21,9 +21,9 @@ use tokio::time::{sleep, timeout};
 
 use super::file_jobs::{Location, check_room, model_of};
 use super::helper::{describe_failure, run_tool, tool_command};
-use super::io_failure;
 use super::sandbox::{self, Confinement, PRIVATE_TMPFS};
 use super::session::unix_ms;
+use super::{conversion, io_failure};
 use crate::adapter::Adapter;
 use crate::copies::{DataDir, Store};
 use crate::install::Install;
@@ -44,8 +44,14 @@ pub struct TrialJob {
     pub location: Location,
     pub files: Files,
     pub steps: Vec<Step>,
-    /// The models whose content the last step also hashes.
+    /// The models whose content the first two steps also hash.
     pub digests: BTreeSet<String>,
+    /// What the only step exports.
+    #[serde(default)]
+    pub conversion: Option<Conversion>,
+    /// The node is serving, so the trial runs at a low priority.
+    #[serde(default)]
+    pub is_background: bool,
     /// The tables and collections that earlier readings had.
     pub known_items: BTreeSet<String>,
     pub confinement: Confinement,
@@ -83,6 +89,9 @@ pub async fn run(
     adapter: &Adapter,
     is_wanted: impl Fn() -> bool,
 ) -> Result<TrialOutcome, Unknown> {
+    if trial.is_background {
+        crate::background::lower_priority();
+    }
     let data = trial.location.open()?;
     let store = Store::create(&data).map_err(io_failure)?;
     // Refuse to run if a second database would not fit in memory.
@@ -111,6 +120,12 @@ pub async fn run(
     let steps = tokio::select! {
         steps = enter_namespaces() => steps,
         () = cancelled => Err(Unknown::failed("it was cancelled")),
+    };
+    let steps = match (steps, &trial.conversion) {
+        (Ok(steps), Some(job)) if steps.iter().all(Result::is_ok) => {
+            conversion::keep(job, &data, &store).map(|()| steps)
+        }
+        (steps, _) => steps,
     };
     // A killed binary can still be writing for a moment.
     if store.remove_scratch().is_err() {
@@ -202,6 +217,7 @@ async fn run_steps(
     let data = DataDir::open(&trial.location.path, Some(owner.cloned().unwrap_or(root)));
     let data = data.map_err(io_failure)?;
     let (mut results, mut known_items) = (Steps::new(), trial.known_items.clone());
+    let began_unix_ms = unix_ms();
     for (index, step) in trial.steps.iter().enumerate() {
         let directory = Path::new(PRIVATE_TMPFS).join(index.to_string());
         let mut launch = step.launch.clone();
@@ -209,9 +225,23 @@ async fn run_steps(
         let started = start(&step.release, &launch, &directory, install).await;
         let mut child = started.map_err(Unknown::unavailable)?;
         let is_last = index + 1 == trial.steps.len();
-        let digests = trial.digests.iter().filter(|_| is_last);
+        let inspect = async || {
+            let mut reading = count(adapter, &data, &known_items).await?;
+            for model in trial.digests.iter().filter(|_| index < 2) {
+                if let Some((aegis, items)) = adapter.as_aegis().ok().zip(reading.items(model)) {
+                    let content = aegis.content(model, items, &data, began_unix_ms).await?;
+                    reading.contents.insert(model.clone(), content);
+                }
+            }
+            if let Some(job) = &trial.conversion {
+                reading.contents = conversion::export(job, adapter, &data, &data)
+                    .await?
+                    .contents;
+            }
+            Ok(reading)
+        };
         let mut result = match wait_until_healthy(&mut child, trial.start_timeout, adapter).await {
-            Ok(()) => match read(adapter, &data, &known_items, digests).await {
+            Ok(()) => match inspect().await {
                 Ok(reading) => Ok(reading),
                 Err(why) => match child.try_wait() {
                     Ok(Some(status)) => Err(format!("exited ({status})")),
@@ -319,12 +349,11 @@ async fn wait_until_healthy(
     wait_result.map_err(|_| format!("was not healthy after {limit} ({last_probe})"))
 }
 
-/// Counts the started database's records, and hashes those of the models in `digests`.
-async fn read(
+/// Counts the started database's records.
+async fn count(
     adapter: &Adapter,
     data: &DataDir,
     known_items: &BTreeSet<String>,
-    digests: impl Iterator<Item = &String>,
 ) -> Result<Reading, Unknown> {
     let mut reading = adapter.count().await?;
     if reading.refused().count() == reading.models.len() {
@@ -333,11 +362,6 @@ async fn read(
     }
     if let Some(survey) = adapter.survey(data).map_err(io_failure)? {
         adapter.complete(&mut reading, &survey, known_items).await?;
-    }
-    for model in digests {
-        if let Some(digest) = adapter.content_digest(model, &reading).await? {
-            reading.digests.insert(model.clone(), digest);
-        }
     }
     Ok(reading)
 }

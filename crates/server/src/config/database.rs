@@ -67,6 +67,8 @@ pub struct Database {
     pub log: PathBuf,
     /// A file with the user name and password for the database's API, on two lines.
     pub credentials_file: Option<PathBuf>,
+    /// Whether Aegis's secrets and shield settings are carried across a restart. Defaults to true.
+    pub carry_secrets: Option<bool>,
     /// The certificate to trust if the database serves HTTPS: either its own or its CA's.
     pub ca_file: Option<PathBuf>,
     /// The name in the database's certificate, if it differs from the host in `address`.

@@ -65,6 +65,7 @@ pub fn protector(
             .to_owned(),
         data_dir: database.data(),
         configured_launch: Arc::new(configured_launch),
+        carries_secrets: database.carry_secrets.unwrap_or(true),
         memory: Default::default(),
     }
 }

@@ -103,6 +103,10 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     if can_test_login && config.database.adapter == Adapter::Aegis {
         report("login", login::check(config, path).await);
     }
+    let helper = super::data_helper::helper(config, path);
+    if let Some(problem) = aegis_updates_host::protection::remaining_export(&helper).await {
+        report("carried secrets", Some(problem));
+    }
     // A marker file next to the binary names the cluster that manages the database. It must be
     // ours.
     let identity = Identity::load(&config.node.data_dir, &config.node.name);

@@ -253,6 +253,7 @@ impl Host {
             open_files: None,
             log: self.directory.join("database.log"),
             credentials_file: None,
+            carry_secrets: None,
             ca_file: None,
             tls_name: None,
             timeout: Millis::seconds(2),

@@ -33,6 +33,15 @@ pub(super) async fn delete_spare(
     Ok(!copies.is_empty())
 }
 
+/// Deletes the converted copies that no restore needs. The next restart deletes any that remain.
+pub(super) async fn delete_conversions(host: &mut impl DataHost, records: &Records) {
+    for copy in host.copies().await.unwrap_or_default() {
+        if copy.id.is_converted() && !records.needs(&copy.id) {
+            let _ = host.delete(&copy.id).await;
+        }
+    }
+}
+
 /// Deletes the copies that no rollback can use. The caller stores the records.
 pub async fn expire_unusable(
     host: &mut impl DataHost,

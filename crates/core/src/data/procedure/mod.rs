@@ -10,11 +10,14 @@
 //! The records are stored before each change to the files, so any step can be repeated after a
 //! crash.
 
+mod carry;
 mod copies;
 mod prepare;
+mod questions;
 mod start;
 mod verify;
 
+pub use self::carry::{catch_up, confirm_crash_reported, lost_in_crash};
 pub use self::copies::{check_room, expire_by_age, expire_unusable};
 pub use self::prepare::{Prepared, protect, rehearse};
 pub use self::start::{abandon, before_start};

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use super::copies::check_room;
+use super::carry;
+use super::copies::{check_room, delete_conversions};
+use super::questions::answer_and_decide;
 use super::start::finish_restores;
 use crate::data::OTHER_FILES;
-use crate::data::decision::{Start, consent, decide};
-use crate::data::facts::{Answers, Facts, Files, Live, Question, Stop, Storage};
+use crate::data::decision::consent;
+use crate::data::facts::{Answers, Facts, Files, Live, Storage};
 use crate::data::host::{DataHost, Process, Sampling};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Origin, Pending, Records, Restart};
@@ -14,9 +16,6 @@ use crate::data::status::{LossCause, LostData};
 use crate::data::unknown::Unknown;
 use crate::host_machine::DataTask;
 use crate::plans::data_policy::REPLICATED_WRITES;
-
-/// How often a trial is run if its files were torn or it was interrupted.
-const TRIAL_ATTEMPTS: usize = 3;
 
 /// The result of a step that allows the restart.
 #[derive(Debug, Default)]
@@ -30,7 +29,7 @@ pub struct Prepared {
 pub async fn rehearse(host: &mut impl DataHost, task: &DataTask) -> Result<Prepared, Hold> {
     let mut records = host.load().await?;
     let stored = records.clone();
-    records.rehearsed = None;
+    (records.rehearsed, records.readable) = (None, None);
     let result = try_rehearse(host, &mut records, task).await;
     conclude(host, &stored, records, task, result).await
 }
@@ -54,9 +53,13 @@ async fn conclude(
     if let Some(hold) = result.as_ref().err().filter(|_| task.is_rollback) {
         records.refused_rollback = Some(hold.clone());
     }
-    if records != *stored {
-        let stored = host.store(&records).await;
-        return result.and_then(|prepared| Ok(stored.map(|()| prepared)?));
+    if records != *stored
+        && let Err(why) = host.store(&records).await
+    {
+        return result.and(Err(why.into()));
+    }
+    if task.is_rollback && !records.is_uncountable {
+        delete_conversions(host, &records).await;
     }
     result
 }
@@ -71,7 +74,17 @@ async fn try_rehearse(
     };
     let mut facts = observe(host, records, task, process, Sampling::Once).await?;
     facts.is_rehearsal = true;
+    carry::export(host, records, &mut facts).await?;
     let mut findings = remarks(&facts);
+    if !matches!(
+        facts.live,
+        Live::Uncounted {
+            why: Unknown::NoResponse { .. },
+            ..
+        }
+    ) {
+        findings.extend(host.unprotected().await);
+    }
     if !task.policy.rehearse_only {
         check_room_for(host, records, &facts).await?;
     }
@@ -106,6 +119,7 @@ async fn try_rehearse(
         records.refused_rollback = None;
     }
     records.rehearsed = start.survivors.map(|survivors| (task.target, survivors));
+    records.readable = start.readable.map(|it| ([task.target, facts.writer], it));
     findings.extend(start.findings);
     Ok(Prepared {
         is_checked: true,
@@ -130,6 +144,7 @@ async fn try_protect(
         Err(why) if facts.files == Files::Live => without_write_store(records, &facts, why)?,
         _ => Vec::new(),
     };
+    carry::export(host, records, &mut facts).await?;
     check_room_for(host, records, &facts).await?;
     let mut start = answer_and_decide(host, &mut facts).await?;
     let mut restart = match records.restart.take() {
@@ -212,7 +227,9 @@ pub(super) async fn observe(
         (None, Process::Running(binary)) => match host.count(sampling).await {
             Ok(reading) => (binary, Live::Counted(reading)),
             Err(why) => {
-                let in_use = host.models_in_use().await?;
+                let (layout, memory) = (host.layout(), host.memory().await?);
+                let mut in_use = layout.in_memory;
+                in_use.retain(|_| layout.storage != Storage::Directory || memory.is_in_use());
                 (binary, Live::Uncounted { why, in_use })
             }
         },
@@ -236,6 +253,11 @@ pub(super) async fn observe(
     let counted = origin.and_then(|origin| origin.reading.as_ref());
     let rehearsed = records.rehearsed.as_ref();
     let rehearsed = rehearsed.filter(|(binary, _)| *binary == task.target);
+    let readable = records.readable.clone();
+    let readable = readable.filter(|(binaries, _)| *binaries == [task.target, writer]);
+    let mut missing = restart.map_or_else(Vec::new, |restart| restart.missing.clone());
+    // The next process gets what this one has refused to import.
+    missing.retain(|loss| !(records.carry.is_import_due && layout.in_memory.contains(&loss.model)));
     Ok(Facts {
         task: task.clone(),
         layout,
@@ -246,45 +268,15 @@ pub(super) async fn observe(
             .map(|(reading, _)| reading.clone())
             .or(records.last_reading.clone()),
         is_unverified: started.is_some(),
-        missing: restart.map_or_else(Vec::new, |restart| restart.missing.clone()),
+        missing,
         lost_by: started.filter(|binary| origin.is_some_and(|origin| origin.binary != *binary)),
         survivors: rehearsed.map(|(_, survivors)| survivors.clone()),
+        readable: readable.map(|(_, reading)| reading),
+        unexportable: None,
         is_rehearsal: false,
         copies,
         answers: Answers::default(),
     })
-}
-
-/// Answers the decision's questions until it allows or refuses the start.
-pub(super) async fn answer_and_decide(
-    host: &mut impl DataHost,
-    facts: &mut Facts,
-) -> Result<Start, Hold> {
-    loop {
-        match decide(facts) {
-            Ok(start) => return Ok(start),
-            Err(Stop::Hold(hold)) => return Err(hold),
-            Err(Stop::Ask(Question::Trial(trial))) => {
-                let mut outcome = host.trial(&facts.task, &trial).await;
-                for _ in 1..TRIAL_ATTEMPTS {
-                    match &outcome {
-                        Ok(outcome) if !outcome.torn.is_empty() => {}
-                        Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
-                        _ => break,
-                    }
-                    outcome = host.trial(&facts.task, &trial).await;
-                }
-                facts.answers.trials.insert(trial, outcome);
-            }
-            Err(Stop::Ask(Question::Changes(copy))) => {
-                let models = host.changed_models(&copy).await?;
-                facts.answers.changes.insert(copy, models);
-            }
-            Err(Stop::Ask(Question::Recount)) => {
-                facts.answers.recount = Some(host.count(Sampling::Once).await);
-            }
-        }
-    }
 }
 
 /// Checks that the restart's copy fits. An update also needs room for the files that its rollback

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use super::carry::note_exit;
 use super::copies::delete_spare;
-use super::prepare::{answer_and_decide, observe};
+use super::prepare::observe;
+use super::questions::answer_and_decide;
 use crate::base::digest::Digest;
 use crate::data::copy::{CopyId, CopyKind};
 use crate::data::decision::Restore;
@@ -34,6 +36,8 @@ pub async fn before_start(
     if matches!(process, Process::Running(_)) {
         return Ok(());
     }
+    // A restore replaces the files that show what the process held.
+    note_exit(host, &mut records).await?;
     finish_restores(host, &mut records).await?;
     let mut restart = records.restart.clone().unwrap_or_else(|| {
         let origin = Origin {
@@ -187,7 +191,9 @@ async fn report_restore(
         Some(models) => models.clone(),
         None => &host.changed_models(&restore.copy).await? & &host.layout().restorable,
     };
-    if !models.is_empty() {
+    if restore.copy.is_converted() {
+        restart.findings.push(Finding::Converted { models });
+    } else if !models.is_empty() {
         restart.findings.push(Finding::Restored {
             models,
             from: restore.copy.clone(),

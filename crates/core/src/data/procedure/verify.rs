@@ -2,13 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use super::copies::expire_unusable;
+use super::carry::{import, lost_in_crash};
+use super::copies::{delete_conversions, expire_unusable};
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
 use crate::data::expiry::{REPLACED_KEPT_MS, Reachable};
 use crate::data::facts::{Files, Storage, Trial};
 use crate::data::host::{DataHost, Fence, Process, Sampling};
-use crate::data::reading::{Amount, Reading};
+use crate::data::reading::{Amount, Loss, Reading};
 use crate::data::reasons::{Finding, Hold};
 use crate::data::records::{Records, Restart, is_unbroken};
 use crate::data::unknown::Unknown;
@@ -17,7 +18,7 @@ use crate::data::verification::{Basis, Expected, Tolerance, Verdict, judge};
 /// Returns the findings if the node may serve.
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     let mut records = host.load().await.map_err(Hold::NotVerified)?;
-    let Some(mut restart) = records.restart.clone() else {
+    let Some(restart) = records.restart.clone() else {
         return Ok(records.unreported);
     };
     let Process::Running(binary) = host.process().await.map_err(Hold::NotVerified)? else {
@@ -27,7 +28,12 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     // The restart was abandoned before the stop.
     if restart.started.is_none() && binary == restart.origin.binary {
         records.restart = None;
+        // The process may have crashed meanwhile. `catch_up` repeats an import that fails.
+        let _ = import(host, &mut records, binary).await;
         host.store(&records).await.map_err(Hold::NotVerified)?;
+        if restart.task.is_rollback {
+            delete_conversions(host, &records).await;
+        }
         return Ok(records.unreported);
     }
     // Lost records do not return, and new ones must not hide them. A route may start to work.
@@ -35,9 +41,16 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     if missing.any(|loss| !matches!(loss.amount, Amount::NotServed { .. })) {
         return Err(Hold::Missing(restart.missing));
     }
-    let (verdict, reading) = compare(host, &records, &mut restart, binary)
+    let imported = import(host, &mut records, binary).await;
+    let mut restart = records.restart.clone().unwrap_or(restart);
+    let refused = match imported {
+        Ok(()) => Vec::new(),
+        Err(why) => not_imported(host, &records, &mut restart, why)?,
+    };
+    let (mut verdict, reading) = compare(host, &records, &mut restart, binary)
         .await
         .map_err(Hold::NotVerified)?;
+    verdict.missing.extend(refused);
     if !verdict.missing.is_empty() {
         restart.missing.clone_from(&verdict.missing);
         restart.started = Some(binary);
@@ -45,6 +58,13 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         host.store(&records).await.map_err(Hold::NotVerified)?;
         return Err(Hold::Missing(verdict.missing));
     }
+    for lost in lost_in_crash(&records) {
+        let is_same = |it: &Finding| matches!(it, Finding::Lost(it) if it.model == lost.model);
+        if !verdict.findings.iter().any(is_same) {
+            verdict.findings.push(Finding::Lost(lost));
+        }
+    }
+    (records.carry.lost, records.readable) = (BTreeSet::new(), None);
     retain_lost_data(host, &mut records, &restart, &verdict.findings);
     let findings = [records.unreported, restart.findings, verdict.findings].concat();
     records.unreported = findings.iter().filter(|it| is_lost(it)).cloned().collect();
@@ -64,6 +84,28 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         let _ = host.store(&records).await;
     }
     Ok(findings)
+}
+
+/// Returns what keeps the node out of rotation after a failed import.
+fn not_imported(
+    host: &impl DataHost,
+    records: &Records,
+    restart: &mut Restart,
+    why: Unknown,
+) -> Result<Vec<Loss>, Hold> {
+    let (total, mut models) = (records.carry.export.secrets, host.layout().in_memory);
+    models.retain(|model| total > 0 && !restart.task.policy.accepts(model));
+    if why.is_interruption() || why.is_login() && !models.is_empty() {
+        return Err(Hold::NotVerified(why));
+    }
+    if models.is_empty() {
+        restart.findings.push(Finding::NotImported(why.clone()));
+    }
+    let amount = Amount::NotServed { total, why };
+    Ok(models
+        .iter()
+        .map(|it| Loss::new(it, amount.clone()))
+        .collect())
 }
 
 /// Forgets the losses that `verify` returned, once the ledger has them.
@@ -111,9 +153,33 @@ async fn compare(
         Err(why) => return Err(why),
     };
     read_origin(host, restart, binary).await?;
+    // The process that was counted may be a successor of the one that got the import.
+    if let Some(holder) = records
+        .carry
+        .holder
+        .as_ref()
+        .filter(|_| !records.carry.export.is_empty())
+    {
+        host.process().await?;
+        if host
+            .memory()
+            .await?
+            .run
+            .is_none_or(|run| run.id != holder.run.id)
+        {
+            return Err(Unknown::failed("the database has restarted again"));
+        }
+    }
     // Read after the count, so that the fence covers it.
     let fence = host.fence();
-    let expected = expected(records, restart, fence.as_ref(), &host.layout().restorable);
+    let layout = host.layout();
+    let mut expected = expected(records, restart, fence.as_ref(), &layout.restorable);
+    // A trial does not see what was imported into the live process.
+    if !is_live && records.carry.export.secrets > 0 {
+        for part in &mut expected {
+            part.reading = part.reading.only(|model| !layout.in_memory.contains(model));
+        }
+    }
     let tolerance = tolerance(host, records, restart, binary);
     let mut verdict = judge(&expected, &actual, &tolerance);
     // Find out whether clients are still changing a model that has shrunk.

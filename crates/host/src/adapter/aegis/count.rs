@@ -1,44 +1,54 @@
-//! Counts and hashes the data of an Aegis database server through its HTTP API, so that an update
-//! can verify that a restart lost no records. Also checks whether peers can replicate to the
-//! server.
+//! Counts the data of an Aegis database server through its HTTP API, so that an update can verify
+//! that a restart lost no records. Also checks whether peers can replicate to the server.
 //!
-//! The data is grouped into models: `sql`, `keys`, `documents`, `graph`, `timeseries` and `vault`.
-//! `survey` adds what only the files show.
+//! The data is grouped into models, which are those in `MODEL_FILES` and the vault. `survey` adds
+//! what only the files show.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
-use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::data::reading::{Count, Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 use reqwest::{Method, RequestBuilder, Response};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
-use super::Aegis;
-use crate::adapter::json_summary::{Summary, UnorderedDigest};
-use crate::adapter::{Error, REPLICATED_MODEL, json_summary, request};
+use super::vault::VAULT_MODEL;
+use super::{Aegis, TRIAL_USER};
+use crate::adapter::{Error, REPLICATED_MODEL, json_stream, request};
 
 /// A count can wait for a lock while the server saves a large model, and a login hashes a password.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For responses that contain the records themselves.
 const BULK_TIMEOUT: Duration = Duration::from_secs(300);
 const TABLES_PATH: &str = "/api/v1/tables";
-
-/// Tells the operator which data the counts of an Aegis server never cover.
-pub const LIMITS: &str = "Aegis does not store streams or transit keys, so every restart loses them. Not \
-                          checked: keys with a TTL, and unregistered time series";
+pub(super) const KEYS_PATH: &str = "/api/v1/kv/keys?limit=4294967295";
+pub(super) const GRAPH_PATH: &str = "/api/v1/graph/data";
+pub(super) const SERIES_PATH: &str = "/api/v1/timeseries/query";
 
 /// The paths in the data directory that hold each model. The vault has none worth restoring,
 /// because its key does not survive a restart.
-pub const MODEL_FILES: [(&str, &[&str]); 5] = [
+pub const MODEL_FILES: [(&str, &[&str]); 8] = [
     (REPLICATED_MODEL, &["databases", "wal"]),
     ("keys", &["kv_store.json"]),
     ("documents", &["documents"]),
     ("graph", &["graph_store.json"]),
     ("timeseries", &["timeseries"]),
+    ("users", &["users.json"]),
+    ("roles", &["rbac.json"]),
+    ("consent", &["consent.json"]),
 ];
-pub const VAULT_MODEL: &str = "vault";
+
+#[derive(Deserialize)]
+struct Key {
+    ttl: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Series {
+    points: Vec<IgnoredAny>,
+}
 
 /// Returns the next value for `X-Forwarded-For`.
 ///
@@ -61,12 +71,15 @@ impl Aegis {
         {
             return Err(why.clone());
         }
-        let (sql, keys, vault, graph, points) = tokio::join!(
+        let (sql, keys, vault, graph, points, users, roles, consent) = tokio::join!(
             self.count_table_rows(&self.settings.address),
             self.count_keys(),
-            self.fetch_count("/api/v1/vault/status", "secret_count"),
+            self.vault_status(),
             self.count_graph(),
             self.count_points(),
+            self.list_users(),
+            self.list_custom_roles(),
+            self.count_consent(),
         );
         let single = |item: &str, count| Count::Exact([(item.to_owned(), count)].into());
         let mut reading = Reading::default();
@@ -74,9 +87,12 @@ impl Aegis {
             (REPLICATED_MODEL, sql.map(Count::Exact)),
             ("keys", keys.map(|count| single("keys", count))),
             ("documents", documents.map(Count::Exact)),
-            (VAULT_MODEL, vault.map(|count| single(VAULT_MODEL, count))),
+            (VAULT_MODEL, vault.map(|it| Count::Exact(it.items()))),
             ("graph", graph.map(Count::Exact)),
             ("timeseries", points.map(Count::Approximate)),
+            ("users", users.map(|it| single("users", it.len() as u64))),
+            ("roles", roles.map(|it| single("roles", it.len() as u64))),
+            ("consent", consent.map(Count::Exact)),
         ] {
             let count = match count {
                 Ok(count) => count,
@@ -116,44 +132,36 @@ impl Aegis {
         }
     }
 
-    /// Hashes every record of a model, given its counts. Returns `None` if the API does not expose
-    /// all of them.
-    pub async fn content_digest(
-        &self,
-        model: &str,
-        items: &Items,
-    ) -> Result<Option<Digest>, Unknown> {
-        let mut sum = UnorderedDigest::default();
-        match model {
-            "keys" => sum.add("", self.list_keys().await?.digest),
-            "graph" => {
-                let graph = self.fetch_summary("/api/v1/graph/data", None).await?;
-                for part in ["nodes", "edges"] {
-                    sum.add(part, field(&graph, part)?.digest);
-                }
-            }
-            "documents" => {
-                for name in items.keys() {
-                    let path = format!(
-                        "/api/v1/documents/collections/{}/documents",
-                        encode_path_segment(name)
-                    );
-                    let documents = self.fetch_summary(&path, None).await?;
-                    sum.add(name, field(&documents, "documents")?.digest);
-                }
-            }
-            REPLICATED_MODEL => {
-                for name in items.keys() {
-                    let Some(query) = select("*", name) else {
-                        return Ok(None);
-                    };
-                    let rows = self.fetch_summary("/api/v1/query", Some(&query)).await?;
-                    sum.add(name, field(&rows, "data")?.digest);
-                }
-            }
-            _ => return Ok(None),
-        }
-        Ok(Some(sum.digest()))
+    /// Names the kinds of data that the server has, that every restart loses, and whose loss needs no
+    /// consent. `is_carried` tells whether the host exports what it can.
+    pub async fn forgotten(&self, is_carried: bool) -> Vec<String> {
+        let has = async |path, pointer| {
+            let response = self.call(Method::GET, path, None).await;
+            response.is_ok_and(|it| it.pointer(pointer).is_some())
+        };
+        let has_secrets = self
+            .vault_status()
+            .await
+            .is_ok_and(|it| it.secret_count > 0);
+        let shield = self.read_shield().await;
+        let loses_shield = match &shield {
+            Ok(shield) => !is_carried && !shield.is_default(),
+            Err(why) => *why != Unknown::NotCountable && !why.is_interruption(),
+        };
+        let needs_login = self.credentials().is_some() || shield.is_err_and(|why| why.is_login());
+        let kinds = [
+            ("streams", has("/api/v1/streaming/channels", "/0").await),
+            ("login sessions", needs_login),
+            (
+                "erasure certificates",
+                has("/api/v1/compliance/certificates", "/certificates/0").await,
+            ),
+            ("the vault's audit log", has_secrets),
+            ("old versions of secrets", has_secrets),
+            ("the shield's lists and policy", loses_shield),
+        ];
+        let found = kinds.into_iter().filter(|(_, is_found)| *is_found);
+        found.map(|(kind, _)| kind.to_owned()).collect()
     }
 
     /// Counts the rows of the table `DATABASE/TABLE` with a query. Returns `None` if the server does
@@ -186,16 +194,41 @@ impl Aegis {
         if self.fetch_count(totals, "total_keys").await? == 0 {
             return Ok(0);
         }
-        let keys = self.list_keys().await?;
-        Ok(keys.length.unwrap_or(0).saturating_sub(keys.expiring))
+        let response = self.stream(KEYS_PATH, None).await?;
+        let add = |count: &mut u64, key: Key| *count += u64::from(key.ttl.is_none());
+        let [count] = json_stream::fold(response, [("keys", 0)], add).await?;
+        Ok(count)
     }
 
-    async fn list_keys(&self) -> Result<Summary, Unknown> {
-        let path = format!("/api/v1/kv/keys?limit={}", u32::MAX);
-        field(&self.fetch_summary(&path, None).await?, "keys")
+    pub(super) async fn list_users(&self) -> Result<Vec<Value>, Unknown> {
+        let mut users = self.list("/api/v1/admin/users").await?;
+        users.retain(|user| user["username"] != TRIAL_USER);
+        Ok(users)
     }
 
-    async fn count_documents(&self) -> Result<Items, Unknown> {
+    /// Omits the roles that each start generates, and that a version may redefine.
+    pub(super) async fn list_custom_roles(&self) -> Result<Vec<Value>, Unknown> {
+        let mut roles = self.list("/api/v1/admin/roles").await?;
+        roles.retain(|role| role["is_builtin"] != true);
+        Ok(roles)
+    }
+
+    async fn count_consent(&self) -> Result<Items, Unknown> {
+        let totals = self
+            .call(Method::GET, "/api/v1/compliance/consent/stats", None)
+            .await?;
+        let items = [
+            ("consent", "total_records"),
+            ("history", "total_history_entries"),
+            ("do not sell", "do_not_sell_count"),
+        ];
+        let count = |(item, field): (&str, &str)| Some((item.to_owned(), totals[field].as_u64()?));
+        let counts: Option<Items> = items.into_iter().map(count).collect();
+        counts
+            .ok_or_else(|| bad_response("the response has no totals of consent records".to_owned()))
+    }
+
+    pub(super) async fn count_documents(&self) -> Result<Items, Unknown> {
         let path = "/api/v1/documents/collections";
         named_counts(
             &self.get(&self.settings.address, path).await?,
@@ -204,26 +237,22 @@ impl Aegis {
     }
 
     async fn count_graph(&self) -> Result<Items, Unknown> {
-        let graph = self.fetch_summary("/api/v1/graph/data", None).await?;
-        let count = |part: &str| Ok((part.to_owned(), field(&graph, part)?.length.unwrap_or(0)));
-        ["nodes", "edges"].into_iter().map(count).collect()
+        let response = self.stream(GRAPH_PATH, None).await?;
+        let add = |count: &mut u64, _: IgnoredAny| *count += 1;
+        let [nodes, edges] = json_stream::fold(response, [("nodes", 0), ("edges", 0)], add).await?;
+        Ok([("nodes".to_owned(), nodes), ("edges".to_owned(), edges)].into())
     }
 
     /// Counts the last 24 hours of each registered metric.
     async fn count_points(&self) -> Result<Items, Unknown> {
-        let path = "/api/v1/timeseries/metrics";
-        let metrics = self.get(&self.settings.address, path).await?;
-        let metrics = metrics.as_array();
-        let metrics =
-            metrics.ok_or_else(|| bad_response("the response is not a list".to_owned()))?;
+        let metrics = self.list("/api/v1/timeseries/metrics").await?;
         let mut items = Items::new();
         for name in metrics.iter().filter_map(|metric| metric["name"].as_str()) {
             let query = json!({ "metric": name });
-            let series = self
-                .fetch_summary("/api/v1/timeseries/query", Some(&query))
-                .await?;
-            let points = field(&series, "points_returned")?.number;
-            items.insert(name.to_owned(), points.unwrap_or(0));
+            let response = self.stream(SERIES_PATH, Some(&query)).await?;
+            let add = |count: &mut u64, series: Series| *count += series.points.len() as u64;
+            let [points] = json_stream::fold(response, [("series", 0)], add).await?;
+            items.insert(name.to_owned(), points);
         }
         Ok(items)
     }
@@ -236,16 +265,44 @@ impl Aegis {
         body.map_err(|error| self.unknown(error))
     }
 
-    /// Sends a GET, or a POST of `body`, and summarizes a response of any size.
-    async fn fetch_summary(
+    async fn list(&self, path: &str) -> Result<Vec<Value>, Unknown> {
+        match self.call(Method::GET, path, None).await? {
+            Value::Array(list) => Ok(list),
+            _ => Err(bad_response("the response is not a list".to_owned())),
+        }
+    }
+
+    /// Sends a request with a short response to the local server.
+    pub(super) async fn call(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Unknown> {
+        let customize = |request| match body {
+            Some(body) => with_count_options(request).json(body),
+            None => with_count_options(request),
+        };
+        let response = self
+            .send_with(method, &self.settings.address, path, customize)
+            .await;
+        response
+            .and_then(|it| it.require_success()?.json())
+            .map_err(|error| match error {
+                // The login works, but its role may not use this route.
+                Error::UnexpectedStatus { status: 403, .. } => bad_response(error.to_string()),
+                error => self.unknown(error),
+            })
+    }
+
+    /// Sends a GET, or a POST of `body`, whose response may have any size.
+    pub(super) async fn stream(
         &self,
         path: &str,
         body: Option<&Value>,
-    ) -> Result<BTreeMap<String, Summary>, Unknown> {
+    ) -> Result<Response, Unknown> {
         let response = self.send_streaming(path, body).await;
-        let response = response.map_err(|error| self.unknown(error))?;
-        let summary = json_summary::summarize_response(response).await;
-        summary.map_err(|detail| Unknown::NoResponse { detail })
+        response.map_err(|error| self.unknown(error))
     }
 
     fn unknown(&self, error: Error) -> Unknown {
@@ -286,20 +343,15 @@ pub(super) fn with_count_options(request: RequestBuilder) -> RequestBuilder {
 
 /// Builds the request for a query on `TABLE` or `DATABASE/TABLE`. Returns `None` if the name cannot
 /// be part of a statement, because Aegis does not accept quoted names.
-fn select(columns: &str, name: &str) -> Option<Value> {
+pub(super) fn select(columns: &str, name: &str) -> Option<Value> {
     let (database, table) = name.rsplit_once('/').unwrap_or(("default", name));
     let is_plain = table.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     is_plain
         .then(|| json!({ "sql": format!("SELECT {columns} FROM {table}"), "database": database }))
 }
 
-const fn bad_response(detail: String) -> Unknown {
+pub(super) const fn bad_response(detail: String) -> Unknown {
     Unknown::BadResponse { detail }
-}
-
-fn field(fields: &BTreeMap<String, Summary>, name: &str) -> Result<Summary, Unknown> {
-    let summary = fields.get(name).copied();
-    summary.ok_or_else(|| bad_response(format!("the response has no {name}")))
 }
 
 /// Converts a JSON list of objects into a map from each object's `name` to the given count field.
@@ -321,7 +373,7 @@ fn named_counts(list: &Value, count_field: &str) -> Result<Items, Unknown> {
 }
 
 /// Percent-encodes a URL path segment.
-fn encode_path_segment(segment: &str) -> String {
+pub(super) fn encode_path_segment(segment: &str) -> String {
     let encoded: String = url::form_urlencoded::byte_serialize(segment.as_bytes()).collect();
     encoded.replace('+', "%20")
 }

@@ -6,7 +6,11 @@
 //! what Aegis reports about leadership.
 
 pub mod count;
+pub mod documents;
+pub mod shield;
 pub mod survey;
+mod values;
+pub mod vault;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -26,6 +30,8 @@ use super::request::BufferedResponse;
 use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence, request};
 use crate::protection::FENCE_SOURCE;
 
+/// The administrator that a trial creates in its copy of the data.
+pub const TRIAL_USER: &str = "aegis-updates-trial";
 /// The server's error message if an encrypted backup is requested but it has no key.
 const NO_ENCRYPTION_KEY_MESSAGE: &str = "AEGIS_ENCRYPTION_KEY environment variable not set";
 

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::BufReader;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use aegis_updates_core::data::reading::{Count, Items, Reading};
@@ -14,7 +14,8 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::Aegis;
-use super::count::VAULT_MODEL;
+use super::count::MODEL_FILES;
+use super::vault;
 use crate::adapter::REPLICATED_MODEL;
 use crate::copies::DataDir;
 use crate::files::Error;
@@ -24,8 +25,14 @@ const DEFAULT_DATABASE: &str = "databases/default.json";
 const SINGLE_FILES: [(&str, &str); 2] = [("keys", "kv_store.json"), ("graph", "graph_store.json")];
 /// A longer single file has records.
 const EMPTY_FILE_BYTES_MAX: u64 = 100;
-/// `{"secrets":{}}`, with the nonce and the tag of its encryption.
-const EMPTY_VAULT_BYTES: u64 = 42;
+/// Such models whose file is not short even if they have no records.
+const ACCOUNT_FILES: [(&str, &str); 3] = [
+    ("users", "users.json"),
+    ("roles", "rbac.json"),
+    ("consent", "consent.json"),
+];
+/// The entries that belong to no stored model, and that the manual describes.
+const KNOWN_ENTRIES: [&str; 3] = ["vault", "audit_logs", "staging"];
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Survey {
@@ -36,7 +43,11 @@ pub struct Survey {
     /// The rows per table of the other databases. `None` if the file is not plain JSON.
     databases: BTreeMap<String, Option<Items>>,
     /// When the vault's file was last written, if it holds any secret.
-    vault_written_unix_ms: Option<u64>,
+    pub vault_written_unix_ms: Option<u64>,
+    /// The entries of the data directory that no model claims.
+    pub unclaimed: Vec<String>,
+    /// The first byte of each model's files, which tells plain JSON from other encodings.
+    encodings: BTreeMap<String, BTreeSet<u8>>,
 }
 
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
@@ -61,17 +72,23 @@ impl Survey {
     /// Blocking.
     pub fn read(data: &DataDir) -> Result<Self, Error> {
         let mut survey = Self::default();
-        let single_files = SINGLE_FILES.map(|(_, file)| file).into_iter();
-        for name in single_files.chain([DEFAULT_DATABASE]) {
-            let shape = open(data, name)?.as_ref().and_then(Shape::of);
+        let single_files = SINGLE_FILES.into_iter().chain(ACCOUNT_FILES);
+        for (model, name) in single_files.chain([(REPLICATED_MODEL, DEFAULT_DATABASE)]) {
+            let shape = survey.open(data, model, name)?.as_ref().and_then(Shape::of);
             survey
                 .files
                 .extend(shape.map(|shape| (name.to_owned(), shape)));
         }
         survey.collections = json_files(data, "documents")?;
+        for name in survey.collections.clone() {
+            survey.open(data, "documents", &format!("documents/{name}.json"))?;
+        }
         for name in json_files(data, "databases")? {
             let path = format!("databases/{name}.json");
-            if let Some(file) = open(data, &path)?.filter(|_| path != DEFAULT_DATABASE) {
+            if let Some(file) = survey
+                .open(data, REPLICATED_MODEL, &path)?
+                .filter(|_| path != DEFAULT_DATABASE)
+            {
                 let parsed = serde_json::from_reader::<_, DatabaseFile>(BufReader::new(file));
                 let count =
                     |table: Table| (format!("{name}/{}", table.name), table.rows.len() as u64);
@@ -79,21 +96,33 @@ impl Survey {
                 survey.databases.insert(name, tables.ok());
             }
         }
-        let vault = data.inspect(Path::new("vault/vault.dat"))?;
-        survey.vault_written_unix_ms = vault
-            .filter(|vault| vault.len() > EMPTY_VAULT_BYTES)
-            // Rounded up, so that a write in the second of the start counts.
-            .map(|vault| (vault.mtime().cast_unsigned() + 1) * 1000);
+        survey.vault_written_unix_ms = vault::written_unix_ms(|path| data.inspect(path))?;
+        let is_claimed = |name: &str| {
+            KNOWN_ENTRIES.contains(&name)
+                || MODEL_FILES.iter().any(|(_, files)| files.contains(&name))
+        };
+        let entries = data.list(Path::new(""))?.into_iter();
+        let names = entries.map(|path| path.display().to_string());
+        survey.unclaimed = names.filter(|name| !is_claimed(name)).collect();
         Ok(survey)
     }
 
-    /// Returns the models in memory that have been written to since this time.
-    pub fn written_since(&self, unix_ms: u64) -> BTreeSet<String> {
-        let written = self.vault_written_unix_ms.filter(|at_ms| *at_ms >= unix_ms);
-        written
-            .map(|_| VAULT_MODEL.to_owned())
-            .into_iter()
-            .collect()
+    /// Opens a model's file if it exists, and records its encoding.
+    fn open(&mut self, data: &DataDir, model: &str, name: &str) -> Result<Option<File>, Error> {
+        if !data
+            .inspect(Path::new(name))?
+            .is_some_and(|it| it.is_file())
+        {
+            return Ok(None);
+        }
+        let (file, mut first) = (data.open_file(Path::new(name))?, [0]);
+        // A file that cannot be read keeps the zero, which no encoding starts with.
+        let _ = file.read_at(&mut first, 0);
+        self.encodings
+            .entry(model.to_owned())
+            .or_default()
+            .extend(first);
+        Ok(Some(file))
     }
 
     /// Records the files of the default database and of the other models that yielded nothing.
@@ -113,6 +142,13 @@ impl Survey {
                 _ => BTreeSet::new(),
             };
             reading.unread_files.insert(model.to_owned(), unread);
+        }
+        for (model, name) in ACCOUNT_FILES {
+            if self.files.get(name).is_some_and(|shape| shape.is_json) {
+                reading
+                    .unread_files
+                    .insert(model.to_owned(), BTreeSet::new());
+            }
         }
         if let Some(listed) = reading
             .items("documents")
@@ -140,6 +176,7 @@ impl Aegis {
         known_items: &BTreeSet<String>,
     ) -> Result<(), Unknown> {
         survey.mark_unread(reading);
+        reading.encodings.clone_from(&survey.encodings);
         let Some(Count::Exact(items)) = reading.models.get_mut(REPLICATED_MODEL) else {
             return Ok(());
         };
@@ -182,12 +219,6 @@ pub fn has_users(data: &DataDir) -> Result<bool, Error> {
     Ok(users.is_some_and(|users| users.len() > "{ }\n".len() as u64))
 }
 
-fn open(data: &DataDir, name: &str) -> Result<Option<File>, Error> {
-    let metadata = data.inspect(Path::new(name))?;
-    let file = metadata.filter(std::fs::Metadata::is_file);
-    file.map(|_| data.open_file(Path::new(name))).transpose()
-}
-
 /// Returns the names of a directory's `.json` files, without the extension.
 fn json_files(data: &DataDir, directory: &str) -> Result<BTreeSet<String>, Error> {
     let directory = Path::new(directory);
@@ -228,6 +259,7 @@ mod tests {
                 r#"{"tables":[{"name":"orders","rows":[{},{}]}]}"#,
             ),
             ("databases/ruined.json", "NCZL"),
+            ("vectors.ncb", "NCZL"),
         ] {
             let path = directory.path().join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -239,6 +271,8 @@ mod tests {
             Some([("shop/orders".to_owned(), 2)].into())
         );
         assert_eq!(survey.databases["ruined"], None);
+        assert_eq!(survey.unclaimed, ["vectors.ncb"]);
+        assert_eq!(survey.encodings["documents"], BTreeSet::from(*b"[N"));
 
         let mut reading = Reading::default();
         for (model, item) in [("keys", "keys"), ("graph", "nodes"), ("documents", "plain")] {
@@ -250,26 +284,5 @@ mod tests {
         assert!(unread("keys").is_empty());
         assert_eq!(unread("graph"), ["graph_store.json"]);
         assert_eq!(unread("documents"), ["documents/compressed.json"]);
-    }
-
-    #[test]
-    fn vault_is_in_use_only_if_the_running_process_stored_a_secret() {
-        let directory = tempfile::tempdir().unwrap();
-        fs::create_dir(directory.path().join("vault")).unwrap();
-        let vault = File::create(directory.path().join("vault/vault.dat")).unwrap();
-        let written = std::time::UNIX_EPOCH + std::time::Duration::from_secs(100);
-        for (bytes, started_ms, is_in_use) in [
-            (42, 90_000, false),
-            (300, 90_000, true),
-            (300, 110_000, false),
-        ] {
-            vault.set_len(bytes).unwrap();
-            vault.set_modified(written).unwrap();
-            let survey = Survey::read(&DataDir::open(directory.path(), None).unwrap()).unwrap();
-            assert_eq!(
-                survey.written_since(started_ms).contains(VAULT_MODEL),
-                is_in_use
-            );
-        }
     }
 }

@@ -22,6 +22,10 @@ pub struct DataConfig {
     pub has_login: bool,
     /// Clients store records in a model that exists only in memory.
     pub uses_vault: bool,
+    /// The daemons can export that model.
+    pub can_export: bool,
+    /// They can convert the model whose format releases change.
+    pub can_convert: bool,
 }
 
 impl Default for DataConfig {
@@ -32,6 +36,8 @@ impl Default for DataConfig {
             has_direct_clients: true,
             has_login: true,
             uses_vault: false,
+            can_export: true,
+            can_convert: true,
         }
     }
 }
@@ -50,7 +56,9 @@ pub fn generate(random: &mut Random) -> WorldConfig {
         can_refuse_clients: random.percent(80),
         has_direct_clients: random.percent(60),
         has_login: random.percent(85),
-        uses_vault: random.percent(10),
+        uses_vault: random.percent(40),
+        can_export: random.percent(80),
+        can_convert: random.percent(60),
     };
     let mut format = 0;
     for release in &config.releases {

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::fingerprint::Fingerprint;
 use aegis_updates_core::data::reading::{Count, Reading};
 
 use crate::simulation::random::Random;
@@ -13,7 +13,7 @@ use crate::simulation::random::Random;
 pub const STORED_MODELS: [&str; 3] = ["documents", "keys", "sql"];
 pub const VAULT: &str = "vault";
 /// The model whose file format releases change.
-const CONVERTED_MODEL: &str = "documents";
+pub const CONVERTED_MODEL: &str = "documents";
 /// A format that no release reads.
 const CORRUPT: u8 = u8::MAX;
 
@@ -43,6 +43,8 @@ pub enum Harm {
     DropsRecords,
     DeletesFile,
     CorruptsFile,
+    /// Keeps every count, so only a rehearsal can notice it.
+    ChangesValues,
 }
 
 impl Conduct {
@@ -50,6 +52,13 @@ impl Conduct {
     pub fn start(self, files: &mut Directory, is_trial: bool) -> Content {
         match self.harm.filter(|_| self.shows_in_trials || !is_trial) {
             Some((Harm::DeletesFile, model)) => drop(files.remove(model)),
+            Some((Harm::ChangesValues, model)) => {
+                let values = files
+                    .get_mut(model)
+                    .into_iter()
+                    .flat_map(|it| it.rows.values_mut());
+                values.for_each(|value| *value = value.wrapping_add(1));
+            }
             Some((harm, model)) => {
                 if let Some(file) = files.get_mut(model) {
                     file.rows.pop_first();
@@ -97,14 +106,17 @@ impl Conduct {
             let items = [(name(), rows.len() as u64)].into();
             reading.models.insert(name(), Count::Exact(items));
             if let Some(file) = files.get(model) {
+                reading.encodings.insert(name(), [file.format].into());
                 let unread = (file.format > self.format).then(name);
                 reading
                     .unread_files
                     .insert(name(), unread.into_iter().collect());
             }
             if hashed.contains(model) {
-                let digest = Digest::of(format!("{rows:?}").as_bytes());
-                reading.digests.insert(name(), digest);
+                let fingerprint = Fingerprint::of([&format!("{rows:?}").into()]);
+                reading
+                    .contents
+                    .insert(name(), [(name(), Some(fingerprint))].into());
             }
         }
         reading

@@ -6,16 +6,20 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
 use aegis_updates_core::data::copy::{CopyId, CopyInfo, CopyKind};
-use aegis_updates_core::data::facts::{Files, Layout, Storage, Trial, TrialOutcome};
+use aegis_updates_core::data::facts::{Conversion, Files, Layout, Storage, Trial, TrialOutcome};
 use aegis_updates_core::data::host::{DataHost, Fence, Process, Sampling};
 use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::reasons::Finding;
 use aegis_updates_core::data::records::Records;
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_core::host_machine::DataTask;
 
 use super::config::DataConfig;
-use super::database::{Content, Directory, File, Rows, STORED_MODELS, VAULT, Write};
+use super::database::{
+    CONVERTED_MODEL, Content, Directory, File, Rows, STORED_MODELS, VAULT, Write,
+};
 use super::rules::Promises;
 use crate::simulation::random::Random;
 use crate::simulation::world::host::Host;
@@ -28,6 +32,13 @@ pub struct Data {
     pub memory: Content,
     pub copies: BTreeMap<CopyId, SavedCopy>,
     pub records: Records,
+    /// The exported secrets.
+    pub export: Rows,
+    /// Advances at each start and each write to the vault, and stands for the time of both.
+    pub vault_clock: u64,
+    pub started_at: u64,
+    /// `None` while the vault's file is empty.
+    pub vault_written_at: Option<u64>,
     /// Clients are to be refused, until the next replay.
     pub wants_fence: bool,
     pub fence: Option<Fence>,
@@ -60,6 +71,12 @@ impl Data {
             promises: Promises::new(content.into()),
             ..Self::default()
         }
+    }
+
+    /// Records a change to the vault in its file.
+    pub fn touch_vault(&mut self) {
+        self.vault_clock += 1;
+        self.vault_written_at = (!self.memory[VAULT].is_empty()).then_some(self.vault_clock);
     }
 
     /// Raises a new fence if one is wanted and none stands.
@@ -113,6 +130,9 @@ impl ModelHost<'_> {
         let conduct = self.config.conduct_of(process.digest);
         conduct.write(&mut data.files, model, rows);
         data.promises.acknowledge(model, write, is_direct);
+        if model == VAULT {
+            data.touch_vault();
+        }
     }
 
     /// Begins an operation, during which a client may write. It may fail, or kill the daemon.
@@ -140,6 +160,13 @@ impl ModelHost<'_> {
     fn copy(&self, id: &CopyId) -> Result<&SavedCopy, Unknown> {
         let copy = self.host.data.copies.get(id);
         copy.ok_or_else(|| Unknown::failed(format!("there is no copy {id}")))
+    }
+
+    fn scratch_copy(&self, files: &Files) -> Result<Directory, Unknown> {
+        Ok(match files {
+            Files::Live => self.host.data.files.clone(),
+            Files::Copy(id) => self.copy(id)?.files.clone(),
+        })
     }
 
     fn count_once(&mut self) -> Result<Reading, Unknown> {
@@ -192,6 +219,8 @@ impl DataHost for ModelHost<'_> {
             storage: Storage::Directory,
             restorable: names(&STORED_MODELS),
             in_memory: names(&[VAULT]),
+            hashable: names(&STORED_MODELS),
+            convertible: names(&[CONVERTED_MODEL]),
         }
     }
 
@@ -201,7 +230,7 @@ impl DataHost for ModelHost<'_> {
 
     async fn count(&mut self, sampling: Sampling) -> Result<Reading, Unknown> {
         let first = self.count_once()?;
-        if sampling == Sampling::Once {
+        if sampling == Sampling::Once || self.host.data.fence.is_some() {
             return Ok(first);
         }
         self.serve_client();
@@ -210,11 +239,62 @@ impl DataHost for ModelHost<'_> {
         Ok(second)
     }
 
-    async fn models_in_use(&mut self) -> Result<BTreeSet<String>, Unknown> {
+    async fn memory(&mut self) -> Result<MemoryState, Unknown> {
         self.operate()?;
-        let vault = self.host.data.memory.get(VAULT);
-        let is_used = vault.is_some_and(|rows| !rows.is_empty());
-        Ok(names(&[VAULT][..usize::from(is_used)]))
+        let data = &self.host.data;
+        let run = Run {
+            id: (0, data.started_at),
+            started_unix_ms: data.started_at,
+        };
+        Ok(MemoryState {
+            run: self.host.process.is_some().then_some(run),
+            written_unix_ms: data.vault_written_at,
+        })
+    }
+
+    async fn has_secrets(&mut self) -> Result<bool, Unknown> {
+        Ok(self.count_once()?.has_records(VAULT))
+    }
+
+    async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown> {
+        if !self.config.can_export {
+            return Err(Unknown::unavailable("carrying is off"));
+        }
+        self.count_once()?;
+        let data = &mut self.host.data;
+        match mode {
+            ExportMode::Probe => return Ok(Exported::default()),
+            ExportMode::Replace => data.export.clear(),
+            ExportMode::Merge => {}
+        }
+        data.export.extend(&data.memory[VAULT]);
+        let mut exported = Exported::default();
+        exported.export.secrets = data.export.len() as u64;
+        self.operate().map(|()| exported)
+    }
+
+    async fn import(&mut self, _: Export) -> Result<(), Unknown> {
+        for (key, value) in self.host.data.export.clone() {
+            self.count_once()?;
+            let data = &mut self.host.data;
+            data.memory
+                .entry(VAULT)
+                .or_default()
+                .entry(key)
+                .or_insert(value);
+            data.touch_vault();
+        }
+        Ok(())
+    }
+
+    async fn delete_export(&mut self) -> Result<(), Unknown> {
+        self.operate()?;
+        self.host.data.export.clear();
+        Ok(())
+    }
+
+    async fn unprotected(&mut self) -> Vec<Finding> {
+        Vec::new()
     }
 
     async fn check_write_store(&mut self) -> Result<(), Unknown> {
@@ -234,10 +314,7 @@ impl DataHost for ModelHost<'_> {
 
     async fn trial(&mut self, _: &DataTask, trial: &Trial) -> Result<TrialOutcome, Unknown> {
         self.allocate()?;
-        let mut files = match &trial.files {
-            Files::Live => self.host.data.files.clone(),
-            Files::Copy(id) => self.copy(id)?.files.clone(),
-        };
+        let mut files = self.scratch_copy(&trial.files)?;
         let read = |&binary| {
             let conduct = self.config.conduct_of(binary);
             let content = conduct.start(&mut files, true);
@@ -247,6 +324,45 @@ impl DataHost for ModelHost<'_> {
             steps: trial.binaries.iter().map(read).collect(),
             torn: BTreeSet::new(),
         })
+    }
+
+    async fn convert(
+        &mut self,
+        _: &DataTask,
+        conversion: &Conversion,
+        source: Option<&Trial>,
+    ) -> Result<Reading, Unknown> {
+        self.allocate()?;
+        if !self.config.can_convert {
+            return Err(Unknown::NotCountable);
+        }
+        let (conduct, content, files) = if let Some(trial) = source {
+            let conduct = self.config.conduct_of(trial.binaries[0]);
+            let mut files = self.scratch_copy(&trial.files)?;
+            (conduct, conduct.start(&mut files, true), files)
+        } else {
+            self.count_once()?;
+            (
+                Default::default(),
+                self.host.data.memory.clone(),
+                Directory::new(),
+            )
+        };
+        let rows = content[CONVERTED_MODEL].clone();
+        let copy = SavedCopy {
+            info: CopyInfo {
+                id: conversion.copy.clone(),
+                kind: CopyKind::Converted,
+                binary: None,
+                created_unix_ms: self.now_ms,
+                bytes: 0,
+            },
+            files: [(CONVERTED_MODEL, File { format: 0, rows })].into(),
+            acknowledged: Content::new(),
+        };
+        self.host.data.copies.insert(conversion.copy.clone(), copy);
+        self.operate()?;
+        Ok(conduct.count(&content, &files, &names(&[CONVERTED_MODEL])))
     }
 
     async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {

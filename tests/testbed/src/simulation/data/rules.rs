@@ -7,7 +7,7 @@ use aegis_updates_core::data::copy::CopyId;
 use aegis_updates_core::data::reading::{Amount, Loss};
 use aegis_updates_core::data::reasons::{Finding, Hold};
 
-use super::database::{Conduct, Content, Directory, STORED_MODELS, VAULT, Write};
+use super::database::{Conduct, Content, Directory, Rows, STORED_MODELS, VAULT, Write};
 use super::host::{Data, SavedCopy};
 
 /// What clients may expect of one database.
@@ -24,6 +24,8 @@ pub struct Promises {
     exposed: BTreeSet<&'static str>,
     /// The binary that served last.
     served_by: Option<Digest>,
+    /// The secrets of a process that the updater has stopped, until a later one is verified.
+    stopped_with: Rows,
     is_half_restored: bool,
     /// Each broken rule, with a description.
     pub violations: Vec<(&'static str, String)>,
@@ -76,6 +78,13 @@ impl Promises {
         }
     }
 
+    fn are_secrets_in(&self, vault: &Rows) -> bool {
+        let mut secrets = self.stopped_with.iter();
+        secrets.all(|(key, value)| vault.get(key) == Some(value))
+            || self.accepted.contains(VAULT)
+            || self.exposed.contains(VAULT)
+    }
+
     fn is_in(&self, files: &Directory, model: &str) -> bool {
         let rows = files.get(model).map(|file| &file.rows);
         let promised = self.acknowledged.get(model);
@@ -117,6 +126,8 @@ impl Data {
         promises.require("R5", is_whole, "starts on half-restored files", "");
         // A crash has emptied the vault, or `check_stop` has checked the consent.
         promises.acknowledged.remove(VAULT);
+        self.vault_clock += 1;
+        self.started_at = self.vault_clock;
         let start = |data: &mut Self| data.memory = conduct.start(&mut data.files, false);
         // What a verified release does when it restarts by itself is not the updater's doing.
         let has_started = self.records.restart.as_ref().and_then(|it| it.started);
@@ -128,14 +139,25 @@ impl Data {
         }
     }
 
-    /// Stopping a healthy database empties its vault, which needs consent.
+    /// Stopping a healthy database empties its vault, which needs an export or consent.
     pub fn check_stop(&mut self) {
         let promises = &mut self.promises;
-        let vault = promises.acknowledged.get(VAULT);
-        let is_allowed = vault.is_none_or(|rows| rows.is_empty())
-            || promises.accepted.contains(VAULT)
-            || promises.exposed.contains(VAULT);
+        let vault = promises
+            .acknowledged
+            .get(VAULT)
+            .cloned()
+            .unwrap_or_default();
+        promises.stopped_with.extend(vault);
+        let is_allowed = promises.are_secrets_in(&self.export);
         promises.require("R1", is_allowed, "stops a process that holds the", VAULT);
+    }
+
+    /// A verified process has the secrets of the one that was stopped.
+    pub fn check_verified(&mut self) {
+        let promises = &mut self.promises;
+        let is_allowed = promises.are_secrets_in(&self.memory[VAULT]);
+        promises.require("R6", is_allowed, "passes a process without its", VAULT);
+        promises.stopped_with.clear();
     }
 
     /// Whether the process lacks an acknowledged write to the model.

@@ -5,7 +5,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::data::procedure;
 use aegis_updates_core::data::reasons::{Finding, Hold};
-use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, Protection};
+use aegis_updates_core::host_machine::{DataEffect, DataOutcome, Failure, Input, Protection};
 use aegis_updates_core::plans::data_policy::DataPolicy;
 
 use super::World;
@@ -60,7 +60,15 @@ impl World {
                     let prepared = complete(procedure::protect(host, task));
                     (prepared.map(|it| it.findings), Some(task.target))
                 }
-                DataEffect::Compare => (complete(procedure::verify(host)), None),
+                DataEffect::Compare => {
+                    let restart = host.host.data.records.restart.as_ref();
+                    let has_started = restart.is_some_and(|it| it.started.is_some());
+                    let verified = complete(procedure::verify(host));
+                    if has_started && verified.is_ok() {
+                        host.host.data.check_verified();
+                    }
+                    (verified, None)
+                }
                 DataEffect::Replay => {
                     let confirmed = complete(procedure::confirm_reported(host));
                     if confirmed.is_ok() {
@@ -94,6 +102,8 @@ impl World {
     fn record_data_situations(&mut self, result: &Result<Vec<Finding>, Hold>) {
         let situation = |finding: &Finding| match finding {
             Finding::Restored { .. } => Some("data is restored"),
+            Finding::Converted { .. } => Some("data is converted"),
+            Finding::Carried(_) => Some("secrets are carried"),
             Finding::Accepted(_) => Some("a loss is accepted"),
             Finding::Lost(_) => Some("a loss is reported"),
             _ => None,
@@ -149,8 +159,32 @@ impl World {
                     model.serve_client();
                 }
             });
+            if is_polled && self.actor_random.percent(5) {
+                self.catch_up(id);
+            }
             if self.in_fault_phase() && self.actor_random.next() % 60_000 < self.config.fault_rate {
                 self.inject_data_fault(id);
+            }
+        }
+    }
+
+    /// Lets the daemon notice a database that has restarted by itself.
+    fn catch_up(&mut self, id: MemberId) {
+        let is_plan_active = self.member(id).state.active_plan().is_some();
+        let losses = self.with_data(id, |model| {
+            let records = &model.host.data.records;
+            if !model.config.uses_vault || !records.carry.is_followed || records.restart.is_some() {
+                return Vec::new();
+            }
+            let _ = complete(procedure::catch_up(model, is_plan_active));
+            let mut losses = procedure::lost_in_crash(&model.host.data.records);
+            losses.retain(|_| !model.is_killed);
+            losses
+        });
+        for lost in losses.unwrap_or_default() {
+            self.send_input(id, Input::DataLost(lost));
+            if self.is_awake(id) {
+                self.with_data(id, |it| complete(procedure::confirm_crash_reported(it)));
             }
         }
     }
@@ -183,7 +217,9 @@ impl World {
     pub(super) fn data_flags(&mut self) -> DataPolicy {
         let mut policy = DataPolicy::default();
         if let Some(data) = &self.config.data {
-            let accepts_vault = data.uses_vault && self.actor_random.percent(80);
+            let is_carried = data.can_export && data.has_login;
+            let accepts_vault =
+                data.uses_vault && self.actor_random.percent(if is_carried { 10 } else { 80 });
             policy
                 .accept_loss
                 .extend(accepts_vault.then(|| VAULT.to_owned()));

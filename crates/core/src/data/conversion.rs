@@ -1,0 +1,67 @@
+//! Decides whether a model that the old binary cannot read can be converted for it.
+//!
+//! The binary that wrote the data exports it into a copy of its own, in a form that every version
+//! reads. That copy is used only if the old binary reads the same IDs and values from it in a trial.
+
+use super::decision::Restore;
+use super::facts::{Converted, Facts, Files, Question, Stop, Trial};
+use super::reading::Reading;
+use super::unknown::Unknown;
+
+pub(super) enum Outcome {
+    Proven(Restore),
+    /// Another attempt may succeed.
+    Interrupted(Unknown),
+    Impossible,
+}
+
+pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
+    let (target, writer) = (facts.task.target, facts.writer);
+    if !facts.layout.convertible.contains(model) || target == writer {
+        return Ok(Outcome::Impossible);
+    }
+    let Converted { copy, reading } = match facts.answers.conversions.get(model) {
+        None => return Err(Stop::Ask(Question::Convert(model.to_owned()))),
+        Some(Ok(converted)) if is_complete(facts, model, &converted.reading) => converted,
+        Some(Err(why)) if why.is_interruption() => return Ok(Outcome::Interrupted(why.clone())),
+        Some(_) => return Ok(Outcome::Impossible),
+    };
+    // If the writer had to be started for the export, it must show that a start changes nothing.
+    let readers = [target, writer];
+    let readers = &readers[..=usize::from(facts.counted().is_none())];
+    let trial = facts.trial(Trial {
+        digests: [model.to_owned()].into(),
+        ..Trial::new(&Files::Copy(copy.clone()), readers)
+    })?;
+    let reads_all = |step| {
+        trial
+            .step(step)
+            .is_ok_and(|it| reading.has_same_records(model, it))
+    };
+    if !(0..readers.len()).all(reads_all) {
+        return Ok(Outcome::Impossible);
+    }
+    Ok(Outcome::Proven(Restore {
+        copy: copy.clone(),
+        models: Some([model.to_owned()].into()),
+        expected: trial.step(0).ok().cloned(),
+    }))
+}
+
+/// Whether the writer has exported all that the node should hold. A conversion would otherwise make
+/// the writer's own loss permanent.
+fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> bool {
+    let source = facts.counted().unwrap_or(exported);
+    let reads_all_files = source
+        .unread_files
+        .get(model)
+        .is_some_and(|it| it.is_empty());
+    let is_verified = !facts.is_unverified
+        || facts.files != Files::Live
+        || facts.missing.iter().all(|loss| loss.model != model)
+            && facts
+                .earlier
+                .as_ref()
+                .is_some_and(|it| it.loss(model, exported).is_none());
+    reads_all_files && is_verified && (facts.counted().is_some() || exported.has_records(model))
+}

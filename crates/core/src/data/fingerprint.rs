@@ -1,0 +1,145 @@
+//! Fingerprints of records, which show whether two binaries read the same IDs and values.
+//!
+//! Aegis parses floats inexactly, so each start may change their last digit. Rounding them before
+//! hashing would fail for the few that lie near a boundary. They are therefore left out of the hash
+//! and added to a weighted sum, which is compared with a tolerance.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::base::digest::Digest;
+
+/// A prime far from any power of two, so that a change to a float's exponent moves the sum far.
+const MODULUS: u64 = 0x9e37_79b9_7f4a_7c55;
+/// How far one float may drift, in units in the last place.
+const DRIFT_MAX: u64 = 16;
+
+/// The fingerprints of a model's tables or collections. `None` is a part that cannot be compared.
+pub type Content = BTreeMap<String, Option<Fingerprint>>;
+
+/// Identifies a set of records, regardless of their order and that of their fields.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Fingerprint {
+    /// The sum of the records' hashes.
+    hashes: [u64; 4],
+    floats: u64,
+    tolerance: u64,
+}
+
+impl Fingerprint {
+    pub fn of<'a>(records: impl IntoIterator<Item = &'a Value>) -> Self {
+        let mut fingerprint = Self::default();
+        for record in records {
+            fingerprint.add([record]);
+        }
+        fingerprint
+    }
+
+    /// Adds the record that consists of these fields.
+    pub fn add<'a>(&mut self, fields: impl IntoIterator<Item = &'a Value>) {
+        let (mut bytes, mut floats) = (Vec::new(), Vec::new());
+        for field in fields {
+            encode(field, &mut bytes, &mut floats);
+        }
+        let digest = Digest::of(&bytes);
+        let mut seed = 0;
+        for (sum, word) in self.hashes.iter_mut().zip(digest.as_bytes().chunks(8)) {
+            seed = word
+                .iter()
+                .fold(0, |word, byte| word << 8 | u64::from(*byte));
+            *sum = sum.wrapping_add(seed);
+        }
+        // The weight depends on the record and the position, so a float cannot move unnoticed.
+        for bits in floats {
+            seed = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+            let weight = (seed >> 56) + 1;
+            let sum = u128::from(self.floats) + u128::from(bits) * u128::from(weight);
+            self.floats = (sum % u128::from(MODULUS)) as u64;
+            self.tolerance += weight * DRIFT_MAX;
+        }
+    }
+
+    /// Whether the records are equal, apart from the last digit of their floats.
+    pub fn matches(&self, other: &Self) -> bool {
+        let distance = self.floats.abs_diff(other.floats);
+        self.hashes == other.hashes && distance.min(MODULUS - distance) <= self.tolerance
+    }
+}
+
+/// Appends an unambiguous encoding of `value`. Of a float, it includes only the sign.
+fn encode(value: &Value, bytes: &mut Vec<u8>, floats: &mut Vec<u64>) {
+    let text = |tag: u8, text: &str, bytes: &mut Vec<u8>| {
+        bytes.push(tag);
+        bytes.extend(text.len().to_le_bytes());
+        bytes.extend(text.as_bytes());
+    };
+    match value {
+        Value::Null => bytes.push(b'0'),
+        Value::Bool(flag) => bytes.extend([b'b', u8::from(*flag)]),
+        Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
+            Some(float) => {
+                bytes.extend([b'f', u8::from(float < 0.0)]);
+                floats.push(float.abs().to_bits());
+            }
+            None => text(b'i', &number.to_string(), bytes),
+        },
+        Value::String(string) => text(b's', string, bytes),
+        Value::Array(elements) => {
+            bytes.push(b'[');
+            elements.iter().for_each(|it| encode(it, bytes, floats));
+            bytes.push(b']');
+        }
+        Value::Object(fields) => {
+            bytes.push(b'{');
+            // Another crate in the build may make `serde_json` keep the order of fields.
+            for (name, field) in BTreeMap::from_iter(fields) {
+                text(b'k', name, bytes);
+                encode(field, bytes, floats);
+            }
+            bytes.push(b'}');
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn of(records: Value) -> Fingerprint {
+        Fingerprint::of(records.as_array().unwrap())
+    }
+
+    #[test]
+    fn only_the_order_of_records_is_ignored() {
+        let original = of(json!([{"id": 1, "v": [2.0, 2.5]}, {"id": 2, "v": "a"}]));
+        assert!(original.matches(&of(
+            json!([{"v": "a", "id": 2}, {"id": 1, "v": [2.0, 2.5]}])
+        )));
+        for (first, second) in [
+            (json!([2.5, 2.0]), json!("a")),
+            (json!([-2.0, 2.5]), json!("a")),
+            (json!([0.0, 2.5]), json!("a")),
+            (json!([2.000_000_001, 2.5]), json!("a")),
+            (json!([2.0, 2.5]), json!(null)),
+            (json!("a"), json!([2.0, 2.5])),
+        ] {
+            let changed = json!([{"id": 1, "v": first}, {"id": 2, "v": second}]);
+            assert!(!original.matches(&of(changed.clone())), "{changed}");
+        }
+    }
+
+    #[test]
+    fn last_digit_of_every_float_may_drift() {
+        let drifted = |units: i64| {
+            let float =
+                |n| f64::from_bits((f64::from(n) / 7.0).to_bits().wrapping_add_signed(units));
+            of((1..5_000).map(|n| json!([n, float(n)])).collect())
+        };
+        assert!(drifted(0).matches(&drifted(3)) && drifted(0).matches(&drifted(-3)));
+        assert!(!drifted(0).matches(&drifted(100)));
+    }
+}

@@ -1,0 +1,188 @@
+//! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
+
+use crate::base::digest::Digest;
+use crate::data::carry::{Export, ExportMode, MemoryState};
+use crate::data::facts::{Facts, Live};
+use crate::data::host::{DataHost, Process};
+use crate::data::reasons::Finding;
+use crate::data::records::Records;
+use crate::data::status::{LossCause, LostData};
+use crate::data::unknown::Unknown;
+
+/// Notices whether the process that held the memory has exited. Returns `None` for a database that
+/// keeps nothing only in memory.
+pub(super) async fn note_exit(
+    host: &mut impl DataHost,
+    records: &mut Records,
+) -> Result<Option<MemoryState>, Unknown> {
+    if host.layout().in_memory.is_empty() {
+        return Ok(None);
+    }
+    let memory = host.memory().await?;
+    records.carry.note_exit(memory, host.fence().as_ref());
+    Ok(Some(memory))
+}
+
+/// Exports the running process's memory, and adds to the facts what that leaves behind. A rehearsal
+/// only finds that out.
+pub(super) async fn export(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    facts: &mut Facts,
+) -> Result<(), Unknown> {
+    // Both are read before the export, so that neither vouches for a later write.
+    let fence = host.fence();
+    let Some(memory) = note_exit(host, records).await? else {
+        return Ok(());
+    };
+    let carry = &mut records.carry;
+    match &mut facts.live {
+        Live::Stopped => return Ok(()),
+        Live::Uncounted { why, .. } if why.is_login() => return Ok(()),
+        Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
+            in_use.clear();
+            return Ok(());
+        }
+        Live::Uncounted {
+            why: Unknown::NoResponse { .. },
+            ..
+        } => return Ok(()),
+        Live::Counted(_) | Live::Uncounted { .. } => {}
+    }
+    let mode = match carry.is_import_due {
+        _ if facts.is_rehearsal => ExportMode::Probe,
+        true => ExportMode::Merge,
+        false => ExportMode::Replace,
+    };
+    match host.export(mode).await {
+        Ok(exported) => {
+            facts.unexportable = Some(exported.left);
+            if mode != ExportMode::Probe {
+                carry.export = exported.export;
+                carry.follow(memory, fence);
+            }
+            Ok(())
+        }
+        Err(why) if why.is_interruption() && facts.counted().is_some() => Err(why),
+        // The decision asks for consent to lose all of it.
+        Err(_) => Ok(()),
+    }
+}
+
+/// Gives the running process what its predecessor held, and records what is gone. The caller stores
+/// the records.
+pub(super) async fn import(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    binary: Digest,
+) -> Result<(), Unknown> {
+    let fence = host.fence();
+    let Some(mut memory) = note_exit(host, records).await? else {
+        return Ok(());
+    };
+    if records.carry.may_have_lost {
+        settle_loss(host, records, binary, memory).await?;
+    }
+    if records.carry.is_import_due {
+        // The import replaces the evidence of what the predecessor held.
+        host.store(records).await?;
+        let export = records.carry.export;
+        let (run, is_changed) = (memory.run, memory.is_in_use());
+        host.import(export).await?;
+        records.carry.is_import_due = false;
+        if let Some(restart) = &mut records.restart {
+            restart
+                .findings
+                .retain(|it| !matches!(it, Finding::Carried(_)));
+            restart.findings.push(Finding::Carried(export));
+        }
+        // If clients may have written first, the export does not become current.
+        if !is_changed || fence.is_some() {
+            memory = MemoryState {
+                run,
+                ..host.memory().await.unwrap_or(memory)
+            };
+        }
+        records.carry.follow(memory, fence);
+    } else if records.carry.holder.is_none() {
+        records.carry.follow(memory, fence);
+    }
+    Ok(())
+}
+
+/// Finds out whether the running process has read its predecessor's secrets from the files.
+async fn settle_loss(
+    host: &mut impl DataHost,
+    records: &mut Records,
+    binary: Digest,
+    memory: MemoryState,
+) -> Result<(), Unknown> {
+    let has_secrets = match host.has_secrets().await {
+        Err(why) if why.is_interruption() => return Err(why),
+        answer => answer.ok(),
+    };
+    let is_kept = match has_secrets {
+        // A client may have written them since `memory` was read.
+        Some(true) if !memory.is_in_use() && !host.memory().await?.is_in_use() => true,
+        Some(false) => false,
+        _ => {
+            let rehearsed = records.rehearsed.as_ref();
+            rehearsed.is_some_and(|(known, survivors)| *known == binary && !survivors.is_empty())
+        }
+    };
+    records.carry.may_have_lost = false;
+    if is_kept {
+        // The older export would bring back secrets that were deleted since.
+        records.carry.export.secrets = 0;
+        records.carry.is_import_due &= records.carry.export.has_settings;
+        return Ok(());
+    }
+    let in_memory = host.layout().in_memory;
+    if let Some(reading) = &mut records.last_reading {
+        *reading = reading.only(|model| !in_memory.contains(model));
+    }
+    let restart = records.restart.as_ref();
+    let is_accepted = |model: &String| restart.is_some_and(|it| it.accepted.contains(model));
+    let lost = in_memory.into_iter().filter(|model| !is_accepted(model));
+    records.carry.lost.extend(lost);
+    Ok(())
+}
+
+/// Returns the losses that have not reached the ledger yet.
+pub fn lost_in_crash(records: &Records) -> Vec<LostData> {
+    let lost = |model: &String| LostData {
+        model: model.clone(),
+        records: None,
+        cause: LossCause::Restart,
+    };
+    records.carry.lost.iter().map(lost).collect()
+}
+
+/// Forgets those losses, once the ledger has them.
+pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unknown> {
+    let mut records = host.load().await?;
+    records.carry.lost.clear();
+    host.store(&records).await
+}
+
+/// Handles a database that has restarted by itself, and deletes the export once the plan has ended.
+/// Does nothing during a planned restart.
+pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
+    let mut records = host.load().await?;
+    if records.restart.is_some() || records.is_uncountable {
+        return Ok(());
+    }
+    let result = match host.process().await? {
+        Process::Running(binary) => import(host, &mut records, binary).await,
+        Process::Stopped { .. } => note_exit(host, &mut records).await.map(drop),
+    };
+    let is_spent = result.is_ok() && !is_plan_active && !records.carry.is_import_due;
+    if is_spent {
+        records.carry.export = Export::default();
+    }
+    host.store(&records).await?;
+    if is_spent {
+        host.delete_export().await?;
+    }
+    result
+}

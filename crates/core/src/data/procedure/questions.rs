@@ -1,0 +1,71 @@
+//! Gathers the facts that the decision asks for.
+
+use crate::data::copy::CopyId;
+use crate::data::decision::{Start, decide};
+use crate::data::facts::{Conversion, Converted, Facts, Question, Stop, Trial};
+use crate::data::host::{DataHost, Sampling};
+use crate::data::reasons::Hold;
+use crate::data::unknown::Unknown;
+
+/// How often a trial is run if its files were torn or it was interrupted.
+const TRIAL_ATTEMPTS: usize = 3;
+
+/// Answers the decision's questions until it allows or refuses the start.
+pub(super) async fn answer_and_decide(
+    host: &mut impl DataHost,
+    facts: &mut Facts,
+) -> Result<Start, Hold> {
+    loop {
+        match decide(facts) {
+            Ok(start) => return Ok(start),
+            Err(Stop::Hold(hold)) => return Err(hold),
+            Err(Stop::Ask(Question::Trial(trial))) => {
+                let mut outcome = host.trial(&facts.task, &trial).await;
+                for _ in 1..TRIAL_ATTEMPTS {
+                    match &outcome {
+                        Ok(outcome) if !outcome.torn.is_empty() => {}
+                        Err(Unknown::Failed { .. } | Unknown::NoResponse { .. }) => {}
+                        _ => break,
+                    }
+                    outcome = host.trial(&facts.task, &trial).await;
+                }
+                facts.answers.trials.insert(trial, outcome);
+            }
+            Err(Stop::Ask(Question::Changes(copy))) => {
+                let models = host.changed_models(&copy).await?;
+                facts.answers.changes.insert(copy, models);
+            }
+            Err(Stop::Ask(Question::Convert(model))) => {
+                let converted = convert(host, facts, &model).await;
+                facts.answers.conversions.insert(model, converted);
+            }
+            Err(Stop::Ask(Question::Recount)) => {
+                facts.answers.recount = Some(host.count(Sampling::Once).await);
+            }
+        }
+    }
+}
+
+/// Exports a model from the live database if that responds, and otherwise from a copy of its files.
+async fn convert(
+    host: &mut impl DataHost,
+    facts: &Facts,
+    model: &str,
+) -> Result<Converted, Unknown> {
+    let copies = host.copies().await?;
+    let mut number = 1;
+    while copies.iter().any(|it| it.id == CopyId::converted(number)) {
+        number += 1;
+    }
+    let (model, copy) = (model.to_owned(), CopyId::converted(number));
+    let conversion = Conversion { model, copy };
+    let source = facts
+        .counted()
+        .is_none()
+        .then(|| Trial::new(&facts.files, &[facts.writer]));
+    let reading = host
+        .convert(&facts.task, &conversion, source.as_ref())
+        .await?;
+    let copy = conversion.copy;
+    Ok(Converted { copy, reading })
+}

@@ -1,0 +1,103 @@
+//! Exports an Aegis server's documents in the plain form that every version reads: one file per
+//! collection, with a JSON array of its documents. Inserting them through the API instead would
+//! rewrite the file for each one.
+
+use std::fs::File;
+use std::io::{self, BufWriter, Write};
+
+use aegis_updates_core::data::fingerprint::{Content, Fingerprint};
+use aegis_updates_core::data::reading::{Count, Items, Reading};
+use aegis_updates_core::data::unknown::Unknown;
+use serde::Deserialize;
+use serde_json::Value;
+use serde_json::value::RawValue;
+
+use super::Aegis;
+use super::count::{bad_response, encode_path_segment};
+use crate::adapter::json_stream;
+use crate::files::io_context;
+use crate::protection::io_failure;
+
+/// The name of the model, and of its directory.
+pub const DOCUMENTS_MODEL: &str = "documents";
+
+#[derive(Deserialize)]
+struct Document {
+    id: Value,
+    /// Includes `_id`. It is written as it was received, so no number is rounded.
+    data: Box<RawValue>,
+}
+
+struct CollectionFile {
+    /// The first error replaces the writer.
+    writer: io::Result<BufWriter<File>>,
+    count: u64,
+    fingerprint: Fingerprint,
+}
+
+impl CollectionFile {
+    fn add(&mut self, Document { id, data }: Document) {
+        self.write(if self.count == 0 { "[" } else { "," });
+        self.write(data.get());
+        self.count += 1;
+        // A document that cannot be parsed gets a fingerprint that no trial confirms.
+        let data = serde_json::from_str(data.get()).unwrap_or_default();
+        self.fingerprint.add([&id, &data]);
+    }
+
+    fn write(&mut self, text: &str) {
+        if let Ok(writer) = &mut self.writer
+            && let Err(error) = writer.write_all(text.as_bytes())
+        {
+            self.writer = Err(error);
+        }
+    }
+
+    fn finish(mut self) -> io::Result<()> {
+        self.write(if self.count == 0 { "[]" } else { "]" });
+        self.writer?.flush()
+    }
+}
+
+pub(super) fn documents_path(collection: &str) -> String {
+    let name = encode_path_segment(collection);
+    format!("/api/v1/documents/collections/{name}/documents")
+}
+
+impl Aegis {
+    /// Writes every collection to a file that `create` opens, and returns their counts and
+    /// fingerprints.
+    pub async fn export_documents(
+        &self,
+        create: impl Fn(&str) -> Result<File, Unknown>,
+    ) -> Result<Reading, Unknown> {
+        let (mut items, mut content) = (Items::new(), Content::new());
+        for name in self.count_documents().await?.into_keys() {
+            let file_name = format!("{name}.json");
+            if name.contains(['/', '\0']) || file_name.len() > 255 {
+                return Err(bad_response(format!(
+                    "collection {name:?} cannot be stored in a file"
+                )));
+            }
+            let file = CollectionFile {
+                writer: Ok(BufWriter::new(create(&file_name)?)),
+                count: 0,
+                fingerprint: Fingerprint::default(),
+            };
+            let response = self.stream(&documents_path(&name), None).await?;
+            let [file] =
+                json_stream::fold(response, [("documents", file)], CollectionFile::add).await?;
+            items.insert(name.clone(), file.count);
+            content.insert(name, Some(file.fingerprint));
+            let written = file
+                .finish()
+                .map_err(io_context("write", std::path::Path::new(&file_name)));
+            written.map_err(io_failure)?;
+        }
+        Ok(Reading {
+            models: [(DOCUMENTS_MODEL.to_owned(), Count::Exact(items))].into(),
+            contents: [(DOCUMENTS_MODEL.to_owned(), content)].into(),
+            ..Reading::default()
+        })
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads and writes the secrets of an Aegis server. Up to 0.3.0, each start generates a new master
+//! key, which makes the stored secrets unreadable. No error here has a secret's name or value.
+
+use std::collections::BTreeMap;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use aegis_updates_core::data::reading::Items;
+use aegis_updates_core::data::unknown::Unknown;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::Aegis;
+use super::count::{bad_response, encode_path_segment};
+
+pub const VAULT_MODEL: &str = "vault";
+pub const TRANSIT_KEYS: &str = "transit keys";
+const SECRETS_PATH: &str = "/api/v1/vault/secrets";
+/// `{"secrets":{}}`, with the nonce and the tag of its encryption.
+const EMPTY_VAULT_BYTES: u64 = 42;
+
+/// Values by name. It has no `Debug`, so that it cannot be logged.
+#[derive(Default, Serialize, Deserialize)]
+pub struct Secrets(pub BTreeMap<String, String>);
+
+#[derive(Deserialize)]
+pub struct VaultStatus {
+    #[serde(default)]
+    pub sealed: bool,
+    pub secret_count: u64,
+    #[serde(default)]
+    pub transit_key_count: u64,
+}
+
+impl VaultStatus {
+    pub(super) fn items(&self) -> Items {
+        let counts = [
+            (VAULT_MODEL, self.secret_count),
+            (TRANSIT_KEYS, self.transit_key_count),
+        ];
+        counts.map(|(item, count)| (item.to_owned(), count)).into()
+    }
+}
+
+/// Returns when the vault's files were last written, unless they are empty. `inspect` reads the
+/// metadata of a path in the data directory.
+pub fn written_unix_ms<E>(
+    inspect: impl Fn(&Path) -> Result<Option<Metadata>, E>,
+) -> Result<Option<u64>, E> {
+    let files = [
+        inspect(Path::new("vault/vault.dat"))?,
+        inspect(Path::new("vault/transit.dat"))?,
+    ];
+    let used = files
+        .iter()
+        .flatten()
+        .filter(|it| it.len() > EMPTY_VAULT_BYTES);
+    Ok(used
+        .map(|it| (it.mtime() * 1000 + it.mtime_nsec() / 1_000_000).cast_unsigned())
+        .max())
+}
+
+impl Aegis {
+    pub async fn vault_status(&self) -> Result<VaultStatus, Unknown> {
+        let status = self.call(Method::GET, "/api/v1/vault/status", None).await?;
+        serde_json::from_value(status)
+            .map_err(|_| bad_response("the response has no secret_count".to_owned()))
+    }
+
+    /// Reads up to `limit` secrets.
+    pub async fn read_secrets(&self, limit: usize) -> Result<Secrets, Unknown> {
+        // A session outlives a change of the password, but the import will have to log in.
+        self.tokens().remove(&self.settings.address);
+        let mut secrets = Secrets::default();
+        let mut unread = Vec::new();
+        for name in self.list_secrets().await?.into_iter().take(limit) {
+            match self.read_secret(&name).await? {
+                Some(value) => drop(secrets.0.insert(name, value)),
+                None => unread.push(name),
+            }
+        }
+        // Aegis responds with 404 to any failure, and not only for a secret that was just deleted.
+        if !unread.is_empty()
+            && self
+                .list_secrets()
+                .await?
+                .iter()
+                .any(|it| unread.contains(it))
+        {
+            return Err(bad_response(
+                "the vault does not return a secret that it lists".to_owned(),
+            ));
+        }
+        Ok(secrets)
+    }
+
+    /// Writes the secrets that the server lacks, and reads each one back.
+    pub async fn import_secrets(&self, secrets: &Secrets) -> Result<(), Unknown> {
+        if self.vault_status().await?.sealed {
+            return Err(sealed());
+        }
+        for (name, value) in &secrets.0 {
+            if self.read_secret(name).await?.is_some() {
+                continue;
+            }
+            self.call_secret(Method::PUT, name, Some(&json!({ "value": value })))
+                .await?;
+            if self.read_secret(name).await?.is_none() {
+                return Err(bad_response(
+                    "the vault does not keep an imported secret".to_owned(),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    async fn list_secrets(&self) -> Result<Vec<String>, Unknown> {
+        let list = self.call(Method::GET, SECRETS_PATH, None).await?;
+        Vec::deserialize(&list["keys"])
+            .map_err(|_| bad_response("the vault does not list its secrets".to_owned()))
+    }
+
+    async fn read_secret(&self, name: &str) -> Result<Option<String>, Unknown> {
+        match self.call_secret(Method::GET, name, None).await {
+            Err(Unknown::NotCountable) => Ok(None),
+            secret => Ok(secret?["value"].as_str().map(str::to_owned)),
+        }
+    }
+
+    async fn call_secret(
+        &self,
+        method: Method,
+        name: &str,
+        body: Option<&Value>,
+    ) -> Result<Value, Unknown> {
+        let path = format!("{SECRETS_PATH}/{}", encode_path_segment(name));
+        self.call(method, &path, body).await.map_err(|mut why| {
+            if let Unknown::NoResponse { detail } | Unknown::BadResponse { detail } = &mut why {
+                *detail = detail.replace(&path, SECRETS_PATH);
+            }
+            why
+        })
+    }
+}
+
+pub fn sealed() -> Unknown {
+    bad_response("the vault is sealed".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
+    use super::*;
+
+    #[test]
+    fn empty_vault_has_no_time_of_writing() {
+        let file = tempfile::tempfile().unwrap();
+        for (bytes, expected) in [(42, None), (300, Some(100_250))] {
+            file.set_len(bytes).unwrap();
+            file.set_modified(UNIX_EPOCH + Duration::from_millis(100_250))
+                .unwrap();
+            assert_eq!(
+                written_unix_ms(|_| file.metadata().map(Some)).unwrap(),
+                expected
+            );
+        }
+    }
+}

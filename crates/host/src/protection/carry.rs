@@ -1,0 +1,247 @@
+//! The file that carries Aegis's secrets and shield settings across a restart. Only the daemon's user
+//! can read it, and no other file, message or process of this tool gets its content.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+
+use aegis_updates_core::data::carry::{Export, ExportMode, Exported, MemoryState, Run};
+use aegis_updates_core::data::procedure;
+use aegis_updates_core::data::reading::{Amount, Loss};
+use aegis_updates_core::data::status::LostData;
+use aegis_updates_core::data::unknown::Unknown;
+use serde::{Deserialize, Serialize};
+
+use super::helper::Helper;
+use super::session::{Session, unix_ms};
+use super::state::State;
+use super::{Protector, io_failure};
+use crate::adapter::aegis::Aegis;
+use crate::adapter::aegis::shield::Shield;
+use crate::adapter::aegis::vault::{self, Secrets, TRANSIT_KEYS, VAULT_MODEL};
+use crate::files::{self, run_blocking};
+use crate::process::{ProcessIdentity, proc};
+use crate::{boot_clock, json_file};
+
+const FILE: &str = "carried.json";
+
+#[derive(Default, Serialize, Deserialize)]
+struct Carried {
+    secrets: Secrets,
+    shield: Shield,
+}
+
+/// Returns the export's path, and that of a write which a crash has interrupted.
+fn paths(helper: &Helper) -> [PathBuf; 2] {
+    let path = helper.directory.join(FILE);
+    let unfinished = files::sibling_path(&path, ".", ".writing");
+    [path, unfinished]
+}
+
+/// Describes an export that is on this host, for `doctor`.
+pub async fn remaining_export(helper: &Helper) -> Option<String> {
+    let path = paths(helper).into_iter().find(|path| path.exists())?;
+    let state = State::load(helper).await;
+    let advice = if state.is_ok_and(|it| !it.records.carry.is_import_due) {
+        "The daemon deletes it when the plan ends"
+    } else {
+        "They are not imported yet. The daemon imports them once the database runs, accepts the login and has \
+         an unsealed vault"
+    };
+    Some(format!(
+        "{} holds secrets or shield settings from before a restart. {advice}",
+        path.display()
+    ))
+}
+
+impl Session<'_> {
+    pub(super) async fn memory_state(&self) -> Result<MemoryState, Unknown> {
+        let run = self.running.and_then(|it| {
+            let age_ms = boot_clock::now_ms().saturating_sub(proc::start_ms(it.pid)?);
+            Some(Run {
+                id: (it.pid, it.start_ticks),
+                started_unix_ms: unix_ms().saturating_sub(age_ms),
+            })
+        });
+        let written_unix_ms = match self.location().map(|it| vault_written_in(&it.path)) {
+            None => None,
+            Some(Ok(written)) => written,
+            // The daemon's sandbox hides the directory.
+            Some(Err(_)) => self.survey().await?.and_then(|it| it.vault_written_unix_ms),
+        };
+        Ok(MemoryState {
+            run,
+            written_unix_ms,
+        })
+    }
+
+    pub(super) async fn export_memory(&self, mode: ExportMode) -> Result<Exported, Unknown> {
+        if !self.protector.carries_secrets {
+            return Err(Unknown::unavailable("`database.carry_secrets` is off"));
+        }
+        let aegis = self.protector.adapter.as_aegis()?;
+        let (secrets, left) = read_vault(aegis, mode).await?;
+        if mode == ExportMode::Probe {
+            return Ok(Exported {
+                left,
+                ..Exported::default()
+            });
+        }
+        let shield = match aegis.read_shield().await {
+            Err(why) if why.is_interruption() => return Err(why),
+            shield => shield.unwrap_or_default(),
+        };
+        // Its successor would have responded with nothing.
+        if !self.running.is_some_and(ProcessIdentity::is_running) {
+            return Err(Unknown::failed("the database exited during the export"));
+        }
+        let mut carried = Carried { secrets, shield };
+        if mode == ExportMode::Merge {
+            let mut older = self.read_export().await?;
+            older.secrets.0.append(&mut carried.secrets.0);
+            carried.secrets = older.secrets;
+            carried.shield.add_missing(older.shield);
+        }
+        let export = Export {
+            secrets: carried.secrets.0.len() as u64,
+            has_settings: !carried.shield.is_default(),
+        };
+        if export.is_empty() {
+            self.remove_export().await?;
+        } else {
+            let [path, _] = paths(&self.protector.helper);
+            run_blocking(move || json_file::write(&path, &carried))
+                .await
+                .map_err(io_failure)?;
+        }
+        Ok(Exported { export, left })
+    }
+
+    pub(super) async fn import_memory(&self, parts: Export) -> Result<(), Unknown> {
+        tracing::info!("importing what a restart forgot");
+        let (aegis, carried) = (
+            self.protector.adapter.as_aegis()?,
+            self.read_export().await?,
+        );
+        if parts.secrets > 0 {
+            aegis.import_secrets(&carried.secrets).await?;
+        }
+        if parts.has_settings {
+            aegis.import_shield(carried.shield, unix_ms()).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn remove_export(&self) -> Result<(), Unknown> {
+        let paths = paths(&self.protector.helper);
+        let remove = move || {
+            paths
+                .iter()
+                .try_for_each(|path| files::remove_durably(path))
+        };
+        run_blocking(remove).await.map_err(io_failure)
+    }
+
+    /// A missing file counts as empty. The comparison after the import then reports the loss.
+    async fn read_export(&self) -> Result<Carried, Unknown> {
+        let [path, _] = paths(&self.protector.helper);
+        match run_blocking(move || json_file::read(&path)).await {
+            Ok(carried) => Ok(carried.unwrap_or_default()),
+            Err(error) if error.source.raw_os_error().is_some() => Err(io_failure(error)),
+            // The parser's message could quote a secret.
+            Err(error) => Err(Unknown::unavailable(format!(
+                "{} is damaged",
+                error.path.display()
+            ))),
+        }
+    }
+}
+
+/// Returns the secrets, and what the vault holds apart from them.
+async fn read_vault(aegis: &Aegis, mode: ExportMode) -> Result<(Secrets, Vec<Loss>), Unknown> {
+    let status = aegis.vault_status().await?;
+    let total = status.secret_count + status.transit_key_count;
+    let secrets = match mode {
+        _ if status.secret_count == 0 => Ok(Secrets::default()),
+        _ if status.sealed => Err(vault::sealed()),
+        ExportMode::Probe => aegis.read_secrets(1).await,
+        ExportMode::Replace | ExportMode::Merge => {
+            tracing::info!("exporting what a restart forgets");
+            aegis.read_secrets(usize::MAX).await
+        }
+    };
+    let (secrets, left) = match secrets {
+        Ok(secrets) => {
+            let (missing, items) = (status.transit_key_count, vec![TRANSIT_KEYS.to_owned()]);
+            (
+                secrets,
+                (missing > 0).then_some(Amount::Records {
+                    missing,
+                    total,
+                    items,
+                }),
+            )
+        }
+        Err(why) if why.is_interruption() => return Err(why),
+        Err(why) => (Secrets::default(), Some(Amount::NotServed { total, why })),
+    };
+    Ok((
+        secrets,
+        Vec::from_iter(left.map(|it| Loss::new(VAULT_MODEL, it))),
+    ))
+}
+
+/// Reads only metadata, and fails at a link, which only the database's user may follow.
+fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
+    fs::read_dir(data_dir)?
+        .next()
+        .ok_or(ErrorKind::NotFound)??;
+    let inspect = |path: &Path| match fs::symlink_metadata(data_dir.join(path)) {
+        Ok(metadata) if metadata.is_symlink() => Err(io::Error::from(ErrorKind::InvalidInput)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        metadata => metadata.map(Some),
+    };
+    inspect(Path::new("vault"))?;
+    vault::written_unix_ms(inspect)
+}
+
+impl Protector {
+    /// Imports the export into a database that has restarted by itself, and deletes it once the plan
+    /// has ended. Returns what such a restart has lost, until `confirm_crash_reported`.
+    pub async fn catch_up(&self) -> Result<Vec<LostData>, Unknown> {
+        let Some(carry) = self.memory.carry.borrow().clone() else {
+            return Ok(Vec::new());
+        };
+        let is_plan_active = || self.link.applied().is_none_or(|it| it.is_plan_active);
+        let has_exited = carry.holder.as_ref().is_some_and(|holder| {
+            let (pid, start_ticks) = holder.run.id;
+            !ProcessIdentity { pid, start_ticks }.is_running()
+        });
+        let is_due = if has_exited || !carry.lost.is_empty() {
+            true
+        } else if carry.is_import_due
+            || carry.may_have_lost
+            || carry.is_followed && carry.holder.is_none()
+        {
+            self.adapter.health().await.healthy
+        } else {
+            paths(&self.helper).iter().any(|path| path.exists()) && !is_plan_active()
+        };
+        if !is_due {
+            return Ok(Vec::new());
+        }
+        let Some(mut session) = Session::try_open(self).await.transpose()? else {
+            return Ok(Vec::new());
+        };
+        let result = procedure::catch_up(&mut session, is_plan_active()).await;
+        let lost = procedure::lost_in_crash(&session.state.records);
+        match result {
+            Err(why) if lost.is_empty() => Err(why),
+            _ => Ok(lost),
+        }
+    }
+
+    pub async fn confirm_crash_reported(&self) -> Result<(), Unknown> {
+        procedure::confirm_crash_reported(&mut Session::open(self).await?).await
+    }
+}

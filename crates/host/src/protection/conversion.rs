@@ -1,0 +1,71 @@
+//! Exports a model into a copy of its own, in the helper process. The export goes to a directory in
+//! the scratch copy, whether it comes from the live database or from a trial's.
+
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use aegis_updates_core::data::facts::Conversion;
+use aegis_updates_core::data::reading::Reading;
+use aegis_updates_core::data::unknown::Unknown;
+
+use super::file_jobs::{Location, check_room, check_room_with};
+use super::io_failure;
+use crate::adapter::Adapter;
+use crate::copies::{DataDir, EXPORT, Store};
+
+/// Exports from the live database. `is_wanted` tells whether the daemon is still waiting.
+pub async fn run(
+    location: &Location,
+    conversion: &Conversion,
+    adapter: &Adapter,
+    is_wanted: impl Fn() -> bool,
+) -> Result<Reading, Unknown> {
+    let data = location.open()?;
+    let store = Store::create(&data).map_err(io_failure)?;
+    check_room(&data, &store, 1)?;
+    let convert = async {
+        let scratch = store.empty_scratch().map_err(io_failure)?;
+        let reading = export(conversion, adapter, &data, &scratch).await?;
+        if !is_wanted() {
+            return Err(Unknown::failed("it was cancelled"));
+        }
+        keep(conversion, &data, &store).map(|()| reading)
+    };
+    let result = convert.await;
+    store.remove_scratch().map_err(io_failure)?;
+    result
+}
+
+/// Writes the export below `scratch`. Its files are as readable as the model's directory in `data`.
+pub async fn export(
+    conversion: &Conversion,
+    adapter: &Adapter,
+    data: &DataDir,
+    scratch: &DataDir,
+) -> Result<Reading, Unknown> {
+    let original = data
+        .inspect(Path::new(&conversion.model))
+        .map_err(io_failure)?;
+    let mode = original.map_or(0o600, |it| it.permissions().mode() & 0o666);
+    let directory = Path::new(EXPORT);
+    scratch
+        .run("create", directory, |path| fs::create_dir(path))
+        .map_err(io_failure)?;
+    let create = |name: &str| {
+        let created = scratch.run("create", &directory.join(name), |path| {
+            let file = File::create_new(path)?;
+            file.set_permissions(Permissions::from_mode(mode))?;
+            Ok(file)
+        });
+        created.map_err(io_failure)
+    };
+    adapter.as_aegis()?.export_documents(create).await
+}
+
+/// Makes the export a copy. Fails unless the rollback still has room to save the files that it
+/// replaces and to restore this copy, which is larger than the compressed files.
+pub fn keep(conversion: &Conversion, data: &DataDir, store: &Store) -> Result<(), Unknown> {
+    let saved = store.save_export(data, &conversion.copy, &conversion.model);
+    check_room_with(data, store, 1, saved.map_err(io_failure)?)
+}

@@ -1,0 +1,152 @@
+//! Cases for carried secrets, conversions and the comparison of values.
+
+use aegis_updates_testbed::simulation::data::database::{Rows, VAULT};
+
+use super::*;
+
+fn with_release(conduct: Conduct) -> DataConfig {
+    DataConfig {
+        conduct: [(Digest::of(b"new"), conduct)].into(),
+        ..DataConfig::default()
+    }
+}
+
+fn running(host: &ModelHost<'_>) -> Digest {
+    host.host.process.as_ref().unwrap().digest
+}
+
+fn put(host: &mut ModelHost<'_>, model: &'static str, key: u64) {
+    let conduct = host.config.conduct_of(running(host));
+    let data = &mut host.host.data;
+    let rows = data.memory.entry(model).or_default();
+    rows.insert(key, key);
+    conduct.write(&mut data.files, model, rows);
+    if model == VAULT {
+        data.touch_vault();
+    }
+}
+
+/// Restarts and verifies the database, and lets clients in.
+fn run(host: &mut ModelHost<'_>, task: &DataTask) -> Vec<Finding> {
+    restart(host, task);
+    let findings = verify(host).unwrap();
+    host.host.data.fence = None;
+    findings
+}
+
+/// The database crashes, and its process manager starts it again.
+fn crash(host: &mut ModelHost<'_>) {
+    let binary = running(host);
+    host.host.data.start(binary, host.config.conduct_of(binary));
+}
+
+fn is_loss_reported(host: &ModelHost<'_>) -> bool {
+    !procedure::lost_in_crash(&host.host.data.records).is_empty()
+}
+
+#[test]
+fn crash_during_the_plan_loses_only_newer_secrets() {
+    for (has_newer, is_rolled_back) in [(false, false), (false, true), (true, false), (true, true)]
+    {
+        with_host(DataConfig::default(), |host| {
+            let rollback = DataTask::recovery(running(host));
+            put(host, VAULT, 1);
+            run(host, &update_to("new"));
+            if has_newer {
+                put(host, VAULT, 2);
+            }
+            crash(host);
+            let is_reported = if is_rolled_back {
+                run(host, &rollback)
+                    .iter()
+                    .any(|it| matches!(it, Finding::Lost(_)))
+            } else {
+                complete(procedure::catch_up(host, true)).unwrap();
+                is_loss_reported(host)
+            };
+            assert_eq!(host.host.data.memory[VAULT], Rows::from([(1, 1)]));
+            assert_eq!(is_reported, has_newer);
+        });
+    }
+}
+
+#[test]
+fn export_outlives_the_plan_only_while_its_import_is_due() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        run(host, &update_to("new"));
+        crash(host);
+        host.host.data.login_refused_until_ms = u64::MAX;
+        complete(procedure::catch_up(host, false)).unwrap_err();
+        assert_eq!(host.host.data.export.len(), 1);
+
+        host.host.data.login_refused_until_ms = 0;
+        complete(procedure::catch_up(host, false)).unwrap();
+        assert_eq!(host.host.data.memory[VAULT].len(), 1);
+        assert!(host.host.data.export.is_empty() && !is_loss_reported(host));
+
+        crash(host);
+        complete(procedure::catch_up(host, false)).unwrap();
+        assert!(is_loss_reported(host));
+    });
+}
+
+#[test]
+fn rehearsal_refuses_changed_values() {
+    let conduct = Conduct {
+        format: 0,
+        harm: Some((Harm::ChangesValues, "keys")),
+        shows_in_trials: true,
+    };
+    with_host(with_release(conduct), |host| {
+        let hold = complete(procedure::rehearse(host, &update_to("new"))).unwrap_err();
+        assert!(hold.to_string().contains("(keys: values differ)"), "{hold}");
+    });
+}
+
+#[test]
+fn automatic_rollback_converts_with_and_without_a_login() {
+    for has_login in [true, false] {
+        let config = with_release(Conduct {
+            format: 1,
+            ..Conduct::default()
+        });
+        with_host(
+            DataConfig {
+                has_login,
+                ..config
+            },
+            |host| {
+                let rollback = DataTask::recovery(running(host));
+                run(host, &update_to("new"));
+                put(host, "documents", 99);
+                let before = host.host.data.memory.clone();
+                run(host, &rollback);
+                assert_eq!(host.host.data.memory, before);
+                assert!(!host.host.data.copies.keys().any(CopyId::is_converted));
+            },
+        );
+    }
+}
+
+#[test]
+fn rollback_notices_a_file_that_changed_its_encoding_after_the_rehearsal() {
+    with_host(
+        with_release(Conduct {
+            format: 1,
+            ..Conduct::default()
+        }),
+        |host| {
+            let rollback = DataTask {
+                policy: DataPolicy::default(),
+                ..DataTask::recovery(running(host))
+            };
+            run(host, &update_to("new"));
+            host.host.data.files.get_mut("documents").unwrap().format = 0;
+            complete(procedure::rehearse(host, &rollback)).unwrap();
+            put(host, "documents", 99);
+            run(host, &rollback);
+            assert!(host.host.data.memory["documents"].contains_key(&99));
+        },
+    );
+}
