@@ -296,3 +296,34 @@ fn staging_fails_if_the_host_cannot_find_its_database() {
     };
     assert_eq!(failure.detail, "no process was found");
 }
+
+#[test]
+fn paused_plan_is_explained_while_a_command_is_due() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Paused {
+        direction: Direction::Forward,
+        quorum_lost: false,
+    };
+    fixture.progress(2).status = progress::Status::Updated;
+    fixture.host(2).unhealthy_for = Some(Millis(600_000));
+    let decision = crate::decision::decide::decide(&fixture.state, &fixture.view);
+    assert!(matches!(decision.proposal, Some(Command::FailNode(_))));
+    assert!(explain_waits(&fixture).iter().any(|it| it.code == "paused"));
+}
+
+#[test]
+fn suggested_plan_allows_drift_only_if_it_includes_that_node() {
+    let mut fixture = Fixture::with_nodes(3);
+    set_running(&mut fixture, 2, "1.0.0", b"old");
+    fixture.node(2).database.installed = Some(Digest::of(b"new"));
+    for (command, flag) in [
+        ("roll VERSION", " --allow-drift"),
+        ("restart --nodes n3", ""),
+    ] {
+        let command = format!("aegis-updates {command}");
+        let wait = Wait::new(WaitKind::NeedsPerson, "database_down", None, String::new());
+        let mut waits = [wait.help("to repair it", command.clone())];
+        crate::decision::degraded::add_flags(&fixture.state, &fixture.view, &mut waits);
+        assert_eq!(commands(&waits[0]), [command + flag]);
+    }
+}
