@@ -51,11 +51,7 @@ pub(super) fn convert(facts: &Facts, model: &str) -> Result<Outcome, Stop> {
 /// Whether the writer has exported all that the node should hold. A conversion would otherwise make
 /// the writer's own loss permanent.
 fn is_complete(facts: &Facts, model: &str, exported: &Reading) -> bool {
-    let source = facts.counted().unwrap_or(exported);
-    let reads_all_files = source
-        .unread_files
-        .get(model)
-        .is_some_and(|it| it.is_empty());
+    let reads_all_files = facts.counted().unwrap_or(exported).reads_all_files(model);
     let is_verified = !facts.is_unverified
         || facts.files != Files::Live
         || facts.missing.iter().all(|loss| loss.model != model)

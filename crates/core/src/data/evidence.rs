@@ -198,7 +198,7 @@ fn forecast(facts: &Facts, new: &Reading, old: Result<&Reading, &str>) -> Vec<Fi
         return vec![Finding::RollbackWouldLose(Vec::new())];
     };
     let can_convert = |loss: &Loss| {
-        facts.layout.convertible.contains(&loss.model) && new.has_same_records(&loss.model, new)
+        facts.layout.convertible.contains(&loss.model) && new.reads_all_files(&loss.model)
     };
     let (converted, lost): (Vec<_>, Vec<_>) = new.losses(old).into_iter().partition(can_convert);
     let converted = converted

@@ -89,6 +89,11 @@ impl Reading {
         self.total(model).is_some_and(|total| total > 0)
     }
 
+    /// Whether the model's files are known, and each has yielded its records.
+    pub fn reads_all_files(&self, model: &str) -> bool {
+        self.unread_files.get(model).is_some_and(BTreeSet::is_empty)
+    }
+
     pub fn is_approximate(&self, model: &str) -> bool {
         matches!(self.models.get(model), Some(Count::Approximate(_)))
     }

@@ -78,7 +78,7 @@ impl Aegis {
 
     async fn collection(&self, name: &str) -> Result<Fingerprint, Unknown> {
         let response = self.stream(&documents_path(name), None).await?;
-        let add = |all: &mut Fingerprint, it: Value| all.add([&it["id"], &it["data"]]);
+        let add = |all: &mut Fingerprint, it: Value| add_fields(all, &it, &["id", "data"]);
         let [documents] =
             json_stream::fold(response, [("documents", Fingerprint::default())], add).await?;
         Ok(documents)
@@ -108,7 +108,7 @@ impl Aegis {
         let response = self.stream(KEYS_PATH, None).await?;
         let add = |(keys, any_expires): &mut (Fingerprint, bool), key: Value| {
             if key["ttl"].is_null() {
-                keys.add([&key["key"], &key["value"]]);
+                add_fields(keys, &key, &["key", "value"]);
             } else {
                 *any_expires = true;
             }
@@ -131,7 +131,7 @@ impl Aegis {
             ),
         ];
         let add = |(all, fields): &mut (Fingerprint, &[&str]), record: Value| {
-            all.add(fields.iter().map(|field| &record[field]));
+            add_fields(all, &record, fields);
         };
         let [(nodes, _), (edges, _)] = json_stream::fold(response, arrays, add).await?;
         Ok([("nodes", nodes), ("edges", edges)]
@@ -193,9 +193,15 @@ fn consent(data: &DataDir) -> Option<Fingerprint> {
 fn project<'a>(records: impl IntoIterator<Item = &'a Value>, fields: &[&str]) -> Fingerprint {
     let mut fingerprint = Fingerprint::default();
     for record in records {
-        fingerprint.add(fields.iter().map(|field| &record[field]));
+        add_fields(&mut fingerprint, record, fields);
     }
     fingerprint
+}
+
+/// A record of an unknown shape is added whole, or all such records would look the same.
+fn add_fields(fingerprint: &mut Fingerprint, record: &Value, fields: &[&str]) {
+    let values: Option<Vec<&Value>> = fields.iter().map(|field| record.get(field)).collect();
+    fingerprint.add(values.unwrap_or_else(|| vec![record]));
 }
 
 fn members(object: &Value) -> impl Iterator<Item = &Value> {
