@@ -42,6 +42,8 @@ const REGRESSION_SEEDS: [u64; 6] = [60, 30_816, 40_097, 40_171, 6_000_065, 7_200
 /// How long to wait for a known problem to be reported or to clear. A database that crashed twice
 /// counts as healthy again after a minute.
 const REPORT_TIMEOUT_MS: u64 = 70_000;
+/// For this long after the faults, a delayed sample can still report a problem that has ended.
+const LATE_SAMPLE_MS: u64 = 8_000;
 
 /// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
 /// recovery failed. `first` is the command to start with.
@@ -88,6 +90,10 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             .iter()
             .find(|command| !transcript.contains(*command));
         let Some(suggestion) = first.take().or(untried.or(commands.first()).cloned()) else {
+            if world.now < world.config.faults_end_ms + LATE_SAMPLE_MS {
+                world.run_until(500, |_| false);
+                continue;
+            }
             return Err(format!(
                 "no suggestion applies: {needs_operator:?}; commands so far: {transcript:?}"
             ));
