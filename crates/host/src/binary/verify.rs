@@ -94,6 +94,20 @@ impl FileIdentity {
         }
     }
 
+    /// Whether only the file's metadata, such as its mode, differs.
+    pub(super) fn has_content_of(self, other: Self) -> bool {
+        let Self {
+            changed_s,
+            changed_ns,
+            ..
+        } = other;
+        Self {
+            changed_s,
+            changed_ns,
+            ..self
+        } == other
+    }
+
     /// Whether the clock has moved past the file's change time, so that a later write would be
     /// detected. The kernel's timestamps advance only every few milliseconds, and some file systems
     /// store whole seconds. Two writes within one tick are indistinguishable.
@@ -184,6 +198,20 @@ impl DigestCache {
         Ok(())
     }
 
+    /// Runs `change_mode`, and keeps the cached digest of the file at `path`. Blocking.
+    pub fn keep_across<T>(&self, path: &Path, change_mode: impl FnOnce() -> T) -> T {
+        let identity = || Some(FileIdentity::from_metadata(&fs::metadata(path).ok()?));
+        let before = identity();
+        let digest = before.and_then(|it| *self.entry(it).try_lock().ok()?);
+        let output = change_mode();
+        if let (Some(before), Some(digest), Some(identity)) = (before, digest, identity())
+            && identity.has_content_of(before)
+        {
+            self.insert(KnownDigest { identity, digest });
+        }
+        output
+    }
+
     /// Caches a digest that was computed elsewhere, without verifying it.
     pub fn insert(&self, KnownDigest { identity, digest }: KnownDigest) {
         let entry = self.entry(identity);
@@ -247,5 +275,25 @@ mod tests {
         fs::rename(&replacement, &path).unwrap();
         assert_eq!(digests.hash_path(&path).unwrap(), Digest::of(b"new"));
         assert_eq!(digests.entries.lock().unwrap().len(), 2);
+    }
+
+    #[test]
+    fn cached_digest_survives_a_mode_change_but_not_a_write() {
+        use std::os::unix::fs::PermissionsExt;
+
+        let (file, cache) = (
+            tempfile::NamedTempFile::new().unwrap(),
+            DigestCache::default(),
+        );
+        let path = file.path();
+        fs::write(path, "old").unwrap();
+        let digest = cache.hash_path(path).unwrap();
+        let mode = fs::Permissions::from_mode(0o700);
+        cache
+            .keep_across(path, || fs::set_permissions(path, mode))
+            .unwrap();
+        assert!(cache.cached_at(path, &digest).is_some());
+        cache.keep_across(path, || fs::write(path, "new")).unwrap();
+        assert!(cache.cached_at(path, &digest).is_none());
     }
 }

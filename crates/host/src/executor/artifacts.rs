@@ -37,6 +37,8 @@ const INODES_NEEDED: u64 = 2;
 /// The timeout for removing a prepared binary. Any disk that can still serve a database is faster,
 /// and the node can return to rotation even if the removal times out.
 const REMOVE_TIMEOUT: Millis = Millis::seconds(10);
+/// How long the staging of a rollback waits for the old binary to be written.
+const EARLY_PREPARE_TIMEOUT: Millis = Millis::seconds(10);
 
 /// The lock on the files next to the install path. It guards the prepared binary, if there is one.
 type PreparedGuard = OwnedMutexGuard<Option<Prepared>>;
@@ -133,9 +135,19 @@ impl Executor {
         }
     }
 
+    /// Checks the rollback target, and writes it next to the install path while the node serves.
+    pub(super) async fn stage_rollback(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
+        self.check_backup(digest).await?;
+        // The rollback repeats this after the drain if necessary, and reports a failure then.
+        let _ = self
+            .prepare(digest, BinarySource::Backup, EARLY_PREPARE_TIMEOUT)
+            .await;
+        Ok(EffectOutput::Nothing)
+    }
+
     /// Checks that the rollback target is intact on this host, and fetches it from another member
     /// if not.
-    pub(super) async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
+    async fn check_backup(&self, digest: &Digest) -> Result<EffectOutput, Failure> {
         // This host installs release directories behind a symbolic link.
         if self.paths.install.link().is_some() {
             return self.check_unpacked(digest).await;

@@ -135,7 +135,8 @@ impl Executor {
     }
 
     /// Enables the data checks.
-    pub fn with_protector(self, protector: Protector) -> Self {
+    pub fn with_protector(self, mut protector: Protector) -> Self {
+        protector.memory.digests = self.digests.clone();
         Self {
             protector: Some(protector),
             ..self
@@ -186,7 +187,7 @@ impl Executor {
                 if let Some(backup) = restore {
                     self.check_can_restore(backup).await?;
                 }
-                self.check_backup(digest).await
+                self.stage_rollback(digest).await
             }
             Effect::Drain { hooks, timeout } => self.drain(hooks, *timeout).await,
             Effect::WaitDrained { timeout } => self.wait_drained(*timeout).await,
@@ -252,8 +253,10 @@ impl HostEffects for Executor {
         cancel: &'a CancellationToken,
     ) -> BoxFuture<'a, Result<EffectOutput, Failure>> {
         // Work on binaries yields to a database that serves clients. Out of rotation, it is urgent.
-        let is_background = matches!(effect, Effect::Stage { .. } | Effect::BackUp { .. })
-            && self.is_in_rotation.load(Ordering::Relaxed);
+        let is_background = matches!(
+            effect,
+            Effect::Stage { .. } | Effect::BackUp { .. } | Effect::CheckBackup { .. }
+        ) && self.is_in_rotation.load(Ordering::Relaxed);
         let work = Box::pin(self.run_effect(effect, cancel));
         Box::pin(background::scope(is_background, work))
     }

@@ -63,8 +63,10 @@ impl Executor {
         time_limit: Millis,
     ) -> Result<EffectOutput, Failure> {
         fail_point("start.before");
-        let install = self.paths.install.clone();
-        let unlocked = run_blocking(move || start_lock::unlock(&install)).await;
+        let (install, digests) = (self.paths.install.clone(), self.digests.clone());
+        let unlock =
+            move || digests.keep_across(install.program(), || start_lock::unlock(&install));
+        let unlocked = run_blocking(unlock).await;
         unlocked.map_err(|error| process_failure(Error::Io(error)))?;
         let installed = self.digests.cached_at(self.paths.install.program(), digest);
         self.process.set_installed_digest(installed);

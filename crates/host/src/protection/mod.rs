@@ -83,7 +83,7 @@ pub struct Protector {
 pub struct Memory {
     /// Held while the state is read and changed.
     lock: Mutex<()>,
-    digests: Arc<DigestCache>,
+    pub(crate) digests: Arc<DigestCache>,
     /// Set once this daemon knows that no listener is needed.
     is_listener_idle: AtomicBool,
     /// When the next copy expires. `None` until the state has been read.

@@ -284,13 +284,22 @@ impl Prepared {
     pub async fn set_locked(&mut self, locked: bool) -> Result<(), Error> {
         let current = self.clone();
         *self = files::run_blocking(move || {
+            let was_intact = current.current_identity() == Some(current.identity);
             if !start_lock::set_locked(&current.install, &current.file, locked)
                 .map_err(Error::Applying)?
             {
                 return Ok(current);
             }
-            // The mode change updated `ctime`, which would hide another process's write. Hash the
-            // file again.
+            // The mode change updated `ctime`. Hash the file again only if anything else changed.
+            if let Some(identity) = current.current_identity()
+                && was_intact
+                && identity.has_content_of(current.identity)
+            {
+                return Ok(Self {
+                    identity,
+                    ..current
+                });
+            }
             let rehashed = open_prepared(&current.install)?
                 .filter(|rehashed| rehashed.has_digest(&current.digest));
             rehashed.ok_or_else(|| current.modified_error(&current.path))
