@@ -20,7 +20,7 @@ use aegis_updates_core::host_machine::LaunchConfig;
 use aegis_updates_host::binary::{
     Applied, Running as Source, apply_binary, backup_current_binary, prepare,
 };
-use aegis_updates_host::process::{Error, ProcessManager, count_active_connections, proc};
+use aegis_updates_host::process::{Error, ProcessManager, active_clients, proc};
 use aegis_updates_host::supervisor::{DesiredState, Status, write_allowlist};
 use aegis_updates_testbed::support::node::{NODE_TIMEOUT, NodeSetup};
 use aegis_updates_testbed::support::release::Recipe;
@@ -545,7 +545,7 @@ async fn connection_count_excludes_the_daemon() {
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let port = host.node.port.number;
     // This process stands in for the daemon, so its own connection is not counted.
-    assert_eq!(count_active_connections(port).await.unwrap(), 0);
+    assert_eq!(active_clients(port).await.unwrap().len(), 0);
     // Hand the connection to another process.
     let mut client_process = std::process::Command::new("sleep")
         .arg("60")
@@ -553,13 +553,13 @@ async fn connection_count_excludes_the_daemon() {
         .spawn()
         .unwrap();
     wait_until(NODE_TIMEOUT, "the one client is counted", async || {
-        count_active_connections(port).await.unwrap() == 1
+        active_clients(port).await.unwrap().len() == 1
     })
     .await;
     client_process.kill().unwrap();
     client_process.wait().unwrap();
     wait_until(NODE_TIMEOUT, "no connection remains", async || {
-        count_active_connections(port).await.unwrap() == 0
+        active_clients(port).await.unwrap().is_empty()
     })
     .await;
 }

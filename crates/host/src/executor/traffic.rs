@@ -2,7 +2,8 @@
 //! and undraining it, waiting for connections to close, flushing, and asking the peer databases
 //! whether the node has rejoined.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
@@ -15,7 +16,7 @@ use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
 use crate::adapter::{Peer, RejoinEvidence};
-use crate::process::count_active_connections;
+use crate::process::active_clients;
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -51,10 +52,18 @@ impl Executor {
     /// Waits until the database has no active client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
         let deadline = Instant::now() + time_limit.as_duration();
+        let mut clients = active_clients(self.paths.port)
+            .await
+            .map_err(process_failure)?;
+        if clients.is_empty() {
+            return Ok(EffectOutput::Nothing);
+        }
+        let (first, peers) = (
+            BTreeSet::from_iter(clients.clone()),
+            self.replicating_hosts().await,
+        );
         loop {
-            let connection_count = count_active_connections(self.paths.port)
-                .await
-                .map_err(process_failure)?;
+            let connection_count = count_awaited(&clients, &first, &peers);
             if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);
             }
@@ -63,7 +72,26 @@ impl Executor {
                 return Err(timed_out(&operation, time_limit));
             }
             sleep(CONNECTION_POLL_INTERVAL).await;
+            clients = active_clients(self.paths.port)
+                .await
+                .map_err(process_failure)?;
         }
+    }
+
+    /// Returns the hosts whose databases replicate through this one's client port.
+    async fn replicating_hosts(&self) -> BTreeSet<IpAddr> {
+        let peers = self
+            .link
+            .peers()
+            .into_iter()
+            .filter(|_| self.adapter.as_aegis().is_ok());
+        let resolved = join_all(peers.map(|peer| tokio::net::lookup_host(peer.address))).await;
+        resolved
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|it| it.ip())
+            .collect()
     }
 
     /// Flushes the database's buffered writes. If `hands_over_work` is set, first asks it to hand
@@ -116,5 +144,30 @@ impl Executor {
             peer.name.clone(),
             peer_entry.map(|peer_entry| peer_entry.last_seen_ms),
         ))
+    }
+}
+
+/// Counts the connections that a drain waits for. An Aegis peer opens one for each SQL write, also to
+/// a drained node, so later connections from `peers` would never end. The `first` ones may belong to a
+/// balancer on such a host.
+fn count_awaited(
+    clients: &[SocketAddr],
+    first: &BTreeSet<SocketAddr>,
+    peers: &BTreeSet<IpAddr>,
+) -> usize {
+    let is_awaited = |it: &&SocketAddr| first.contains(it) || !peers.contains(&it.ip());
+    clients.iter().filter(is_awaited).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn drain_ignores_only_the_later_connections_of_peers() {
+        let [first, later, client] = ["192.0.2.1:1", "192.0.2.1:2", "192.0.2.9:1"]
+            .map(|it| it.parse::<SocketAddr>().unwrap());
+        let count = |it| count_awaited(&[it], &[first].into(), &[first.ip()].into());
+        assert_eq!([first, later, client].map(count), [1, 0, 1]);
     }
 }

@@ -214,11 +214,11 @@ fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
     (!parts.is_empty()).then(|| parts.join("; "))
 }
 
-/// Counts the active client connections to the database's port, which a drain waits for.
+/// Returns the clients of the active connections to the database's port, which a drain waits for.
 ///
 /// The daemon's own connections are excluded. It probes continuously, so with a slow database one
 /// of them would always be open and the drain would never finish.
-pub async fn count_active_connections(port: u16) -> Result<usize, Error> {
+pub async fn active_clients(port: u16) -> Result<Vec<std::net::SocketAddr>, Error> {
     let counted = files::run_blocking(move || proc::connections(port, std::process::id())).await;
     counted.map_err(|error| Error::Io(io_context("read", "/proc/net/tcp".as_ref())(error)))
 }

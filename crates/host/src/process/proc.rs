@@ -237,7 +237,7 @@ pub fn listens_elsewhere(pid: u32, port: u16) -> Option<u16> {
         .partition(|socket| socket.local_address.port() == port);
     let owns_any = |sockets: &[&TcpNetEntry]| {
         let inodes: Vec<u64> = sockets.iter().map(|socket| socket.inode).collect();
-        count_held_sockets(pid, &inodes) > 0
+        holds_any_socket(pid, &inodes)
     };
     // The common cases, which avoid scanning the descriptors once per socket.
     if owns_any(&on_port) || !owns_any(&on_other_ports) {
@@ -263,9 +263,9 @@ pub fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
     is_closed.then(|| connected.map(|socket| socket.remote_address).collect())
 }
 
-/// Counts the established connections to local port `port` that are not idle and whose client is
-/// not process `own_pid`. These are the requests that a drained database is still serving.
-pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
+/// Returns the clients of the established connections to local port `port` that are not idle, except
+/// for process `own_pid`. These are the requests that a drained database is still serving.
+pub fn connections(port: u16, own_pid: u32) -> io::Result<Vec<SocketAddr>> {
     let mut established = sockets()?;
     established.retain(|socket| socket.state == TcpState::Established);
     // If a client runs on this host, its end of the connection is listed too. Index those sockets
@@ -290,17 +290,17 @@ pub fn connections(port: u16, own_pid: u32) -> io::Result<usize> {
     let active: Vec<(SocketAddr, SocketAddr)> = active
         .map(|socket_entry| (socket_entry.local_address, socket_entry.remote_address))
         .collect();
-    // Subtract the connections whose client socket belongs to `own_pid`.
-    let local_client_inodes = active
-        .iter()
-        .filter_map(|addresses| clients.get(addresses).copied());
-    let local_client_inodes: Vec<u64> = local_client_inodes.collect();
-    let own_count = if local_client_inodes.is_empty() {
-        0
+    // Omit the connections whose client socket belongs to `own_pid`.
+    let own_files = if clients.is_empty() {
+        BTreeSet::new()
     } else {
-        count_held_sockets(own_pid, &local_client_inodes)
+        open_files(own_pid)
     };
-    Ok(active.len() - own_count)
+    let is_own = |inode: &u64| own_files.contains(&socket_link(inode));
+    let others = active
+        .iter()
+        .filter(|it| !clients.get(it).is_some_and(is_own));
+    Ok(others.map(|(_, client)| *client).collect())
 }
 
 /// Lists the TCP sockets. IPv4-mapped IPv6 addresses are reduced to their IPv4 form, so that both
@@ -326,24 +326,27 @@ fn sockets() -> io::Result<Vec<TcpNetEntry>> {
 fn find_socket_owner(inodes: &[u64]) -> io::Result<Option<u32>> {
     Ok(processes()?
         .into_iter()
-        .find(|pid| count_held_sockets(*pid, inodes) > 0))
+        .find(|pid| holds_any_socket(*pid, inodes)))
 }
 
-/// Counts how many of the sockets the process has open. Returns 0 if it has exited or this user may
-/// not inspect it.
-fn count_held_sockets(pid: u32, inodes: &[u64]) -> usize {
-    let Ok(entries) = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd")) else {
-        return 0;
-    };
-    let open: BTreeSet<PathBuf> = entries
-        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
-        .collect();
-    let name = |inode: &u64| PathBuf::from(format!("socket:[{inode}]"));
+fn holds_any_socket(pid: u32, inodes: &[u64]) -> bool {
+    let open = open_files(pid);
     inodes
         .iter()
-        .map(name)
-        .filter(|link_target| open.contains(link_target))
-        .count()
+        .any(|inode| open.contains(&socket_link(inode)))
+}
+
+fn socket_link(inode: &u64) -> PathBuf {
+    PathBuf::from(format!("socket:[{inode}]"))
+}
+
+/// Returns the targets of a process's file descriptors.
+fn open_files(pid: u32) -> BTreeSet<PathBuf> {
+    let entries = fs::read_dir(Path::new("/proc").join(pid.to_string()).join("fd"));
+    let entries = entries.into_iter().flatten();
+    entries
+        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
+        .collect()
 }
 
 #[cfg(test)]
@@ -434,10 +437,10 @@ mod tests {
                 pid: own_pid
             }
         );
-        assert_eq!(connections(port, NO_PID).unwrap(), 0);
+        assert_eq!(connections(port, NO_PID).unwrap().len(), 0);
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let (_served, _) = listener.accept().unwrap();
-        assert_eq!(connections(port, NO_PID).unwrap(), 1);
+        assert_eq!(connections(port, NO_PID).unwrap().len(), 1);
         assert_eq!(clients_of_closed_port(port), None);
         drop(listener);
         assert_eq!(listening(port).unwrap(), Listening::default());
@@ -462,7 +465,7 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let _client = TcpStream::connect((connect, port)).unwrap();
             let (_served, _) = listener.accept().unwrap();
-            let count_excluding = |own_pid| connections(port, own_pid).unwrap();
+            let count_excluding = |own_pid| connections(port, own_pid).unwrap().len();
             let counts = (count_excluding(NO_PID), count_excluding(std::process::id()));
             assert_eq!(counts, (1, 0), "{listen}");
         }
