@@ -129,7 +129,18 @@ async fn secrets_that_are_not_exported_need_consent(node: &mut Node) {
 
     node.start_daemon("").await;
     node.client.post("vault/seal", json!({})).await.unwrap();
-    assert_output(&node.restart("").await, FAILED, &[NEEDS_CONSENT]);
+    // Aegis stops saving its consent records at the first one with a custom purpose.
+    let consent = json!({ "subject_id": "s9", "purpose": "custom:7", "granted": true, "source": "api", "version": "1" });
+    node.client
+        .post("compliance/consent", consent)
+        .await
+        .unwrap();
+    let phrases = [
+        "the vault is sealed",
+        "failed to save",
+        "add --accept-loss consent,vault",
+    ];
+    assert_output(&node.restart("").await, FAILED, &phrases);
 }
 
 /// Adds records that only a comparison of values protects, and records that may differ harmlessly

@@ -66,6 +66,11 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
     if facts.unexportable.is_some() {
         losses.retain(|loss| !facts.layout.in_memory.contains(&loss.model));
     }
+    let unsaved = facts.counted().into_iter().flat_map(|live| &live.unsaved);
+    let losses = merge(
+        unsaved.map(|it| Loss::new(it, Amount::Unsaved)).collect(),
+        losses,
+    );
     let none = BTreeSet::new();
     let survivors = start.survivors.as_ref().or(facts.survivors.as_ref());
     let losses = merge(losses, lost_with_process(facts, survivors.unwrap_or(&none)));

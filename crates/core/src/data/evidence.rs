@@ -184,6 +184,7 @@ fn check_visible(
         let is_settled = facts.layout.in_memory.contains(&model)
             || facts.task.policy.accepts(&model)
             || torn.contains(&model)
+            || live.unsaved.contains(&model)
             || explained.iter().any(|loss| loss.model == model);
         if !is_settled && facts.recount()?.has_records(&model) {
             return Err(Hold::NotRehearsed(Unknown::Blind { model }).into());

@@ -26,6 +26,8 @@ pub struct Reading {
     pub contents: BTreeMap<String, Content>,
     /// The encodings of each model's files, such as plain or compressed. Empty if unknown.
     pub encodings: BTreeMap<String, BTreeSet<u8>>,
+    /// The stored models that the process fails to write to their files.
+    pub unsaved: BTreeSet<String>,
     /// The items whose counts changed while they were sampled, each after its model.
     pub changing: BTreeSet<(String, String)>,
 }
@@ -63,6 +65,8 @@ pub enum Amount {
     Values(Vec<String>),
     /// Whatever changed after a copy was made. The figures are record counts, if known.
     Changes { now: Option<u64>, copy: Option<u64> },
+    /// The records that the process has failed to write to its files.
+    Unsaved,
     /// The model is in use, but could not be counted.
     Uncounted,
 }
@@ -277,6 +281,10 @@ impl fmt::Display for Loss {
                 "changes to {model} since the roll, with {now} records now and {copy} in the copy"
             ),
             Amount::Changes { .. } => write!(f, "any changes to {model} since the roll"),
+            Amount::Unsaved => write!(
+                f,
+                "{model}: the database has failed to save its latest records"
+            ),
             Amount::Uncounted => write!(f, "{model}: in use, but it cannot be counted"),
         }
     }

@@ -311,6 +311,9 @@ fn tolerance(
     if let Some((_, survivors)) = records.rehearsed.as_ref().filter(|it| it.0 == binary) {
         unrecoverable.retain(|model| !survivors.contains(model));
     }
+    if let Some((reading, _)) = &restart.origin.reading {
+        unrecoverable.extend(reading.unsaved.iter().cloned());
+    }
     // A restored model must be complete. The consent covered only the changes since its copy.
     let restores = restart.restores.iter();
     let restored: BTreeSet<&String> = restores.flat_map(|it| it.models.iter().flatten()).collect();

@@ -83,6 +83,9 @@ impl Aegis {
         );
         let single = |item: &str, count| Count::Exact([(item.to_owned(), count)].into());
         let mut reading = Reading::default();
+        if matches!(consent, Ok((_, true))) {
+            reading.unsaved.insert("consent".to_owned());
+        }
         for (model, count) in [
             (REPLICATED_MODEL, sql.map(Count::Exact)),
             ("keys", keys.map(|count| single("keys", count))),
@@ -92,7 +95,7 @@ impl Aegis {
             ("timeseries", points.map(Count::Approximate)),
             ("users", users.map(|it| single("users", it.len() as u64))),
             ("roles", roles.map(|it| single("roles", it.len() as u64))),
-            ("consent", consent.map(Count::Exact)),
+            ("consent", consent.map(|(counts, _)| Count::Exact(counts))),
         ] {
             let count = match count {
                 Ok(count) => count,
@@ -213,7 +216,9 @@ impl Aegis {
         Ok(roles)
     }
 
-    async fn count_consent(&self) -> Result<Items, Unknown> {
+    /// Also returns whether a record has a custom purpose. Aegis cannot serialize one, and then saves
+    /// no consent records at all.
+    async fn count_consent(&self) -> Result<(Items, bool), Unknown> {
         let totals = self
             .call(Method::GET, "/api/v1/compliance/consent/stats", None)
             .await?;
@@ -224,7 +229,13 @@ impl Aegis {
         ];
         let count = |(item, field): (&str, &str)| Some((item.to_owned(), totals[field].as_u64()?));
         let counts: Option<Items> = items.into_iter().map(count).collect();
+        let mut purposes = totals["consents_by_purpose"]
+            .as_object()
+            .into_iter()
+            .flatten();
+        let has_custom = purposes.any(|(purpose, _)| purpose.starts_with("custom"));
         counts
+            .map(|counts| (counts, has_custom))
             .ok_or_else(|| bad_response("the response has no totals of consent records".to_owned()))
     }
 
