@@ -150,3 +150,28 @@ fn rollback_notices_a_file_that_changed_its_encoding_after_the_rehearsal() {
         },
     );
 }
+
+#[test]
+fn crash_between_the_rehearsal_and_the_drain_is_reported() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        complete(procedure::rehearse(host, &update_to("new"))).unwrap();
+        crash(host);
+        assert!(matches!(
+            run(host, &update_to("new"))[..],
+            [Finding::Lost(_)]
+        ));
+    });
+}
+
+#[test]
+fn deleted_export_is_reported_as_a_loss() {
+    with_host(DataConfig::default(), |host| {
+        put(host, VAULT, 1);
+        run(host, &update_to("new"));
+        host.host.data.export.clear();
+        crash(host);
+        complete(procedure::catch_up(host, true)).unwrap();
+        assert!(is_loss_reported(host));
+    });
+}

@@ -12,6 +12,9 @@ use super::host::Fence;
 use super::reading::Loss;
 use super::records::is_unbroken;
 
+/// What `Export::has_settings` stands for, in messages.
+pub const SETTINGS: &str = "the shield's lists and policy";
+
 /// One run of the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Run {
@@ -55,11 +58,13 @@ pub struct Exported {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Carry {
-    /// A plan has restarted the database, so its later restarts are watched.
+    /// A plan has included the database, so its later restarts are watched.
     pub is_followed: bool,
     /// The process whose exit loses the memory.
     pub holder: Option<Holder>,
     pub export: Export,
+    /// The holder had more than the export when it was last seen.
+    pub is_export_partial: bool,
     pub is_import_due: bool,
     /// A process has exited with changes that are not in the export. They are lost unless the next
     /// process finds them in the files.
@@ -110,7 +115,9 @@ impl Carry {
     pub(super) fn is_export_current(&self, memory: MemoryState) -> bool {
         let is_unchanged =
             |it: &Holder| memory.written_since_start_of(it.run) == it.written_unix_ms;
-        self.export.secrets > 0 && self.holder.as_ref().is_some_and(is_unchanged)
+        self.export.secrets > 0
+            && !self.is_export_partial
+            && self.holder.as_ref().is_some_and(is_unchanged)
     }
 
     /// Records what follows if the holder has exited.

@@ -57,8 +57,8 @@ pub fn expires_unix_ms(copy: &CopyInfo, retained: &Retained) -> Option<u64> {
 
 /// Whether the copy may be deleted early to make room, because it holds nothing that was lost.
 pub fn is_spare(copy: &CopyInfo, retained: &Retained) -> bool {
-    copy.kind == CopyKind::Replaced
-        && copy.id.number().is_some()
+    (copy.kind == CopyKind::Converted
+        || copy.kind == CopyKind::Replaced && copy.id.number().is_some())
         && !retained.contains_key(&copy.id)
 }
 

@@ -63,8 +63,9 @@ pub trait DataHost {
     /// Stores what that process holds only in memory, atomically and durably.
     async fn export(&mut self, mode: ExportMode) -> Result<Exported, Unknown>;
 
-    /// Adds to that process what it lacks of these parts of the export.
-    async fn import(&mut self, parts: Export) -> Result<(), Unknown>;
+    /// Adds to that process what it lacks of these parts of the export. Returns the parts that it now
+    /// has, which are fewer if the export is damaged or the process refuses the settings.
+    async fn import(&mut self, parts: Export) -> Result<Export, Unknown>;
 
     async fn delete_export(&mut self) -> Result<(), Unknown>;
 

@@ -204,6 +204,7 @@ impl Executor {
                         .as_ref()
                         .map(|why| format!("{why}; the node stays out of rotation")))
                     .or(probe.process_error.clone())
+                    .or_else(|| self.protector.as_ref()?.import_problem())
                     .or(lag.map(|why| format!("the database is not known to be caught up: {why}")))
                     .or(probe.manager.drift.clone())
                     .or(probe.manager.problem.clone())

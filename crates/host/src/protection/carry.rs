@@ -102,6 +102,13 @@ impl Session<'_> {
             carried.secrets = older.secrets;
             carried.shield.add_missing(older.shield);
         }
+        // The vault refuses to be read, so an earlier export is all that is left of it.
+        let is_unread = left
+            .iter()
+            .any(|it| matches!(it.amount, Amount::NotServed { .. }));
+        if is_unread && self.state.records.carry.export.secrets > 0 {
+            carried.secrets = self.read_export().await?.secrets;
+        }
         let export = Export {
             secrets: carried.secrets.0.len() as u64,
             has_settings: !carried.shield.is_default(),
@@ -117,7 +124,7 @@ impl Session<'_> {
         Ok(Exported { export, left })
     }
 
-    pub(super) async fn import_memory(&self, parts: Export) -> Result<(), Unknown> {
+    pub(super) async fn import_memory(&self, mut parts: Export) -> Result<Export, Unknown> {
         tracing::info!("importing what a restart forgot");
         let (aegis, carried) = (
             self.protector.adapter.as_aegis()?,
@@ -125,11 +132,19 @@ impl Session<'_> {
         );
         if parts.secrets > 0 {
             aegis.import_secrets(&carried.secrets).await?;
+            parts.secrets = carried.secrets.0.len() as u64;
         }
-        if parts.has_settings {
-            aegis.import_shield(carried.shield, unix_ms()).await?;
+        parts.has_settings &= !carried.shield.is_default();
+        if parts.has_settings
+            && let Err(why) = aegis.import_shield(carried.shield, unix_ms()).await
+        {
+            if why.is_interruption() || why.is_login() {
+                return Err(why);
+            }
+            tracing::warn!(%why, "the database refuses the shield's settings");
+            parts.has_settings = false;
         }
-        Ok(())
+        Ok(parts)
     }
 
     pub(super) async fn remove_export(&self) -> Result<(), Unknown> {
@@ -142,17 +157,17 @@ impl Session<'_> {
         run_blocking(remove).await.map_err(io_failure)
     }
 
-    /// A missing file counts as empty. The comparison after the import then reports the loss.
+    /// A missing or damaged file counts as empty, which the import reports as a loss.
     async fn read_export(&self) -> Result<Carried, Unknown> {
         let [path, _] = paths(&self.protector.helper);
         match run_blocking(move || json_file::read(&path)).await {
             Ok(carried) => Ok(carried.unwrap_or_default()),
             Err(error) if error.source.raw_os_error().is_some() => Err(io_failure(error)),
             // The parser's message could quote a secret.
-            Err(error) => Err(Unknown::unavailable(format!(
-                "{} is damaged",
-                error.path.display()
-            ))),
+            Err(error) => {
+                tracing::error!(path = %error.path.display(), "the export is damaged");
+                Ok(Carried::default())
+            }
         }
     }
 }
@@ -234,11 +249,21 @@ impl Protector {
             return Ok(Vec::new());
         };
         let result = procedure::catch_up(&mut session, is_plan_active()).await;
+        let refusal = result.as_ref().err().filter(|why| !why.is_interruption());
+        self.memory.import_refusal.send_replace(refusal.cloned());
         let lost = procedure::lost_in_crash(&session.state.records);
         match result {
             Err(why) if lost.is_empty() => Err(why),
             _ => Ok(lost),
         }
+    }
+
+    /// Describes the secrets that the database lacks because it refuses their import.
+    pub fn import_problem(&self) -> Option<String> {
+        let why = self.memory.import_refusal.borrow().clone()?;
+        let carry = self.memory.carry.borrow().clone()?;
+        (carry.is_import_due && carry.export.secrets > 0)
+            .then(|| format!("the secrets from before a restart cannot be imported: {why}"))
     }
 
     pub async fn confirm_crash_reported(&self) -> Result<(), Unknown> {

@@ -48,7 +48,11 @@ pub enum Job {
     Trial(Box<TrialJob>),
     Files(Location, FileJob),
     /// Exports a model from the live database into a copy.
-    Convert(Location, Conversion),
+    Convert {
+        location: Location,
+        conversion: Conversion,
+        is_background: bool,
+    },
     /// Refuses clients, stores the writes that peers replicate meanwhile, and replays them.
     Listen(listener::Settings),
 }
@@ -240,7 +244,14 @@ pub async fn execute(
             let _lock = lock_copies(directory)?;
             to_json(trial::run(&trial, adapter, || is_wanted(path)).await)
         }
-        Job::Convert(location, job) => {
+        Job::Convert {
+            location,
+            conversion: job,
+            is_background,
+        } => {
+            if is_background {
+                crate::background::lower_priority();
+            }
             let _lock = lock_copies(directory)?;
             to_json(conversion::run(&location, &job, adapter, || is_wanted(path)).await)
         }

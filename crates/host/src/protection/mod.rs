@@ -92,6 +92,7 @@ pub struct Memory {
     status: watch::Sender<DataStatus>,
     /// `None` until the state has been read, and during a planned restart.
     carry: watch::Sender<Option<Carry>>,
+    import_refusal: watch::Sender<Option<Unknown>>,
     /// The last rehearsal has shown that the listener can run.
     is_listener_probed: AtomicBool,
 }

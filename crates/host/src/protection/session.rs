@@ -297,7 +297,7 @@ impl DataHost for Session<'_> {
         self.export_memory(mode).await
     }
 
-    async fn import(&mut self, parts: Export) -> Result<(), Unknown> {
+    async fn import(&mut self, parts: Export) -> Result<Export, Unknown> {
         self.import_memory(parts).await
     }
 
@@ -338,7 +338,11 @@ impl DataHost for Session<'_> {
             "converting data for the previous binary"
         );
         let Some(trial) = source else {
-            let job = Job::Convert(self.known_location()?, conversion.clone());
+            let job = Job::Convert {
+                location: self.known_location()?,
+                conversion: conversion.clone(),
+                is_background: self.is_rehearsal,
+            };
             return self.protector.helper.run(job).await;
         };
         let mut outcome = self

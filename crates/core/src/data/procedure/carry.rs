@@ -1,7 +1,7 @@
 //! Exports what a restart forgets, imports it into the next process, and reports what a crash lost.
 
 use crate::base::digest::Digest;
-use crate::data::carry::{Export, ExportMode, MemoryState};
+use crate::data::carry::{Export, ExportMode, MemoryState, SETTINGS};
 use crate::data::facts::{Facts, Live};
 use crate::data::host::{DataHost, Process};
 use crate::data::reasons::Finding;
@@ -36,6 +36,9 @@ pub(super) async fn export(
         return Ok(());
     };
     let carry = &mut records.carry;
+    if carry.export.is_empty() && records.restart.is_none() {
+        carry.follow(memory, None);
+    }
     match &mut facts.live {
         Live::Stopped => return Ok(()),
         Live::Uncounted { why, .. } if why.is_login() => return Ok(()),
@@ -56,11 +59,12 @@ pub(super) async fn export(
     };
     match host.export(mode).await {
         Ok(exported) => {
-            facts.unexportable = Some(exported.left);
             if mode != ExportMode::Probe {
                 carry.export = exported.export;
+                carry.is_export_partial = !exported.left.is_empty();
                 carry.follow(memory, fence);
             }
+            facts.unexportable = Some(exported.left);
             Ok(())
         }
         Err(why) if why.is_interruption() && facts.counted().is_some() => Err(why),
@@ -87,22 +91,22 @@ pub(super) async fn import(
         // The import replaces the evidence of what the predecessor held.
         host.store(records).await?;
         let export = records.carry.export;
-        let (run, is_changed) = (memory.run, memory.is_in_use());
-        host.import(export).await?;
-        records.carry.is_import_due = false;
+        let imported = host.import(export).await?;
+        if imported.secrets < export.secrets {
+            records.carry.lost.extend(host.layout().in_memory);
+        }
         if let Some(restart) = &mut records.restart {
-            restart
-                .findings
-                .retain(|it| !matches!(it, Finding::Carried(_)));
-            restart.findings.push(Finding::Carried(export));
+            let findings = &mut restart.findings;
+            findings.retain(|it| !matches!(it, Finding::Carried(_)));
+            findings.extend((!imported.is_empty()).then_some(Finding::Carried(imported)));
+            if export.has_settings && !imported.has_settings {
+                findings.push(Finding::Forgotten(vec![SETTINGS.to_owned()]));
+            }
         }
-        // If clients may have written first, the export does not become current.
-        if !is_changed || fence.is_some() {
-            memory = MemoryState {
-                run,
-                ..host.memory().await.unwrap_or(memory)
-            };
-        }
+        records.carry.is_import_due = false;
+        // Clients may have written before the import.
+        records.carry.is_export_partial = memory.is_in_use() && fence.is_none();
+        memory.written_unix_ms = host.memory().await.unwrap_or(memory).written_unix_ms;
         records.carry.follow(memory, fence);
     } else if records.carry.holder.is_none() {
         records.carry.follow(memory, fence);

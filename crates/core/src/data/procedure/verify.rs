@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::carry::{import, lost_in_crash};
+use super::carry::{catch_up, import, lost_in_crash};
 use super::copies::{delete_conversions, expire_unusable};
 use crate::base::digest::Digest;
 use crate::data::OTHER_FILES;
@@ -19,6 +19,10 @@ use crate::data::verification::{Basis, Expected, Tolerance, Verdict, judge};
 pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
     let mut records = host.load().await.map_err(Hold::NotVerified)?;
     let Some(restart) = records.restart.clone() else {
+        if !records.carry.export.is_empty() {
+            // The daemon repeats an import that fails.
+            let _ = catch_up(host, true).await;
+        }
         return Ok(records.unreported);
     };
     let Process::Running(binary) = host.process().await.map_err(Hold::NotVerified)? else {
@@ -94,7 +98,7 @@ fn not_imported(
     why: Unknown,
 ) -> Result<Vec<Loss>, Hold> {
     let (total, mut models) = (records.carry.export.secrets, host.layout().in_memory);
-    models.retain(|model| total > 0 && !restart.task.policy.accepts(model));
+    models.retain(|model| total > 0 && !restart.accepted.contains(model));
     if why.is_interruption() || why.is_login() && !models.is_empty() {
         return Err(Hold::NotVerified(why));
     }

@@ -7,6 +7,7 @@
 use std::sync::atomic::{AtomicU8, Ordering};
 use std::time::Duration;
 
+use aegis_updates_core::data::carry::SETTINGS;
 use aegis_updates_core::data::reading::{Count, Items, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 use reqwest::{Method, RequestBuilder, Response};
@@ -161,7 +162,7 @@ impl Aegis {
             ),
             ("the vault's audit log", has_secrets),
             ("old versions of secrets", has_secrets),
-            ("the shield's lists and policy", loses_shield),
+            (SETTINGS, loses_shield),
         ];
         let found = kinds.into_iter().filter(|(_, is_found)| *is_found);
         found.map(|(kind, _)| kind.to_owned()).collect()

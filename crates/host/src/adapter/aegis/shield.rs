@@ -92,7 +92,8 @@ impl Aegis {
         {
             let seconds =
                 expires_at.map_or(CENTURY_SECONDS, |at| at.saturating_sub(unix_ms / 1000));
-            if seconds > 0 {
+            // Aegis attributes health checks and replication to this address.
+            if seconds > 0 && ip != "127.0.0.1" {
                 let block = json!({ "ip": ip, "reason": reason, "duration_secs": seconds });
                 self.call(Method::POST, BLOCKED_PATH, Some(&block)).await?;
             }

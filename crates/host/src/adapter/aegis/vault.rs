@@ -57,7 +57,10 @@ pub fn written_unix_ms<E>(
         .iter()
         .flatten()
         .filter(|it| it.len() > EMPTY_VAULT_BYTES);
+    // If the disk is full, Aegis acknowledges a write that has only created this file.
+    let unfinished = inspect(Path::new("vault/vault.tmp"))?;
     Ok(used
+        .chain(&unfinished)
         .map(|it| (it.mtime() * 1000 + it.mtime_nsec() / 1_000_000).cast_unsigned())
         .max())
 }
@@ -136,7 +139,16 @@ impl Aegis {
         body: Option<&Value>,
     ) -> Result<Value, Unknown> {
         let path = format!("{SECRETS_PATH}/{}", encode_path_segment(name));
-        self.call(method, &path, body).await.map_err(|mut why| {
+        let response = async {
+            if method != Method::GET {
+                return self.call(method, &path, body).await;
+            }
+            // A secret can exceed the limit for short responses.
+            let bytes = self.stream(&path, None).await?.bytes().await;
+            let bytes = bytes.map_err(|_| Unknown::failed("the vault's response is incomplete"))?;
+            Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+        };
+        response.await.map_err(|mut why| {
             if let Unknown::NoResponse { detail } | Unknown::BadResponse { detail } = &mut why {
                 *detail = detail.replace(&path, SECRETS_PATH);
             }
@@ -163,7 +175,11 @@ mod tests {
             file.set_modified(UNIX_EPOCH + Duration::from_millis(100_250))
                 .unwrap();
             assert_eq!(
-                written_unix_ms(|_| file.metadata().map(Some)).unwrap(),
+                written_unix_ms(|path| path
+                    .ends_with("vault.dat")
+                    .then(|| file.metadata())
+                    .transpose())
+                .unwrap(),
                 expected
             );
         }

@@ -273,7 +273,7 @@ impl DataHost for ModelHost<'_> {
         self.operate().map(|()| exported)
     }
 
-    async fn import(&mut self, _: Export) -> Result<(), Unknown> {
+    async fn import(&mut self, parts: Export) -> Result<Export, Unknown> {
         for (key, value) in self.host.data.export.clone() {
             self.count_once()?;
             let data = &mut self.host.data;
@@ -284,7 +284,8 @@ impl DataHost for ModelHost<'_> {
                 .or_insert(value);
             data.touch_vault();
         }
-        Ok(())
+        let secrets = self.host.data.export.len() as u64;
+        Ok(Export { secrets, ..parts })
     }
 
     async fn delete_export(&mut self) -> Result<(), Unknown> {
