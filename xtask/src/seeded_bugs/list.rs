@@ -162,6 +162,7 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("fence-assumed", WITH_DATA),
     caught_by("files-not-saved", WITH_DATA),
     caught_by("missing-data-serves", WITH_DATA),
+    caught_by("import-skipped", WITH_DATA),
     caught_by("missing-data-lacks-advice", WITH_DATA),
     caught_by("root-walks-data", USER_RIGHTS),
     caught_by("skip-drain", DAEMONS),

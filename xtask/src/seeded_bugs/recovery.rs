@@ -1,4 +1,4 @@
-//! One seeded bug for each rule of recovery in `docs/internals/invariants.md`. `changes.rs` explains
+//! Seeded bugs for each rule of recovery in `docs/internals/invariants.md`. `changes.rs` explains
 //! the patches.
 
 use super::changes::{Patch, patch};
@@ -46,6 +46,13 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "crates/core/src/data/procedure/verify.rs",
         "if !verdict.missing.is_empty() {",
         "if !verdict.missing.is_empty() && !PLANTED {",
+    ),
+    // R6: a node returns to rotation without its exported secrets.
+    patch(
+        "import-skipped",
+        "crates/core/src/data/procedure/carry.rs",
+        "if records.carry.is_import_due {",
+        "if records.carry.is_import_due && !PLANTED {",
     ),
     // R8: missing data is reported without a remedy.
     patch(
