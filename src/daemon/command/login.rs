@@ -96,7 +96,7 @@ impl Setup<'_> {
         let Some(login) = login else {
             note!(
                 "warning: the database requires a login, and no working one is configured. Without it, a roll is \
-                 slower and can need `--accept-loss vault`. To enter one, run `{}` in a terminal",
+                 slower, cannot carry secrets and can need `--accept-loss vault`. To enter one, run `{}` in a terminal",
                 self.adopt_command()
             );
             return Ok(false);

@@ -20,13 +20,14 @@ use crate::{CommandResult, Session};
 pub struct DataArgs {
     /// Proceed even if data in these models would be lost
     ///
-    /// Takes a comma-separated list of sql, keys, documents, timeseries, graph, vault and
-    /// replicated-writes.
+    /// Takes a comma-separated list of sql, keys, documents, timeseries, graph, vault, users, roles,
+    /// consent, other-files and replicated-writes.
     #[arg(long, value_name = "MODEL", value_delimiter = ',')]
     accept_loss: Vec<String>,
     /// Skip the rehearsal of the binary on a copy of each node's data
     ///
-    /// Each node's data is still checked after its restart.
+    /// Each node's records are still counted after its restart, but values are not compared and a
+    /// rollback converts nothing.
     #[arg(long)]
     skip_rehearsal: bool,
 }
