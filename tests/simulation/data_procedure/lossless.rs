@@ -175,3 +175,27 @@ fn deleted_export_is_reported_as_a_loss() {
         assert!(is_loss_reported(host));
     });
 }
+
+#[test]
+fn restart_of_an_unverified_rollback_converts_again() {
+    with_host(
+        with_release(Conduct {
+            format: 1,
+            ..Conduct::default()
+        }),
+        |host| {
+            let target = running(host);
+            run(host, &update_to("new"));
+            put(host, "documents", 99);
+            restart(host, &DataTask::recovery(target));
+            run(
+                host,
+                &DataTask {
+                    target,
+                    ..update_to("")
+                },
+            );
+            assert!(host.host.data.memory["documents"].contains_key(&99));
+        },
+    );
+}

@@ -142,11 +142,18 @@ fn go_forward(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         let mut in_memory = lost_with_process(facts, survivors).into_iter();
         in_memory.all(|loss| facts.task.policy.accepts(&loss.model))
     });
-    if facts.task.policy.skip_rehearsal || is_rehearsed && missing.is_empty() {
+    if facts.task.policy.skip_rehearsal
+        || is_rehearsed && missing.is_empty() && !facts.undoes_conversion
+    {
         return Ok(missing);
     }
-    let evidence = evidence::gather(facts)?;
+    let mut evidence = evidence::gather(facts)?;
     let reading = evidence.target.map_err(does_not_start)?;
+    if facts.undoes_conversion
+        && let Some((model, why)) = convert_unreadable(facts, &mut evidence, start)?.pop()
+    {
+        return Err(Hold::NotConverted { model, why }.into());
+    }
     start.survivors = Some(survivors(facts, reading));
     start.findings.extend(evidence.findings);
     let repeated = if repeats_loss && facts.files != Files::Live {
@@ -199,6 +206,26 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
         };
         reading.only(|model| !unreadable.contains(model) && !is_torn(model))
     });
+    let interrupted = convert_unreadable(facts, &mut evidence, start)?;
+    let losses = restore_unreadable(facts, copy, evidence, start)?;
+    // Consent is not requested for a loss that another attempt may avoid.
+    let lost = models_of(&losses);
+    match interrupted
+        .into_iter()
+        .find(|(model, _)| lost.contains(model))
+    {
+        Some((model, why)) => Err(Hold::NotConverted { model, why }.into()),
+        None => Ok(losses),
+    }
+}
+
+/// Converts what the target cannot read, and removes that from the evidence. Returns the models
+/// whose conversion was interrupted, unless their loss is accepted.
+fn convert_unreadable(
+    facts: &Facts,
+    evidence: &mut Evidence<'_>,
+    start: &mut Start,
+) -> Result<Vec<(String, Unknown)>, Stop> {
     let mut interrupted = Vec::new();
     for model in models_of(&evidence.unreadable) {
         match convert(facts, &model)? {
@@ -212,16 +239,7 @@ fn roll_back(facts: &Facts, start: &mut Start) -> Result<Vec<Loss>, Stop> {
             Outcome::Interrupted(_) | Outcome::Impossible => {}
         }
     }
-    let losses = restore_unreadable(facts, copy, evidence, start)?;
-    // Consent is not requested for a loss that another attempt may avoid.
-    let lost = models_of(&losses);
-    match interrupted
-        .into_iter()
-        .find(|(model, _)| lost.contains(model))
-    {
-        Some((model, why)) => Err(Hold::NotConverted { model, why }.into()),
-        None => Ok(losses),
-    }
+    Ok(interrupted)
 }
 
 /// Returns the conversions with which a rehearsed rollback keeps everything, so that the drained

@@ -20,6 +20,8 @@ pub struct Facts {
     /// The files that hold every acknowledged write. They are a copy if no client could reach the
     /// database since that copy was made, whatever has happened to the live files.
     pub files: Files,
+    /// Restoring that copy undoes a conversion that an earlier attempt made.
+    pub undoes_conversion: bool,
     /// The binary that wrote `files`.
     pub writer: Digest,
     pub live: Live,

@@ -137,6 +137,12 @@ impl Records {
         })
     }
 
+    /// Whether the restart in progress has converted a model.
+    pub fn has_converted(&self) -> bool {
+        let mut restores = self.restart.iter().flat_map(|it| &it.restores);
+        restores.any(|restore| restore.copy.is_converted())
+    }
+
     /// Whether the restart in progress may still need this copy.
     pub fn needs(&self, copy: &CopyId) -> bool {
         self.restart.as_ref().is_some_and(|restart| {

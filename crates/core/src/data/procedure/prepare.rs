@@ -58,7 +58,7 @@ async fn conclude(
     {
         return result.and(Err(why.into()));
     }
-    if task.is_rollback && !records.is_uncountable {
+    if (task.is_rollback || records.has_converted()) && !records.is_uncountable {
         delete_conversions(host, &records).await;
     }
     result
@@ -262,6 +262,7 @@ pub(super) async fn observe(
         task: task.clone(),
         layout,
         files: current_copy.cloned().map_or(Files::Live, Files::Copy),
+        undoes_conversion: current_copy.is_some() && records.has_converted(),
         writer,
         live,
         earlier: counted
