@@ -199,3 +199,21 @@ fn restart_of_an_unverified_rollback_converts_again() {
         },
     );
 }
+
+#[test]
+fn rollback_to_a_binary_that_drops_records_needs_consent() {
+    let conduct = Conduct {
+        format: 0,
+        harm: Some((Harm::DropsRecords, "keys")),
+        shows_in_trials: true,
+    };
+    with_host(with_release(conduct), |host| {
+        let mut task = update_to("new");
+        task.policy.accept_loss.insert("keys".to_owned());
+        run(host, &task);
+        run(host, &update_to("good"));
+        let hold =
+            complete(procedure::protect(host, &DataTask::recovery(task.target))).unwrap_err();
+        assert!(hold.to_string().contains("(keys: 1 of 3)"), "{hold}");
+    });
+}

@@ -296,10 +296,15 @@ pub(super) fn cost_of_restore<'a>(
         let copy = restored.total(model);
         Loss::new(model, Amount::Changes { now, copy })
     };
+    // Restoring identical files does not make the target read more of them.
+    let reader = current.or(facts.counted());
+    let still_unread = models
+        .difference(&changed)
+        .filter_map(|model| reader?.loss(model, restored));
     let models = models.intersection(&changed);
     let losses = models.filter(|model| !is_unchanged(model)).map(loss);
     Ok(RestoreCost {
         restored,
-        losses: losses.collect(),
+        losses: losses.chain(still_unread).collect(),
     })
 }
