@@ -362,6 +362,11 @@ fn database_down_wait(
     if can_roll && node.slot.is_some() && !suggests_release {
         wait = wait.help("if you have a fixed release", ROLL_COMMAND);
     }
+    // A later plan has freed its slot without starting it, so no rollback includes it any more.
+    if can_roll && sample.drained && wait.help.len() == 1 {
+        let restart = format!("aegis-updates restart --nodes {}", node.name);
+        wait = wait.help("to start it", restart);
+    }
     wait
 }
 

@@ -327,3 +327,15 @@ fn suggested_plan_allows_drift_only_if_it_includes_that_node() {
         assert_eq!(commands(&waits[0]), [command + flag]);
     }
 }
+
+#[test]
+fn restart_is_suggested_for_a_drained_database_that_no_plan_holds() {
+    let mut fixture = Fixture::with_nodes(3);
+    fixture.plan().status = Status::Failed;
+    fixture.set_unhealthy(2, 60_000);
+    let Liveness::Recent { sample, .. } = &mut fixture.host(2).liveness else {
+        panic!("the host should have a recent sample");
+    };
+    std::sync::Arc::make_mut(sample).drained = true;
+    assert!(commands(&single_wait(&fixture)).contains(&"aegis-updates restart --nodes n2"));
+}
