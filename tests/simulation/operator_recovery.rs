@@ -90,7 +90,11 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             .iter()
             .find(|command| !transcript.contains(*command));
         let Some(suggestion) = first.take().or(untried.or(commands.first()).cloned()) else {
-            if world.now < world.config.faults_end_ms + LATE_SAMPLE_MS {
+            // The advice for a database that keeps crashing appears only while it is down.
+            let mut processes = world.members.iter().flat_map(|it| &it.host.process);
+            let will_crash =
+                processes.any(|it| it.dies_at_ms().is_some()) && world.now < deadline_ms;
+            if will_crash || world.now < world.config.faults_end_ms + LATE_SAMPLE_MS {
                 world.run_until(500, |_| false);
                 continue;
             }
