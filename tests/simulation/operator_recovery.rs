@@ -48,6 +48,11 @@ const LATE_SAMPLE_MS: u64 = 8_000;
 /// Runs suggested commands until nothing needs an operator. Returns the number of commands, or why
 /// recovery failed. `first` is the command to start with.
 pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Result<usize, String> {
+    // A state snapshot rejects every command until it ends.
+    let has_no_snapshot = |world: &World| world.oracle.state.snapshots.open().next().is_none();
+    if !has_no_snapshot(world) {
+        world.run_until(REPORT_TIMEOUT_MS, has_no_snapshot);
+    }
     // The operator works alone, so plans must not need approvals.
     world.set_required_approvals(0);
     // Holds two items per command: the command, and what the leader was waiting for afterwards.
