@@ -92,6 +92,7 @@ fn run_lowered<T: Send>(work: impl FnOnce() -> T + Send) -> T {
             .join()
             .unwrap_or_else(|payload| panic::resume_unwind(payload))
     });
+    // `result` is `None` only if no thread started, and `work` has then not been taken.
     result
         .or_else(run_once)
         .expect("one of the two threads ran the work")

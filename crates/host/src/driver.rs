@@ -520,7 +520,7 @@ async fn monitor_process_manager(
     }
 }
 
-/// Gives a database that restarts by itself its secrets back, and reports those that are gone.
+/// Imports the exported secrets after an unplanned restart, and reports any that were lost.
 async fn monitor_memory(effects: Arc<dyn HostEffects>, events: mpsc::UnboundedSender<DriverEvent>) {
     let Some(protector) = effects.protector() else {
         return;

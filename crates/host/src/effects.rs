@@ -54,7 +54,7 @@ pub trait HostEffects: Send + Sync + 'static {
         Box::pin(async { Ok(None) })
     }
 
-    /// Returns the data checks, which also watch a database that restarts by itself.
+    /// Returns the data checks, which also handle unplanned restarts.
     fn protector(&self) -> Option<&Protector> {
         None
     }

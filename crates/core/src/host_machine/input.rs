@@ -61,7 +61,7 @@ pub enum Input {
     Repaired {
         detail: String,
     },
-    /// The database has restarted by itself, and lost what it held only in memory.
+    /// An unplanned restart lost data that the database held only in memory.
     DataLost(LostData),
     /// The boot-time clock when this host last had evidence that the cluster commits: a commit, or
     /// a heartbeat from the current leader. Defaults to the daemon's start time. Sent about once

@@ -221,7 +221,7 @@ fn vault_written_in(data_dir: &Path) -> io::Result<Option<u64>> {
 }
 
 impl Protector {
-    /// Imports the export into a database that has restarted by itself, and deletes it once the plan
+    /// Imports the export after an unplanned restart of the database, and deletes it once the plan
     /// has ended. Returns what such a restart has lost, until `confirm_crash_reported`.
     pub async fn catch_up(&self) -> Result<Vec<LostData>, Unknown> {
         let Some(carry) = self.memory.carry.borrow().clone() else {

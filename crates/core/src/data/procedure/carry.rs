@@ -169,7 +169,7 @@ pub async fn confirm_crash_reported(host: &mut impl DataHost) -> Result<(), Unkn
     host.store(&records).await
 }
 
-/// Handles a database that has restarted by itself, and deletes the export once the plan has ended.
+/// Handles an unplanned restart, and deletes the export once the plan has ended.
 /// Does nothing during a planned restart.
 pub async fn catch_up(host: &mut impl DataHost, is_plan_active: bool) -> Result<(), Unknown> {
     let mut records = host.load().await?;

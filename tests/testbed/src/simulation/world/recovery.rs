@@ -168,7 +168,7 @@ impl World {
         }
     }
 
-    /// Lets the daemon notice a database that has restarted by itself.
+    /// Runs the daemon's check for an unplanned restart.
     fn catch_up(&mut self, id: MemberId) {
         let is_plan_active = self.member(id).state.active_plan().is_some();
         let losses = self.with_data(id, |model| {
