@@ -146,7 +146,8 @@ impl Aegis {
             // A secret can exceed the limit for short responses.
             let bytes = self.stream(&path, None).await?.bytes().await;
             let bytes = bytes.map_err(|_| Unknown::failed("the vault's response is incomplete"))?;
-            Ok(serde_json::from_slice(&bytes).unwrap_or_default())
+            serde_json::from_slice(&bytes)
+                .map_err(|_| bad_response("the vault's response is not JSON".to_owned()))
         };
         response.await.map_err(|mut why| {
             if let Unknown::NoResponse { detail } | Unknown::BadResponse { detail } = &mut why {
