@@ -47,6 +47,7 @@ pub fn sample() -> Sample {
         ready: true,
         drained: false,
         safe_to_stop: Ok(()),
+        has_response: false,
         replication: None,
         disk_free_bytes: 1,
         generation: Generation::default(),

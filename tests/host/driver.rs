@@ -213,6 +213,7 @@ impl HostEffects for ModelHost {
             },
             waited_ms: 0,
             reports_healthy: inner.passes_health_check,
+            has_response: false,
             process_error: inner
                 .wrong_port
                 .then(|| "its process listens on port 1".to_owned()),
@@ -240,6 +241,7 @@ impl HostEffects for ModelHost {
                 ready: ledger.ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
+                has_response: false,
                 replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: ledger.newest_generation,

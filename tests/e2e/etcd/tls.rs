@@ -63,6 +63,7 @@ async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
     };
     let trusted = adapter(Some(ca_file.clone()), Some(identity.clone())).unwrap();
     let expected = Some(Replication {
+        group: Box::default(),
         is_leader: true,
         caught_up: Ok(()),
     });

@@ -86,6 +86,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         },
         waited_ms: 0,
         reports_healthy: healthy,
+        has_response: false,
         process_error: None,
         process: ledger.expected.process,
         detail: None,

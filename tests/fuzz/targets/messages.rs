@@ -153,6 +153,7 @@ fn peer_seeds() -> Vec<Vec<u8>> {
         ready: true,
         drained: false,
         safe_to_stop: Ok(()),
+        has_response: false,
         replication: None,
         disk_free_bytes: 1 << 40,
         generation: Default::default(),

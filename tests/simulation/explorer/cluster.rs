@@ -183,6 +183,7 @@ impl Model {
                 ready: self.hosts[node].ready,
                 drained: database.drained,
                 safe_to_stop: Ok(()),
+                has_response: false,
                 replication: None,
                 disk_free_bytes: u64::MAX,
                 generation: ledger.newest_generation,

@@ -45,6 +45,7 @@ impl Model {
             database: self.database(index),
             waited_ms: 0,
             reports_healthy: true,
+            has_response: false,
             process_error: None,
             process: self.hosts[index].running.map(|_| self.process(index)),
             detail: None,

@@ -228,6 +228,7 @@ impl Simulation {
             ready: host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
+            has_response: false,
             replication: None,
             disk_free_bytes: u64::MAX,
             generation: ledger.newest_generation,

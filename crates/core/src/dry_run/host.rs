@@ -133,6 +133,7 @@ impl Simulation {
             at_ms: self.now_ms,
             waited_ms: 0,
             reports_healthy: is_healthy,
+            has_response: false,
             process_error: None,
             process: host.running.map(|_| host.process()),
             database,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ca_rotation;
+use super::group::Group;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::ids::{Generation, MemberId, NodeName};
@@ -23,6 +24,9 @@ use crate::plans::progress::Step;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub healthy: bool,
+    /// The database responded, if only with an error. Older daemons omit it, so use `responds`.
+    #[serde(default)]
+    pub has_response: bool,
     pub version: Option<String>,
     /// The digest of the running binary. `None` if no process is running.
     pub digest: Option<Digest>,
@@ -49,6 +53,28 @@ pub struct Replication {
     pub is_leader: bool,
     /// `Err` has the reason if the database lags, or if a probe gave no result.
     pub caught_up: Result<(), String>,
+    #[serde(default)]
+    pub group: Box<Group>,
+}
+
+impl Sample {
+    /// Whether the database responds. If so, it may hold a vote or serve reads even if it is unhealthy.
+    pub const fn responds(&self) -> bool {
+        self.healthy || self.has_response
+    }
+
+    /// Whether the database replicates and is caught up, which shows that its group has a quorum.
+    pub fn is_caught_up(&self) -> bool {
+        self.replication
+            .as_ref()
+            .is_some_and(|it| it.caught_up.is_ok())
+    }
+
+    /// Returns the database's view of its group, if it responds.
+    pub fn group(&self) -> Option<&Group> {
+        let replication = self.replication.as_ref().filter(|_| self.responds())?;
+        Some(&replication.group)
+    }
 }
 
 /// Diagnostic details that a host reports about its database. They are informational and do not

@@ -130,6 +130,9 @@ pub struct HealthProbe {
     #[serde(default)]
     #[serde(rename = "answers")]
     pub reports_healthy: bool,
+    /// The database responded, if only with an error.
+    #[serde(default)]
+    pub has_response: bool,
     /// Why the process could not be inspected or does not match the configuration. If set, only
     /// `reports_healthy` is meaningful, and the agent does not act on the database.
     #[serde(default)]

@@ -73,6 +73,7 @@ impl Executor {
                 drained,
             },
             reports_healthy: health.healthy,
+            has_response: health.healthy,
             process_error,
             process: running
                 .map(|running| to_process(running.identity, self.process.restarts_after_crash())),
@@ -133,6 +134,7 @@ impl Executor {
         response.unwrap_or_else(|_| {
             let caught_up = Err(format!("no response within {response_timeout}"));
             Some(Replication {
+                group: Box::default(),
                 is_leader: false,
                 caught_up,
             })
@@ -180,6 +182,7 @@ impl Executor {
         let lag = replication.and_then(|replication| replication.caught_up.as_ref().err());
         Sample {
             replication: probe.replication.clone(),
+            has_response: probe.has_response,
             healthy: healthy || error_while_healthy.is_some(),
             version,
             digest,

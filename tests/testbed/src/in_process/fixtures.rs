@@ -336,6 +336,7 @@ impl Rig {
                 ready: !node.database.drained,
                 drained: node.database.drained,
                 safe_to_stop: Ok(()),
+                has_response: false,
                 replication: None,
                 disk_free_bytes: 1 << 40,
                 generation: node.generation,

@@ -206,6 +206,7 @@ fn reachable_host(healthy: bool) -> Host {
         ready: true,
         drained: false,
         safe_to_stop: Ok(()),
+        has_response: false,
         replication: None,
         disk_free_bytes: 1 << 30,
         generation: Generation::default(),

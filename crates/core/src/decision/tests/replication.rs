@@ -23,6 +23,7 @@ fn set_lagging(fixture: &mut Fixture, number: u64) {
         fixture,
         number,
         Some(Replication {
+            group: Box::default(),
             is_leader: false,
             caught_up,
         }),
@@ -35,6 +36,7 @@ fn replicated() -> Fixture {
     let mut fixture = Fixture::with_nodes(5);
     for number in 1..=5 {
         let replication = Replication {
+            group: Box::default(),
             is_leader: number == 2,
             caught_up: Ok(()),
         };

@@ -11,6 +11,7 @@ use crate::plans::progress::Step;
 
 fn replica(caught_up: Result<(), String>) -> Option<Replication> {
     Some(Replication {
+        group: Box::default(),
         is_leader: false,
         caught_up,
     })

@@ -26,6 +26,7 @@ impl Http {
         let caught_up = self.settings.caught_up.as_ref()?;
         let (caught_up, is_leader) = tokio::join!(self.call(caught_up), self.is_leader());
         Some(Replication {
+            group: Box::default(),
             is_leader: matches!(is_leader, Ok(true)),
             caught_up: caught_up
                 .and(is_leader)

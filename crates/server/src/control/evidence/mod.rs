@@ -329,6 +329,7 @@ mod tests {
             ready: true,
             drained: false,
             safe_to_stop: Ok(()),
+            has_response: false,
             replication: None,
             disk_free_bytes: 0,
             generation: Generation::default(),

@@ -201,6 +201,7 @@ impl World {
             at_ms: member.boot_ms(now),
             waited_ms: 0,
             reports_healthy: database.healthy,
+            has_response: false,
             process_error: None,
             database,
             process: member.host.process.as_ref().map(|process| Seen {
@@ -492,6 +493,7 @@ impl World {
             ready: member.host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
+            has_response: false,
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,

@@ -20,6 +20,7 @@ impl World {
         });
         let leader = (self.now / LEADER_TENURE_MS) as usize % self.members.len();
         self.config.replicates.then(|| Replication {
+            group: Box::default(),
             is_leader: is_caught_up && self.index_of(id) == leader,
             caught_up: is_caught_up
                 .then_some(())

@@ -287,6 +287,7 @@ impl Harness {
             },
             waited_ms: self.response_ms,
             reports_healthy: healthy,
+            has_response: false,
             process_error: None,
             process: digest.map(|_| Process {
                 pid: self.pid,
