@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::host::Fence;
 use super::reading::Loss;
 use super::records::is_unbroken;
+use super::unknown::Unknown;
 
 /// What `Export::has_settings` stands for, in messages.
 pub const SETTINGS: &str = "the shield's lists and policy";
@@ -53,6 +54,8 @@ pub struct Exported {
     pub export: Export,
     /// What the process holds and the export does not.
     pub left: Vec<Loss>,
+    /// Why the process's current shield settings are not in the export.
+    pub settings_refusal: Option<Unknown>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

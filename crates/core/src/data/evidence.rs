@@ -34,8 +34,8 @@ pub(super) fn gather(facts: &Facts) -> Result<Evidence<'_>, Stop> {
         if forecasts(facts) {
             evidence.findings = forecast(facts, reading, trial.step(step + 1));
         }
-        if compares_values(facts) && pair(facts)?.step(1).is_err() {
-            evidence.findings.push(Finding::ValuesNotCompared);
+        if compares_values(facts) {
+            evidence.findings.extend(uncompared(pair(facts)?));
         }
     }
     // A torn file proves nothing. An update is checked again after its restart, when it can still be
@@ -74,6 +74,17 @@ fn pair(facts: &Facts) -> Result<&TrialOutcome, Stop> {
         trial.binaries.push(facts.writer);
     }
     facts.trial(trial)
+}
+
+/// Reports the values that the trial of both binaries could not compare.
+fn uncompared(pair: &TrialOutcome) -> Vec<Finding> {
+    let (Ok(control), Ok(_)) = (pair.step(0), pair.step(1)) else {
+        return vec![Finding::ValuesNotCompared];
+    };
+    let unlisted = control.unlisted().into_iter();
+    unlisted
+        .map(|(model, items)| Finding::NotListed { model, items })
+        .collect()
 }
 
 /// Returns a trial of the target, and the target's step in it.

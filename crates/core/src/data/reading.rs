@@ -179,6 +179,17 @@ impl Reading {
         self.contents.iter().filter_map(loss).collect()
     }
 
+    /// Returns, by model, the items that have records which the binary refused to list.
+    pub fn unlisted(&self) -> BTreeMap<String, Vec<String>> {
+        let unlisted = |(model, content): (&String, &Content)| {
+            let items = self.items(model)?.iter();
+            let items = items.filter(|(item, count)| **count > 0 && !content.contains_key(*item));
+            let items: Vec<String> = items.map(|(item, _)| item.clone()).collect();
+            (!items.is_empty()).then(|| (model.clone(), items))
+        };
+        self.contents.iter().filter_map(unlisted).collect()
+    }
+
     /// Whether the fingerprints cover all of a model in both readings, and match.
     pub fn has_same_records(&self, model: &str, other: &Self) -> bool {
         let is_covered = |reading: &Self| {
@@ -293,6 +304,7 @@ impl fmt::Display for Loss {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
+    use crate::data::fingerprint::Fingerprint;
 
     /// Parses `model/item=count …`. Without `/item`, the item is named after the model. Counts of
     /// `timeseries` are approximate.
@@ -332,6 +344,26 @@ pub(super) mod tests {
         let losses = reading("keys=0").losses(&after);
         assert_eq!(text(losses), ["keys: 0 unreadable (status 503)"]);
         assert!(after.losses(&reading("keys=0")).is_empty());
+    }
+
+    #[test]
+    fn unlisted_table_is_named_and_is_a_loss_only_in_the_later_reading() {
+        let mut refusing = reading("sql/orders=1 sql/empty=0 sql/ignored=3 keys=2");
+        let mut listing = refusing.clone();
+        let mut content = Content::from([("ignored".to_owned(), None)]);
+        refusing.contents.insert("sql".to_owned(), content.clone());
+        let rows = Fingerprint::of([&serde_json::json!([1])]);
+        content.insert("orders".to_owned(), Some(rows));
+        listing.contents.insert("sql".to_owned(), content);
+
+        let expected = BTreeMap::from([("sql".to_owned(), vec!["orders".to_owned()])]);
+        assert_eq!(refusing.unlisted(), expected);
+        assert!(listing.unlisted().is_empty());
+        assert!(refusing.changed_values(&listing).is_empty());
+        assert_eq!(
+            text(listing.changed_values(&refusing)),
+            ["sql: values differ in orders"]
+        );
     }
 
     #[test]

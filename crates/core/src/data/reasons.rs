@@ -6,11 +6,12 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::carry::Export;
+use super::carry::{Export, SETTINGS};
 use super::copy::CopyId;
 use super::reading::Loss;
 use super::status::LostData;
 use super::unknown::Unknown;
+use crate::base::text::format_names;
 use crate::host_machine::{Failure, FailureKind};
 
 const SKIP_ADVICE: &str = "To proceed without a rehearsal, add --skip-rehearsal";
@@ -95,10 +96,19 @@ pub enum Finding {
     },
     Carried(Export),
     NotImported(Unknown),
+    /// The database refused the export of the shield's settings after the drain.
+    SettingsNotExported(Unknown),
     /// The kinds of data that a restart loses without needing consent.
     Forgotten(Vec<String>),
     /// The files in the data directory that belong to no known model.
     Unclaimed(Vec<String>),
+    /// The data directory could not be searched for such files.
+    NotSurveyed(Unknown),
+    /// The running binary counts these tables or collections, but refuses to list their records.
+    NotListed {
+        model: String,
+        items: Vec<String>,
+    },
     /// The running binary failed in the rehearsal, so there is nothing to compare values with.
     ValuesNotCompared,
     RehearsalSkipped,
@@ -275,11 +285,24 @@ impl fmt::Display for Finding {
                 f,
                 "what the restart forgot is not imported yet, and the daemon keeps trying: {why}"
             ),
+            Self::SettingsNotExported(why) => write!(
+                f,
+                "{SETTINGS} could not be exported, so the restart may lose them: {why}"
+            ),
             Self::Forgotten(kinds) => write!(f, "a restart forgets: {}", kinds.join(", ")),
             Self::Unclaimed(files) => write!(
                 f,
                 "not checked, because no model claims them: {}",
                 files.join(", ")
+            ),
+            Self::NotSurveyed(why) => write!(
+                f,
+                "files that no model claims are not checked, and could not be listed: {why}"
+            ),
+            Self::NotListed { model, items } => write!(
+                f,
+                "{model}: only counts were compared, because the current binary refuses to list {}",
+                format_names(items)
             ),
             Self::ValuesNotCompared => f.write_str(
                 "only counts were compared, because the current binary failed in the rehearsal",

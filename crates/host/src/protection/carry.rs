@@ -87,9 +87,19 @@ impl Session<'_> {
                 ..Exported::default()
             });
         }
-        let shield = match aegis.read_shield().await {
-            Err(why) if why.is_interruption() => return Err(why),
-            shield => shield.unwrap_or_default(),
+        let (shield, settings_refusal) = match aegis.read_shield().await {
+            Ok(shield) => (shield, None),
+            Err(why) => {
+                let had_settings = self.state.records.carry.export.has_settings;
+                let refusal = shield_refusal(why, had_settings)?;
+                // A release that breaks the shield's routes must not cost its rollback the settings.
+                let earlier = if had_settings {
+                    self.read_export().await?.shield
+                } else {
+                    Shield::default()
+                };
+                (earlier, refusal)
+            }
         };
         // Its successor would have responded with nothing.
         if !self.running.is_some_and(ProcessIdentity::is_running) {
@@ -121,7 +131,11 @@ impl Session<'_> {
                 .await
                 .map_err(io_failure)?;
         }
-        Ok(Exported { export, left })
+        Ok(Exported {
+            export,
+            left,
+            settings_refusal,
+        })
     }
 
     pub(super) async fn import_memory(&self, mut parts: Export) -> Result<Export, Unknown> {
@@ -169,6 +183,18 @@ impl Session<'_> {
                 Ok(Carried::default())
             }
         }
+    }
+}
+
+/// Returns the reason to report for a shield that could not be read, or `None` if the server has no
+/// shield. Fails if the export should be retried.
+fn shield_refusal(why: Unknown, had_settings: bool) -> Result<Option<Unknown>, Unknown> {
+    match why {
+        Unknown::NotCountable => {
+            Ok(had_settings.then(|| Unknown::unavailable("the database has no shield routes")))
+        }
+        why if why.is_interruption() => Err(why),
+        why => Ok(Some(why)),
     }
 }
 
@@ -268,5 +294,28 @@ impl Protector {
 
     pub async fn confirm_crash_reported(&self) -> Result<(), Unknown> {
         procedure::confirm_crash_reported(&mut Session::open(self).await?).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn refused_shield_is_reported_and_interrupted_export_is_retried() {
+        let detail = "status 500".to_owned();
+        for why in [Unknown::LoginRefused, Unknown::BadResponse { detail }] {
+            assert_eq!(shield_refusal(why.clone(), false), Ok(Some(why)));
+        }
+        let why = Unknown::failed("connection reset");
+        assert_eq!(shield_refusal(why.clone(), false), Err(why));
+    }
+
+    #[test]
+    fn missing_shield_is_reported_only_if_it_had_settings() {
+        for had_settings in [false, true] {
+            let refusal = shield_refusal(Unknown::NotCountable, had_settings).unwrap();
+            assert_eq!(refusal.is_some(), had_settings);
+        }
     }
 }

@@ -121,9 +121,37 @@ impl Session<'_> {
             aegis.forgotten(self.protector.carries_secrets),
             self.survey()
         );
-        let unclaimed = survey.ok().flatten().unwrap_or_default().unclaimed;
         let forgotten = (!forgotten.is_empty()).then_some(Finding::Forgotten(forgotten));
-        let unclaimed = (!unclaimed.is_empty()).then_some(Finding::Unclaimed(unclaimed));
-        forgotten.into_iter().chain(unclaimed).collect()
+        forgotten
+            .into_iter()
+            .chain(find_unclaimed(survey))
+            .collect()
+    }
+}
+
+/// Names the files that no model claims, or the reason why they are unknown.
+fn find_unclaimed(survey: Result<Option<Survey>, Unknown>) -> Option<Finding> {
+    match survey {
+        Ok(survey) => {
+            let files = survey?.unclaimed;
+            (!files.is_empty()).then_some(Finding::Unclaimed(files))
+        }
+        Err(why) => Some(Finding::NotSurveyed(why)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_survey_is_reported_and_empty_one_is_not() {
+        let why = Unknown::failed("the helper was killed");
+        assert_eq!(
+            find_unclaimed(Err(why.clone())),
+            Some(Finding::NotSurveyed(why))
+        );
+        assert_eq!(find_unclaimed(Ok(Some(Survey::default()))), None);
+        assert_eq!(find_unclaimed(Ok(None)), None);
     }
 }

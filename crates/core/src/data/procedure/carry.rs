@@ -24,32 +24,32 @@ pub(super) async fn note_exit(
 }
 
 /// Exports the running process's memory, and adds to the facts what that leaves behind. A rehearsal
-/// only finds that out.
+/// only finds that out. Returns a finding if the database refuses the export of its settings.
 pub(super) async fn export(
     host: &mut impl DataHost,
     records: &mut Records,
     facts: &mut Facts,
-) -> Result<(), Unknown> {
+) -> Result<Option<Finding>, Unknown> {
     // Both are read before the export, so that neither vouches for a later write.
     let fence = host.fence();
     let Some(memory) = note_exit(host, records).await? else {
-        return Ok(());
+        return Ok(None);
     };
     let carry = &mut records.carry;
     if carry.export.is_empty() && records.restart.is_none() {
         carry.follow(memory, None);
     }
     match &mut facts.live {
-        Live::Stopped => return Ok(()),
-        Live::Uncounted { why, .. } if why.is_login() => return Ok(()),
+        Live::Stopped => return Ok(None),
+        Live::Uncounted { why, .. } if why.is_login() => return Ok(None),
         Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
             in_use.clear();
-            return Ok(());
+            return Ok(None);
         }
         Live::Uncounted {
             why: Unknown::NoResponse { .. },
             ..
-        } => return Ok(()),
+        } => return Ok(None),
         Live::Counted(_) | Live::Uncounted { .. } => {}
     }
     let mode = match carry.is_import_due {
@@ -65,11 +65,14 @@ pub(super) async fn export(
                 carry.follow(memory, fence);
             }
             facts.unexportable = Some(exported.left);
-            Ok(())
+            Ok(exported.settings_refusal.map(Finding::SettingsNotExported))
         }
         Err(why) if why.is_interruption() && facts.counted().is_some() => Err(why),
-        // The decision asks for consent to lose all of it.
-        Err(_) => Ok(()),
+        // The decision asks for consent to lose all secrets. The settings need none.
+        Err(why @ Unknown::BadResponse { .. }) if mode != ExportMode::Probe => {
+            Ok(Some(Finding::SettingsNotExported(why)))
+        }
+        Err(_) => Ok(None),
     }
 }
 

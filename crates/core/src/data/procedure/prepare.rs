@@ -144,7 +144,7 @@ async fn try_protect(
         Err(why) if facts.files == Files::Live => without_write_store(records, &facts, why)?,
         _ => Vec::new(),
     };
-    carry::export(host, records, &mut facts).await?;
+    findings.extend(carry::export(host, records, &mut facts).await?);
     check_room_for(host, records, &facts).await?;
     let mut start = answer_and_decide(host, &mut facts).await?;
     let mut restart = match records.restart.take() {

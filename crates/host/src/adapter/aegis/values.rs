@@ -57,7 +57,16 @@ impl Aegis {
             };
             match part {
                 Err(why) if why.is_interruption() => return Err(why),
-                part => content.extend(part.unwrap_or_default()),
+                // The gap is a finding for the current binary (`Reading::unlisted`), and a loss if
+                // only the target has it. An entry of `None` would hide both.
+                Err(_) => {}
+                Ok(part) => content.extend(part),
+            }
+        }
+        if model == "consent" {
+            // Its other counts have no fingerprint of their own, which is not a refusal.
+            for item in items.keys() {
+                content.entry(item.clone()).or_default();
             }
         }
         if matches!(model, "timeseries" | "consent") {
