@@ -8,7 +8,7 @@
 use std::fs;
 
 use aegis_updates_raft::pki::{self, Authority, Credentials};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, NEWEST_VERSION, NODES};
 use crate::fixture::{self, FORMAT_1, FORMAT_2, JOURNAL, Manifest, PENDING_PLAN, Scene, VERSION_2};
@@ -26,6 +26,22 @@ const NOT_COMPARED: [&str; 9] = [
     "activation",
     "records",
     "drain_then",
+];
+
+/// The fields that follow the hosts' latest reports or the active plan, even in a plan that has ended.
+/// `*` stands for each element of an array.
+const LIVE_FIELDS: [&str; 11] = [
+    "plan/nodes/*/digest",
+    "plan/nodes/*/healthy",
+    "plan/nodes/*/version",
+    "plan/mixed",
+    "plan/versions",
+    "releases/*/not_for_us",
+    "releases/*/runs_on",
+    "scopes/*/failure",
+    "scopes/*/residency",
+    "scopes/*/transition",
+    "scopes/*/versions",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -170,37 +186,77 @@ async fn assert_contents(cluster: &Cluster, node: &str, manifest: &Manifest, sce
     let recorded = |route: &str| manifest.responses.get(route);
     for plan in recorded("/plans").unwrap()["plans"].as_array().unwrap() {
         let id = plan["id"].as_str().unwrap();
-        let current = cluster.get(node, &format!("/plans/{id}")).await["plan"].take();
+        let route = format!("/plans/{id}");
         // The paused scene ends with a cancellation that the followers had not applied. The active
         // plan is compared only while it is paused, because it otherwise advances.
         if id == PENDING_PLAN && scene == Scene::Paused {
             assert_eq!(
-                current["status"], "Cancelled",
+                cluster.get(node, &route).await["plan"]["status"],
+                "Cancelled",
                 "the unapplied entry is applied"
             );
         } else if id != manifest.open_plan || scene == Scene::Paused {
-            assert_contains(&current, plan, &format!("{node} {id}"));
+            assert_response(cluster, node, &route, json!({ "plan": plan }), scene).await;
         }
     }
     for route in ["/tokens", "/scopes", "/releases", "/snapshots"] {
         if let Some(recorded_value) = recorded(route) {
-            assert_contains(
-                &cluster.get(node, route).await,
-                recorded_value,
-                &format!("{node} {route}"),
-            );
+            assert_response(cluster, node, route, recorded_value.clone(), scene).await;
         }
     }
     let journal = cluster.get(node, JOURNAL).await;
-    assert_contains(
+    check_contains(
         &journal["records"],
         &recorded(JOURNAL).unwrap()["records"],
         "journal",
-    );
+    )
+    .unwrap();
 }
 
-/// Asserts that `now` has every field and array element of `before`, with the same value.
-fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
+/// Compares a response with the recorded one. `LIVE_FIELDS` are compared only while the plan is paused.
+async fn assert_response(
+    cluster: &Cluster,
+    node: &str,
+    route: &str,
+    mut recorded: Value,
+    scene: Scene,
+) {
+    if scene != Scene::Paused {
+        for path in LIVE_FIELDS {
+            remove_field(&mut recorded, path);
+        }
+    }
+    let path = format!("{node} {route}");
+    let compare = async || check_contains(&cluster.get(node, route).await, &recorded, &path);
+    if let Err(difference) = compare().await {
+        assert_eq!(scene, Scene::Paused, "{difference}");
+        // The databases start with the daemons, and a slow one is briefly reported as down.
+        let description = format!("this difference is gone: {difference}");
+        cluster
+            .wait_for(&description, async || compare().await.ok())
+            .await;
+    }
+}
+
+fn remove_field(value: &mut Value, path: &str) {
+    match (value, path.split_once('/')) {
+        (Value::Array(elements), Some(("*", rest))) => {
+            for element in elements {
+                remove_field(element, rest);
+            }
+        }
+        (Value::Object(fields), Some((name, rest))) => {
+            if let Some(field) = fields.get_mut(name) {
+                remove_field(field, rest);
+            }
+        }
+        (Value::Object(fields), None) => drop(fields.remove(path)),
+        _ => {}
+    }
+}
+
+/// Checks that `current` has every field and array element of `recorded_value`, with the same value.
+fn check_contains(current: &Value, recorded_value: &Value, path: &str) -> Result<(), String> {
     match recorded_value {
         Value::Object(fields) => {
             // Released builds dropped a node's failure class once it was rolled back.
@@ -214,16 +270,18 @@ fn assert_contains(current: &Value, recorded_value: &Value, path: &str) {
             let fields = fields.iter();
             let fields = fields.filter(|(name, _)| !is_corrected(name) && !may_expire(name));
             for (name, value) in fields.filter(|(name, _)| !NOT_COMPARED.contains(&name.as_str())) {
-                assert_contains(&current[name], value, &format!("{path}/{name}"));
+                check_contains(&current[name], value, &format!("{path}/{name}"))?;
             }
         }
         Value::Array(elements) => {
             for (index, value) in elements.iter().enumerate() {
-                assert_contains(&current[index], value, &format!("{path}/{index}"));
+                check_contains(&current[index], value, &format!("{path}/{index}"))?;
             }
         }
-        _ => assert_eq!(current, recorded_value, "{path}"),
+        _ if current == recorded_value => {}
+        _ => return Err(format!("{path} is {current}, and was {recorded_value}")),
     }
+    Ok(())
 }
 
 async fn assert_cache_floors_hold(cluster: &Cluster) {
