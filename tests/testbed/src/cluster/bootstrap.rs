@@ -11,6 +11,7 @@ use std::time::Duration;
 use aegis_updates_api::cluster;
 use aegis_updates_api::tokens::TokenMade;
 use serde_json::{Value, json};
+use tokio::time::sleep;
 
 use super::super::api::{self, Api};
 use super::super::error::Error;
@@ -25,12 +26,14 @@ use crate::console::print_line;
 /// Generous, because a starting daemon opens RocksDB, generates keys and elects a leader, and
 /// several start at once.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+/// Keeps polling below the API's rate limit, so that it does not use up the test's allowance.
+const PREVIEW_PAUSE: Duration = Duration::from_millis(25);
 
 const NAMES: [&str; 3] = ["n1", "n2", "n3"];
 
 impl Cluster {
     /// Starts three hosts with a reference node built from `installed`, and waits until all three
-    /// are voters.
+    /// are voters and have reported their databases.
     pub async fn form(tools: Tools, installed: &Recipe) -> Result<Self, Error> {
         Self::form_customized(tools, installed, |_| Ok(())).await
     }
@@ -118,6 +121,7 @@ impl Cluster {
             work_dir,
         };
         cluster.bootstrap().await?;
+        cluster.wait_for_reports().await?;
         Ok(cluster)
     }
 
@@ -139,6 +143,33 @@ impl Cluster {
             async || self.voters().await == NAMES.len(),
         )
         .await
+    }
+
+    /// Waits until the replicated state has each database's version, which plans need. A database
+    /// responds, and `/nodes` shows its health sample, before its host's report is committed.
+    async fn wait_for_reports(&self) -> Result<(), Error> {
+        for name in NAMES {
+            let description = format!("{name} has reported its database's version");
+            wait_until(STARTUP_TIMEOUT, &description, async || {
+                sleep(PREVIEW_PAUSE).await;
+                self.has_reported(name).await
+            })
+            .await?;
+        }
+        Ok(())
+    }
+
+    /// Reads the replicated version from the preview of a drain. Any other preview would make the
+    /// hosts probe their databases and cache the warnings.
+    async fn has_reported(&self, name: &str) -> bool {
+        let body = json!({ "kind": "drain", "nodes": [name], "ttl": "1h" });
+        let member = &self.api.members[0];
+        let preview = self
+            .api
+            .request(member, "POST", "/plans/preview", Some(&body), None);
+        preview
+            .await
+            .is_ok_and(|it| it.body["waves"][0][0]["running"].is_string())
     }
 
     /// Runs `cluster init` on a host and returns the first administrator's token.
