@@ -115,7 +115,8 @@ impl Reader<'_> {
         let table_length = SECTION_HEADER_LENGTH * u64::from(count);
         self.check_range("section header table", offset, table_length, length)?;
         let table = self.read_range(offset, table_length)?;
-        for section in table.chunks_exact(SECTION_HEADER_LENGTH as usize) {
+        // The first entry is reserved and describes no section. Tools that patch a binary may overwrite it.
+        for section in table.chunks_exact(SECTION_HEADER_LENGTH as usize).skip(1) {
             // `sh_type` is at offset 4, `sh_offset` at 24 and `sh_size` at 32.
             if u32_at(section, 4) != SECTION_NOBITS {
                 self.check_range("section", u64_at(section, 24), u64_at(section, 32), length)?;
@@ -284,5 +285,13 @@ mod tests {
         // Set `e_phoff` to `u64::MAX`.
         bytes[32..40].fill(0xff);
         assert!(matches!(check_bytes(&bytes), Err(Error::Truncated { .. })));
+    }
+
+    #[test]
+    fn reserved_first_section_is_ignored() {
+        let mut bytes = host_binary();
+        let table = u64_at(&bytes, 40) as usize;
+        bytes[table..table + 64].fill(0x7f);
+        check_bytes(&bytes).unwrap();
     }
 }
