@@ -31,6 +31,7 @@ impl Executor {
     /// Checks that the data directory can be copied. Runs when the release is downloaded, while
     /// every node still serves.
     pub(super) async fn check_can_copy_data(&self) -> Result<(), Failure> {
+        self.adapter.check_restorable("--back-up-data")?;
         let protector = self.protector.as_ref();
         let Some(protector) = protector.filter(|protector| protector.data_dir.is_some()) else {
             return Err(Failure::new(

@@ -19,6 +19,7 @@ mod counting;
 mod file_jobs;
 pub mod helper;
 mod listener;
+mod own_log;
 pub mod preview;
 mod replay;
 mod sandbox;
@@ -104,6 +105,11 @@ impl Protector {
         effect: &DataEffect,
         cancel: &CancellationToken,
     ) -> Result<DataOutcome, Failure> {
+        if let DataEffect::Rehearse(task) | DataEffect::Protect(task) = effect
+            && task.policy.restore_copy.is_some()
+        {
+            self.adapter.check_restorable("--restore-copy")?;
+        }
         let mut session = Session::open(self).await.map_err(Hold::Failed)?;
         let outcome = match effect {
             DataEffect::Rehearse(task) => {

@@ -120,6 +120,17 @@ impl<'a> Session<'a> {
         self.protector.helper.run(Job::Files(location, job)).await
     }
 
+    pub(super) async fn restore_files(
+        &self,
+        copy: CopyId,
+        models: Option<BTreeSet<String>>,
+    ) -> Result<(), Unknown> {
+        let install = self.protector.install.clone();
+        let locked = run_blocking(move || start_lock::lock(&install)).await;
+        locked.map_err(io_failure)?;
+        self.file_job(FileJob::Restore { copy, models }).await
+    }
+
     async fn run_trial(
         &self,
         task: &DataTask,
@@ -355,10 +366,15 @@ impl DataHost for Session<'_> {
     }
 
     async fn copies(&mut self) -> Result<Vec<CopyInfo>, Unknown> {
-        match self.location() {
-            Some(location) => location.list(&self.protector.helper).await,
-            None => Ok(Vec::new()),
+        let Some(location) = self.location() else {
+            return Ok(Vec::new());
+        };
+        let mut copies = location.list(&self.protector.helper).await?;
+        if self.protector.adapter.has_own_log() {
+            // No rollback may plan to restore these. An operator can still list and delete them.
+            copies.retain(|copy| copy.kind != CopyKind::WholeDirectory);
         }
+        Ok(copies)
     }
 
     async fn check_room(&mut self, copies: u64) -> Result<(), Unknown> {
@@ -379,11 +395,11 @@ impl DataHost for Session<'_> {
         copy: &CopyId,
         models: Option<&BTreeSet<String>>,
     ) -> Result<(), Unknown> {
-        let install = self.protector.install.clone();
-        let locked = run_blocking(move || start_lock::lock(&install)).await;
-        locked.map_err(io_failure)?;
-        let (copy, models) = (copy.clone(), models.cloned());
-        self.file_job(FileJob::Restore { copy, models }).await
+        if self.protector.adapter.has_own_log() {
+            tracing::warn!(%copy, "skipped a restore, because the database has its own log");
+            return Ok(());
+        }
+        self.restore_files(copy.clone(), models.cloned()).await
     }
 
     async fn delete(&mut self, copy: &CopyId) -> Result<(), Unknown> {

@@ -24,6 +24,11 @@ pub fn copy_id(copy: &DataCopy) -> Result<CopyId, Hold> {
     Ok(parse_id(format!("{}-{}", copy.plan, copy.binary))?)
 }
 
+/// Names the copy of the files that a restore of `copy` replaces.
+fn replaced_id(copy: &CopyId) -> Result<CopyId, Unknown> {
+    parse_id(format!("replaced-{copy}"))
+}
+
 fn parse_id(text: String) -> Result<CopyId, Unknown> {
     CopyId::try_from(text).map_err(|error| Unknown::failed(error.to_string()))
 }
@@ -124,8 +129,7 @@ impl Session<'_> {
         let Some(copy) = self.whole_copy_of(binary).await? else {
             return Ok(());
         };
-        self.save_replaced(&parse_id(format!("replaced-{copy}"))?)
-            .await?;
+        self.save_replaced(&replaced_id(&copy)?).await?;
         self.state.whole_restore = Some(WholeRestore {
             binary,
             copy: copy.clone(),
@@ -141,6 +145,7 @@ impl Session<'_> {
     /// Fails if the copy that this binary's rollback relies on has been deleted since.
     pub(super) async fn require_whole_copy(&mut self, binary: Digest) -> Result<(), Hold> {
         match self.state.whole_restore.clone() {
+            _ if self.protector.adapter.has_own_log() => Ok(()),
             Some(due) if due.binary == binary && self.whole_copy_of(binary).await?.is_none() => {
                 Err(Hold::NoSuchCopy(due.copy))
             }
@@ -155,7 +160,10 @@ impl Session<'_> {
             return Ok(false);
         };
         let is_stopped = matches!(self.process().await?, Process::Stopped { .. });
-        if is_stopped {
+        if is_stopped && self.protector.adapter.has_own_log() {
+            // An earlier release began this restore. Undo it, so that the member has its whole log.
+            self.restore_files(replaced_id(&copy)?, None).await?;
+        } else if is_stopped {
             self.restore(&copy, None).await?;
             tracing::warn!("restored the data directory from the copy made before the update");
         }
