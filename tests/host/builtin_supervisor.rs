@@ -545,7 +545,7 @@ async fn connection_count_excludes_the_daemon() {
     client.write_all(b"GET / HTTP/1.1\r\n").unwrap();
     let port = host.node.port.number;
     // This process stands in for the daemon, so its own connection is not counted.
-    assert_eq!(active_clients(port).await.unwrap().len(), 0);
+    assert_eq!(active_clients(port, Vec::new()).await.unwrap().len(), 0);
     // Hand the connection to another process.
     let mut client_process = std::process::Command::new("sleep")
         .arg("60")
@@ -553,13 +553,13 @@ async fn connection_count_excludes_the_daemon() {
         .spawn()
         .unwrap();
     wait_until(NODE_TIMEOUT, "the one client is counted", async || {
-        active_clients(port).await.unwrap().len() == 1
+        active_clients(port, Vec::new()).await.unwrap().len() == 1
     })
     .await;
     client_process.kill().unwrap();
     client_process.wait().unwrap();
     wait_until(NODE_TIMEOUT, "no connection remains", async || {
-        active_clients(port).await.unwrap().is_empty()
+        active_clients(port, Vec::new()).await.unwrap().is_empty()
     })
     .await;
 }

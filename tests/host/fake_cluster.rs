@@ -51,6 +51,7 @@ impl FakeCluster {
             others_unverified: false,
             drain_over: false,
             cannot_record_loss: false,
+            spread: Default::default(),
         };
         Self {
             applied: watch::channel(initial).0,
@@ -86,6 +87,11 @@ impl FakeCluster {
                 data_policy: Default::default(),
             });
         });
+    }
+
+    /// Marks the current intent as part of a hard fork.
+    pub fn set_hard_fork(&self) {
+        self.apply(|applied| applied.intent.as_mut().unwrap().hard_fork = true);
     }
 
     /// Waits for the host to report the result of its intent.

@@ -21,6 +21,7 @@ mod provenance;
 mod reference_node;
 mod release_formats;
 mod release_offers;
+mod replicated;
 mod repository_lifetime;
 mod signing_keys;
 mod staging;

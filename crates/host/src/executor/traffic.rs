@@ -3,7 +3,7 @@
 //! whether the node has rejoined.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use aegis_updates_core::base::duration::Millis;
@@ -15,11 +15,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Executor;
 use super::failures::{adapter_failure, process_failure, timed_out};
 use super::hooks::HookPhase;
-use crate::adapter::{Peer, RejoinEvidence};
-use crate::process::active_clients;
+use crate::adapter::{self, Peer, RejoinEvidence};
+use crate::files::run_blocking;
+use crate::process::{active_clients, recent_senders};
 
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A connection from a peer's host that still sends this long after the drain is taken for a replica,
+/// which acknowledges for ever. A balancer on that host only waits for its last responses by then.
+const REPLICA_AFTER: Duration = Duration::from_secs(2);
 
 impl Executor {
     /// Moves the database's leadership away and drains it. Then runs the `after_drain` hook and the
@@ -31,7 +35,7 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         let peers = self.link.peers();
         let drained = async {
-            self.adapter.transfer_leadership(&peers).await?;
+            self.transfer_leadership().await?;
             self.adapter.drain(&peers).await
         };
         timeout(time_limit.as_duration(), drained)
@@ -43,6 +47,15 @@ impl Executor {
         Ok(EffectOutput::Nothing)
     }
 
+    /// Does nothing in a hard fork, which stops every possible successor too.
+    async fn transfer_leadership(&self) -> Result<(), adapter::Error> {
+        let intent = self.link.applied().and_then(|applied| applied.intent);
+        if intent.is_some_and(|intent| intent.hard_fork) {
+            return Ok(());
+        }
+        self.adapter.transfer_leadership(&self.link.peers()).await
+    }
+
     pub(super) async fn undrain(&self) -> Result<EffectOutput, Failure> {
         self.adapter.undrain().await.map_err(adapter_failure)?;
         self.hook_runner.on_undrained().await;
@@ -51,18 +64,30 @@ impl Executor {
 
     /// Waits until the database has no active client connections. A stopped database has none.
     pub(super) async fn wait_drained(&self, time_limit: Millis) -> Result<EffectOutput, Failure> {
-        let deadline = Instant::now() + time_limit.as_duration();
-        let mut clients = active_clients(self.paths.port)
+        let (started, port) = (Instant::now(), self.paths.port);
+        let deadline = started + time_limit.as_duration();
+        // A probe can be a child process, and etcd serves its JSON API through a connection to itself.
+        let mut ignored = vec![std::process::id()];
+        if let Ok(Some(database)) = self.process.find_process().await {
+            ignored.push(database.pid);
+        }
+        let mut clients = active_clients(port, ignored.clone())
             .await
             .map_err(process_failure)?;
         if clients.is_empty() {
             return Ok(EffectOutput::Nothing);
         }
-        let (first, peers) = (
+        let (mut first, peers) = (
             BTreeSet::from_iter(clients.clone()),
             self.replicating_hosts().await,
         );
         loop {
+            if self.adapter.has_own_log()
+                && let Some(period) = started.elapsed().checked_sub(REPLICA_AFTER)
+            {
+                let senders = run_blocking(move || recent_senders(port, period)).await;
+                first = &first - &senders.unwrap_or_default();
+            }
             let connection_count = count_awaited(&clients, &first, &peers);
             if connection_count == 0 {
                 return Ok(EffectOutput::Nothing);
@@ -72,26 +97,31 @@ impl Executor {
                 return Err(timed_out(&operation, time_limit));
             }
             sleep(CONNECTION_POLL_INTERVAL).await;
-            clients = active_clients(self.paths.port)
+            clients = active_clients(port, ignored.clone())
                 .await
                 .map_err(process_failure)?;
         }
     }
 
-    /// Returns the hosts whose databases replicate through this one's client port.
+    /// Returns the hosts whose databases may replicate through this one's client port.
     async fn replicating_hosts(&self) -> BTreeSet<IpAddr> {
         let peers = self
             .link
             .peers()
             .into_iter()
-            .filter(|_| self.adapter.as_aegis().is_ok());
+            .filter(|_| self.adapter.as_aegis().is_ok() || self.adapter.has_own_log());
         let resolved = join_all(peers.map(|peer| tokio::net::lookup_host(peer.address))).await;
-        resolved
+        let mut hosts: BTreeSet<IpAddr> = resolved
             .into_iter()
             .flatten()
             .flatten()
             .map(|it| it.ip())
-            .collect()
+            .collect();
+        // A peer on any loopback address connects from this one.
+        if self.adapter.has_own_log() && hosts.iter().any(IpAddr::is_loopback) {
+            hosts.insert(Ipv4Addr::LOCALHOST.into());
+        }
+        hosts
     }
 
     /// Flushes the database's buffered writes. If `hands_over_work` is set, first asks it to hand
@@ -103,7 +133,7 @@ impl Executor {
     ) -> Result<EffectOutput, Failure> {
         let flushed = async {
             // The database may have been elected while its connections closed.
-            self.adapter.transfer_leadership(&self.link.peers()).await?;
+            self.transfer_leadership().await?;
             if hands_over_work {
                 self.adapter.delegate().await?;
             }

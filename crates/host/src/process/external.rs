@@ -1,7 +1,7 @@
 //! Controls a database that stays under an external process manager: systemd, PM2 or configured
 //! commands.
 //!
-//! For a planned restart, the daemon normally sends one SIGTERM directly to the database. The
+//! For a planned restart, the daemon normally sends one signal directly to the database. The
 //! manager then starts the newly installed binary, even if the daemon has died in between. The
 //! daemon sends a start request only if the manager is delaying the restart, has given up or has
 //! stopped the service.
@@ -18,16 +18,17 @@ use std::time::Duration;
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::host_machine::{LaunchConfig, ManagerStatus};
 use futures_util::future::BoxFuture;
-use rustix::process::Signal;
 use tokio::process::Command;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::dependents::Dependents;
 use super::launch_inputs::LaunchInputs;
-use super::{Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, format_failure, proc};
+use super::{
+    Error, FAILURE_LOG_LINES, ProcessIdentity, ProcessManager, StopMethod, format_failure, proc,
+};
 use crate::files::io_context;
 use crate::install::Install;
-use crate::{files, json_file};
+use crate::{files, json_file, subprocess};
 
 /// The database is not the daemon's child, so its exit and start are detected by polling.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -145,11 +146,12 @@ pub struct ExternalManager {
     backend: Box<dyn ServiceBackend>,
     install: Install,
     /// The file that records which process was asked to stop. It survives a daemon restart and
-    /// prevents a second SIGTERM, which could interrupt the database while it saves its data.
+    /// prevents a second signal, which could interrupt the database while it saves its data.
     stop_record_path: PathBuf,
     /// The file that records the `LaunchInputs` of the running process.
     baseline_path: PathBuf,
     dependents: Dependents,
+    stop_method: StopMethod,
     cache: Mutex<Cache>,
 }
 
@@ -172,7 +174,15 @@ impl ExternalManager {
             stop_record_path: data_dir.join("told-to-end.json"),
             baseline_path: data_dir.join("launch-inputs.json"),
             dependents: Dependents::new(data_dir),
+            stop_method: StopMethod::default(),
             cache: Mutex::default(),
+        }
+    }
+
+    pub fn with_stop_method(self, stop_method: StopMethod) -> Self {
+        Self {
+            stop_method,
+            ..self
         }
     }
 
@@ -222,6 +232,29 @@ impl ExternalManager {
         read.await.ok()?
     }
 
+    async fn record_stop(&self, identity: ProcessIdentity) -> Result<(), Error> {
+        let path = self.stop_record_path.clone();
+        let written = files::run_blocking(move || json_file::write(&path, &identity));
+        written.await.map_err(Error::Io)
+    }
+
+    /// Runs the `stop` hook. Unlike a signal, it can fail, so every attempt runs it again.
+    async fn run_stop_hook(
+        &self,
+        identity: ProcessIdentity,
+        time_limit: Duration,
+    ) -> Result<(), Error> {
+        let StopMethod { command, node, .. } = &self.stop_method;
+        match subprocess::run(command, node, "", time_limit).await {
+            // A client may report an error just because the database has exited.
+            Err(error) if identity.is_running() => Err(Error::Manager {
+                manager: self.backend.name(),
+                why: format!("hook stop failed: {error}"),
+            }),
+            _ => self.record_stop(identity).await,
+        }
+    }
+
     /// Asks the process to stop, unless it has been asked already. If `stays_down` is set, the
     /// manager must not restart it.
     async fn request_stop(&self, identity: ProcessIdentity, stays_down: bool) -> Result<(), Error> {
@@ -232,13 +265,11 @@ impl ExternalManager {
         self.dependents
             .record(&*self.backend, Some(identity))
             .await?;
-        let path = self.stop_record_path.clone();
-        let written = files::run_blocking(move || json_file::write(&path, &identity));
-        written.await.map_err(Error::Io)?;
+        self.record_stop(identity).await?;
         match status.auto_restart {
             _ if stays_down => self.backend.stop().await,
             true => identity
-                .signal(Signal::TERM)
+                .signal(self.stop_method.signal.to_signal())
                 .map_err(|error| Error::Io(io_context("signal", "the database".as_ref())(error))),
             false => self.backend.restart().await,
         }
@@ -347,7 +378,14 @@ impl ProcessManager for ExternalManager {
                     Ok(())
                 };
             };
-            self.request_stop(identity, stays_down).await?;
+            let mut time_left = stop_timeout;
+            if stays_down || self.stop_method.command.is_empty() {
+                self.request_stop(identity, stays_down).await?;
+            } else {
+                let started = Instant::now();
+                self.run_stop_hook(identity, stop_timeout).await?;
+                time_left = time_left.saturating_sub(started.elapsed());
+            }
             let wait_for_exit = async {
                 while identity.is_running() {
                     sleep(POLL_INTERVAL).await;
@@ -356,9 +394,7 @@ impl ProcessManager for ExternalManager {
             let on_timeout = |_| Error::StillStopping {
                 timeout: stop_timeout,
             };
-            timeout(stop_timeout, wait_for_exit)
-                .await
-                .map_err(on_timeout)
+            timeout(time_left, wait_for_exit).await.map_err(on_timeout)
         })
     }
 
@@ -449,4 +485,52 @@ pub async fn run_unchecked(manager: &str, mut command: Command) -> Result<Output
         .await
         .map_err(|_| manager_error(format!("`{program}` timed out after {COMMAND_TIMEOUT:?}")))?
         .map_err(|error| manager_error(format!("failed to run `{program}`: {error}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::process::ExitStatusExt as _;
+
+    use super::*;
+    use crate::process::{CommandBackend, StopSignal};
+
+    /// Stops a process whose PID is in `NODE`, and returns the signal that ended it.
+    async fn stop_with(signal: StopSignal, command: &[&str]) -> Result<Option<i32>, Error> {
+        let directory = tempfile::tempdir().unwrap();
+        let mut child = Command::new("sleep")
+            .arg("60")
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let pid = child.id().unwrap();
+        let backend = CommandBackend {
+            start: Vec::new(),
+            status: vec!["true".to_owned()],
+            port: 1,
+        };
+        let method = StopMethod {
+            signal,
+            command: command.iter().map(ToString::to_string).collect(),
+            node: pid.to_string(),
+        };
+        let manager =
+            ExternalManager::new(backend, directory.path().join("database"), directory.path())
+                .with_stop_method(method);
+        manager.cache().identity = ProcessIdentity::from_pid(pid);
+        manager.stop(Duration::from_secs(10), false).await?;
+        Ok(child.wait().await.unwrap().signal())
+    }
+
+    #[tokio::test]
+    async fn stop_uses_the_configured_signal_or_hook() {
+        // A background job inherits an ignored SIGINT. With a handler here, children get the default.
+        let _handler =
+            tokio::signal::unix::signal(tokio::signal::unix::SignalKind::interrupt()).unwrap();
+        let signal = StopSignal::Interrupt;
+        assert_eq!(stop_with(signal, &[]).await.unwrap(), Some(2));
+        let hook = ["sh", "-c", "kill -KILL $NODE"];
+        assert_eq!(stop_with(signal, &hook).await.unwrap(), Some(9));
+        let error = stop_with(signal, &["false"]).await.unwrap_err();
+        assert!(error.to_string().contains("hook stop failed"), "{error}");
+    }
 }

@@ -5,6 +5,8 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
 
 use netlink_packet_core::{NLM_F_DUMP, NLM_F_REQUEST, NetlinkMessage, NetlinkPayload};
 use netlink_packet_sock_diag::inet::nlas::Nla;
@@ -17,6 +19,9 @@ use rustix::net::{AddressFamily, RecvFlags, SendFlags, SocketType, netlink, recv
 /// How long a connection must carry no data to count as idle. This is longer than the gap between
 /// two packets of a response.
 const IDLE_AFTER_MS: u32 = 1_000;
+
+const LAST_SENT_OFFSET: usize = 44;
+const LAST_RECEIVED_OFFSET: usize = 52;
 
 /// The size of the receive buffer. The kernel's messages are a page or two at most.
 const BUFFER_LEN: usize = 64 * 1024;
@@ -36,11 +41,31 @@ pub fn idle_connections(port: u16) -> io::Result<BTreeSet<u64>> {
         .collect())
 }
 
+/// Returns the clients that have sent data to local port `port` within the last `period`.
+pub fn recent_senders(port: u16, period: Duration) -> io::Result<BTreeSet<SocketAddr>> {
+    let mut sockets = established_sockets(AF_INET, SocketId::new_v4(), port)?;
+    sockets.extend(established_sockets(AF_INET6, SocketId::new_v6(), port)?);
+    let is_recent = |ago_ms: u32| u128::from(ago_ms) < period.as_millis();
+    let has_sent = |attribute: &Nla| match attribute {
+        Nla::TcpInfo(info) => u32_at(info, LAST_RECEIVED_OFFSET).is_some_and(is_recent),
+        _ => false,
+    };
+    Ok(sockets
+        .iter()
+        .filter(|socket| socket.nlas.iter().any(has_sent))
+        .map(|socket| &socket.header.socket_id)
+        .map(|id| SocketAddr::new(id.destination_address.to_canonical(), id.destination_port))
+        .collect())
+}
+
 /// Compares the `tcpi_last_data_sent` and `tcpi_last_data_recv` fields of a `tcp_info`
 /// (`linux/tcp.h`). They are read by offset, because the library's parser rejects the shorter
 /// structure of older kernels.
 fn is_idle(info: &[u8]) -> bool {
-    let (Some(sent_ms), Some(received_ms)) = (u32_at(info, 44), u32_at(info, 52)) else {
+    let (Some(sent_ms), Some(received_ms)) = (
+        u32_at(info, LAST_SENT_OFFSET),
+        u32_at(info, LAST_RECEIVED_OFFSET),
+    ) else {
         return false;
     };
     sent_ms.min(received_ms) >= IDLE_AFTER_MS && sent_ms <= received_ms
@@ -99,7 +124,6 @@ fn u32_at(bytes: &[u8], offset: usize) -> Option<u32> {
 mod tests {
     use std::io::{Read, Write};
     use std::net::{TcpListener, TcpStream};
-    use std::time::Duration;
 
     use tokio::time::Instant;
 
@@ -147,6 +171,9 @@ mod tests {
             );
             std::thread::yield_now();
         }
+        let senders = |ms| recent_senders(port, Duration::from_millis(ms)).unwrap();
+        assert!(senders(500).is_empty());
+        assert!(senders(60_000).contains(&client.local_addr().unwrap()));
         client.write_all(b"question").unwrap();
         server_side.read_exact(&mut [0; 8]).unwrap();
         assert_eq!(

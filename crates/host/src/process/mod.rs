@@ -22,6 +22,7 @@ pub mod launch;
 mod launch_inputs;
 mod pm2;
 pub mod proc;
+mod stop;
 pub mod systemd;
 
 use std::io;
@@ -43,6 +44,8 @@ pub use systemd::Systemd;
 
 pub use self::builtin::BuiltinManager;
 pub use self::external::ExternalManager;
+pub(crate) use self::idle::recent_senders;
+pub use self::stop::{StopMethod, StopSignal};
 use crate::binary::{DigestCache, KnownDigest};
 use crate::files;
 use crate::files::io_context;
@@ -55,7 +58,7 @@ pub trait ProcessManager: Send + Sync + 'static {
     /// Returns the database's process, or `None` if it is not running.
     fn find_process(&self) -> BoxFuture<'_, Result<Option<ProcessIdentity>, Error>>;
 
-    /// Stops the database with a single SIGTERM and waits for it to exit. A repeated call only
+    /// Stops the database with a single signal and waits for it to exit. A repeated call only
     /// waits.
     ///
     /// The built-in supervisor leaves the database stopped until `start`. An external manager
@@ -217,9 +220,22 @@ fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
 /// Returns the clients of the active connections to the database's port, which a drain waits for.
 ///
 /// The daemon's own connections are excluded. It probes continuously, so with a slow database one
-/// of them would always be open and the drain would never finish.
-pub async fn active_clients(port: u16) -> Result<Vec<std::net::SocketAddr>, Error> {
-    let counted = files::run_blocking(move || proc::connections(port, std::process::id())).await;
+/// of them would always be open and the drain would never finish. So are those of the processes in
+/// `ignored_trees` and of their descendants.
+pub async fn active_clients(
+    port: u16,
+    ignored_trees: Vec<u32>,
+) -> Result<Vec<std::net::SocketAddr>, Error> {
+    let counted = files::run_blocking(move || {
+        let clients = proc::connections(port, &[std::process::id()])?;
+        if clients.is_empty() {
+            return Ok(clients);
+        }
+        let mut ignored = proc::process_trees(&ignored_trees)?;
+        ignored.push(std::process::id());
+        proc::connections(port, &ignored)
+    })
+    .await;
     counted.map_err(|error| Error::Io(io_context("read", "/proc/net/tcp".as_ref())(error)))
 }
 
@@ -236,5 +252,21 @@ mod tests {
             ..this_process
         };
         assert!(!earlier.is_running());
+    }
+
+    #[tokio::test]
+    async fn connection_of_a_child_process_is_ignored() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap();
+        let client = std::net::TcpStream::connect(address).unwrap();
+        let _served = listener.accept().unwrap();
+        let _child = tokio::process::Command::new("sleep")
+            .arg("60")
+            .stdin(OwnedFd::from(client))
+            .kill_on_drop(true)
+            .spawn()
+            .unwrap();
+        let clients = active_clients(address.port(), vec![std::process::id()]).await;
+        assert!(clients.unwrap().is_empty());
     }
 }

@@ -151,6 +151,13 @@ pub fn find_in_process_tree(pid: u32, programs: &[PathBuf]) -> Option<u32> {
     })
 }
 
+/// Returns the running processes among `roots`, and their descendants.
+pub fn process_trees(roots: &[u32]) -> io::Result<Vec<u32>> {
+    let mut pids = processes()?;
+    pids.retain(|pid| roots.contains(pid) || ancestors(*pid).any(|it| roots.contains(&it)));
+    Ok(pids)
+}
+
 /// Finds the process that runs the installed binary. If there are several, returns the one that
 /// listens on `port`.
 pub fn find_database(install: &Install, port: u16) -> Option<u32> {
@@ -264,8 +271,8 @@ pub fn clients_of_closed_port(port: u16) -> Option<Vec<SocketAddr>> {
 }
 
 /// Returns the clients of the established connections to local port `port` that are not idle, except
-/// for process `own_pid`. These are the requests that a drained database is still serving.
-pub fn connections(port: u16, own_pid: u32) -> io::Result<Vec<SocketAddr>> {
+/// for those of `own_pids`. These are the requests that a drained database is still serving.
+pub fn connections(port: u16, own_pids: &[u32]) -> io::Result<Vec<SocketAddr>> {
     let mut established = sockets()?;
     established.retain(|socket| socket.state == TcpState::Established);
     // If a client runs on this host, its end of the connection is listed too. Index those sockets
@@ -290,11 +297,11 @@ pub fn connections(port: u16, own_pid: u32) -> io::Result<Vec<SocketAddr>> {
     let active: Vec<(SocketAddr, SocketAddr)> = active
         .map(|socket_entry| (socket_entry.local_address, socket_entry.remote_address))
         .collect();
-    // Omit the connections whose client socket belongs to `own_pid`.
+    // Omit the connections whose client socket belongs to one of `own_pids`.
     let own_files = if clients.is_empty() {
         BTreeSet::new()
     } else {
-        open_files(own_pid)
+        own_pids.iter().copied().flat_map(open_files).collect()
     };
     let is_own = |inode: &u64| own_files.contains(&socket_link(inode));
     let others = active
@@ -354,8 +361,6 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     use super::*;
-
-    const NO_PID: u32 = u32::MAX;
 
     #[test]
     fn reads_stat_with_parentheses_and_invalid_utf8_in_name() {
@@ -437,10 +442,10 @@ mod tests {
                 pid: own_pid
             }
         );
-        assert_eq!(connections(port, NO_PID).unwrap().len(), 0);
+        assert_eq!(connections(port, &[]).unwrap().len(), 0);
         let client = TcpStream::connect(("127.0.0.1", port)).unwrap();
         let (_served, _) = listener.accept().unwrap();
-        assert_eq!(connections(port, NO_PID).unwrap().len(), 1);
+        assert_eq!(connections(port, &[]).unwrap().len(), 1);
         assert_eq!(clients_of_closed_port(port), None);
         drop(listener);
         assert_eq!(listening(port).unwrap(), Listening::default());
@@ -465,8 +470,8 @@ mod tests {
             let port = listener.local_addr().unwrap().port();
             let _client = TcpStream::connect((connect, port)).unwrap();
             let (_served, _) = listener.accept().unwrap();
-            let count_excluding = |own_pid| connections(port, own_pid).unwrap().len();
-            let counts = (count_excluding(NO_PID), count_excluding(std::process::id()));
+            let count_excluding = |pids: &[u32]| connections(port, pids).unwrap().len();
+            let counts = (count_excluding(&[]), count_excluding(&[std::process::id()]));
             assert_eq!(counts, (1, 0), "{listen}");
         }
     }

@@ -16,7 +16,7 @@ use super::log;
 use super::protocol::ProcessExit;
 use crate::files::{Error, io_context};
 use crate::process::launch::Launch;
-use crate::process::{ProcessIdentity, proc};
+use crate::process::{ProcessIdentity, StopSignal, proc};
 use crate::{files, session};
 
 /// How often to check whether an adopted process has exited. A restart after a crash is delayed by
@@ -26,8 +26,8 @@ const REAP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub struct DatabaseProcess {
     pub identity: ProcessIdentity,
-    /// Whether SIGTERM has been sent. A second one could interrupt the database while it saves its
-    /// data.
+    /// Whether the stop signal has been sent. A second one could interrupt the database while it
+    /// saves its data.
     pub stopping: bool,
     tracked_since: Instant,
     /// A pidfd, so that signals cannot reach a later process that reuses the PID.
@@ -126,10 +126,10 @@ impl DatabaseProcess {
         Instant::now() - self.tracked_since
     }
 
-    /// Sends SIGTERM, at most once per process.
-    pub fn terminate(&mut self) -> io::Result<()> {
+    /// Sends the stop signal, at most once per process.
+    pub fn terminate(&mut self, signal: StopSignal) -> io::Result<()> {
         if !self.stopping {
-            self.signal(Signal::TERM)?;
+            self.signal(signal.to_signal())?;
             self.stopping = true;
         }
         Ok(())

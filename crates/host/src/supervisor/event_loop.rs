@@ -165,10 +165,19 @@ impl SupervisorLoop {
         }
     }
 
+    /// The signal may have been configured after the database started.
+    async fn reload_stop_signal(&mut self) {
+        let load_settings = Arc::clone(&self.load_settings);
+        if let Ok(settings) = files::run_blocking(move || load_settings()).await {
+            self.settings.stop_signal = settings.stop_signal;
+        }
+    }
+
     async fn shut_down(&mut self) {
+        self.reload_stop_signal().await;
         if let Some(database) = &mut self.database {
-            if let Err(error) = database.terminate() {
-                tracing::error!(%error, "failed to send SIGTERM to the database");
+            if let Err(error) = database.terminate(self.settings.stop_signal) {
+                tracing::error!(%error, "failed to signal the database");
             }
             let exit = database.wait().await;
             tracing::info!(?exit, "database exited");
@@ -194,6 +203,7 @@ impl SupervisorLoop {
             }
             Request::Stop { timeout_ms } => {
                 self.set_desired(DesiredState::Down).await;
+                self.reload_stop_signal().await;
                 self.stop(timeout_ms, reply);
             }
             Request::Start {
@@ -253,7 +263,7 @@ impl SupervisorLoop {
         self.state_file.write(self.state.clone()).await;
     }
 
-    /// Sends SIGTERM to the database. The reply is sent when it exits or the timeout expires.
+    /// Signals the database. The reply is sent when it exits or the timeout expires.
     fn stop(&mut self, timeout_ms: u64, reply: oneshot::Sender<Reply>) {
         self.problem = None;
         let Some(database) = &mut self.database else {
@@ -261,8 +271,8 @@ impl SupervisorLoop {
             return self.send_reply(reply, Outcome::Done);
         };
         self.start_at = None;
-        if let Err(error) = database.terminate() {
-            tracing::error!(%error, "failed to send SIGTERM to the database");
+        if let Err(error) = database.terminate(self.settings.stop_signal) {
+            tracing::error!(%error, "failed to signal the database");
         }
         let timeout = Duration::from_millis(timeout_ms);
         // If the deadline would overflow, use one year as "no timeout".

@@ -21,7 +21,7 @@ pub enum Request {
     /// starts, and rejected while the database is stopping.
     #[serde(rename = "renew")]
     Reexec,
-    /// Stops the database with a single SIGTERM. It stays down until a `Start` arrives or
+    /// Stops the database with a single signal. It stays down until a `Start` arrives or
     /// `Settings::auto_start_after` elapses.
     Stop {
         timeout_ms: u64,
@@ -83,7 +83,7 @@ pub struct Status {
     pub supervisor_pid: u32,
     pub desired: DesiredState,
     pub database: Option<ProcessIdentity>,
-    /// Whether the running process has been sent SIGTERM.
+    /// Whether the running process has been sent the stop signal.
     pub stopping: bool,
     /// The number of automatic restarts since this supervisor started.
     pub restarts: u64,

@@ -10,6 +10,7 @@ use aegis_updates_core::base::digest::Digest;
 use serde::{Deserialize, Serialize};
 
 use crate::install::Install;
+use crate::process::StopSignal;
 use crate::process::launch::Launch;
 use crate::session::{Owner, ResourceLimits};
 
@@ -47,6 +48,8 @@ pub struct Settings {
     /// starts the database.
     #[serde(rename = "back_after")]
     pub auto_start_after: Duration,
+    #[serde(default)]
+    pub stop_signal: StopSignal,
     /// Sends SIGKILL if a stop times out. Killing the database while it is saving loses data.
     pub kill_after_stop_timeout: bool,
     /// Stops the database before exiting on a signal. This is for a container's PID 1, whose exit
@@ -83,6 +86,7 @@ impl Settings {
             log_size_max: 50 << 20,
             logs_kept: 5,
             auto_start_after: Duration::from_secs(60),
+            stop_signal: StopSignal::default(),
             kill_after_stop_timeout: false,
             foreground: false,
             owner: None,

@@ -1,0 +1,110 @@
+//! Tests the executor and the data checks for a stopped database that has its own replication log.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+
+use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::duration::Millis;
+use aegis_updates_core::fleet::intent::Goal;
+use aegis_updates_core::host_machine::Effect;
+use aegis_updates_host::adapter::{Adapter, Http};
+use aegis_updates_host::binary::FetchConfig;
+use aegis_updates_host::copies::{DataDir, Store};
+use aegis_updates_host::effects::HostEffects;
+use aegis_updates_host::executor::{Executor, HostPaths};
+use aegis_updates_host::ledger_file::LedgerFile;
+use aegis_updates_host::lock::ExecutorLock;
+use aegis_updates_host::process::BuiltinManager;
+use aegis_updates_host::protection::Protector;
+use aegis_updates_host::protection::helper::Helper;
+use aegis_updates_host::supervisor::Settings;
+use aegis_updates_host::trust::Keyring;
+use aegis_updates_testbed::ports::Port;
+use serde_json::{Value, json};
+
+use crate::fake_cluster::FakeCluster;
+
+fn adapter(settings: Value) -> Arc<Adapter> {
+    let http = Http::new(
+        serde_json::from_value(settings).unwrap(),
+        Default::default(),
+    );
+    Arc::new(Adapter::Http(Box::new(http.unwrap())))
+}
+
+fn manager(root: &Path, port: &Port) -> Arc<BuiltinManager> {
+    let settings = Settings::new(root.to_owned(), root.join("database"), Vec::new());
+    Arc::new(BuiltinManager::new(settings, port.number, Vec::new()))
+}
+
+#[tokio::test]
+async fn hard_fork_transfers_no_leadership() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+    let (root, url) = (directory.path(), format!("http://{}/", port.address()));
+    let mut cluster = FakeCluster::new();
+    cluster
+        .stored_binaries
+        .push(("n2".parse().unwrap(), Vec::new()));
+    let cluster = Arc::new(cluster);
+    let settings = json!({
+        "health": { "url": url },
+        "caught_up": { "url": url },
+        "leader": { "url": url, "condition": { "pointer": "/role", "equals": "leader" } },
+        "transfer_leadership": { "url": url },
+    });
+    let paths = HostPaths {
+        install: root.join("database").into(),
+        artifacts: root.to_owned(),
+        backups: root.to_owned(),
+        port: port.number,
+        fetch_config: FetchConfig::default(),
+        keyring: Keyring::new(root.to_owned(), &FetchConfig::default()),
+    };
+    let executor = Executor::new(
+        LedgerFile::new(root, root),
+        adapter(settings),
+        manager(root, &port),
+        cluster.clone(),
+        paths,
+        ExecutorLock::try_acquire(&root.join("lock")).unwrap(),
+    );
+    let drain = Effect::Drain {
+        hooks: Vec::new(),
+        timeout: Millis::seconds(5),
+    };
+    cluster.set_intent(Goal::Drain);
+    executor.run(&drain, &Default::default()).await.unwrap_err();
+    cluster.set_hard_fork();
+    executor.run(&drain, &Default::default()).await.unwrap();
+}
+
+#[tokio::test]
+async fn rollback_ignores_the_copy_of_an_earlier_release() {
+    let (directory, port) = (tempfile::tempdir().unwrap(), Port::lease().unwrap());
+    let (root, binary) = (directory.path(), Digest::of(b"old"));
+    fs::create_dir_all(root.join(format!("data/.aegis-updates/p-1-{binary}/log"))).unwrap();
+    Store::create(&DataDir::open(&root.join("data"), None).unwrap()).unwrap();
+    let protector = |settings| Protector {
+        adapter: adapter(settings),
+        process: manager(root, &port),
+        link: Arc::new(FakeCluster::new()),
+        helper: Helper {
+            directory: root.join("checks"),
+            command: vec!["false".into()],
+            transient_unit: None,
+        },
+        install: root.join("database").into(),
+        binaries: Vec::new(),
+        address: port.address(),
+        data_dir: Some(root.join("data")),
+        configured_launch: Arc::new(|| None),
+        carries_secrets: false,
+        memory: Default::default(),
+    };
+    let probe = json!({ "url": format!("http://{}/", port.address()) });
+    let standalone = protector(json!({ "health": probe }));
+    assert!(standalone.has_whole_copy(binary).await);
+    let member = protector(json!({ "health": probe, "caught_up": probe }));
+    assert!(!member.has_whole_copy(binary).await);
+}
