@@ -21,6 +21,7 @@ use super::Executor;
 use crate::checks::{CheckFailure, Checks};
 use crate::files::run_blocking;
 use crate::lock::ExecutorLock;
+use crate::process::ProcessIdentity;
 use crate::{adapter, subprocess};
 
 /// The timeout for the `after_undrain` hook.
@@ -38,6 +39,12 @@ pub struct Hooks {
     /// Runs after the node is drained and before its database stops. If it fails, the node returns
     /// to rotation unchanged.
     pub after_drain: Vec<String>,
+    /// Stops the database instead of a signal, with `manager = "command"`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub stop: Vec<String>,
+    /// Runs after a start and before verification, and is repeated until it succeeds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub after_start: Vec<String>,
     /// Runs when the node may receive traffic again. If it fails, it is retried, and no other node
     /// is updated until it succeeds.
     pub after_undrain: Vec<String>,
@@ -75,7 +82,7 @@ pub type ConfigLoader = Arc<dyn Fn() -> Result<(Checks, Hooks), String> + Send +
 /// Runs this host's hooks and checks, and remembers their latest failures.
 pub struct HookRunner {
     /// The node's name.
-    node: String,
+    pub(super) node: String,
     config_loader: ConfigLoader,
     /// The failure message from the latest run of the checks.
     check_failure: Mutex<Option<String>>,
@@ -86,6 +93,8 @@ pub struct HookRunner {
     after_hooks_done: Mutex<bool>,
     /// Serializes the `after_drain` and `after_undrain` hooks, so that they run in order.
     hook_lock: tokio::sync::Mutex<()>,
+    /// The last process for which `after_start` has run. Locked while it runs.
+    pub(super) last_started: tokio::sync::Mutex<Option<ProcessIdentity>>,
 }
 
 impl HookRunner {
@@ -97,6 +106,7 @@ impl HookRunner {
             undrain_failure: Mutex::default(),
             after_hooks_done: Mutex::default(),
             hook_lock: tokio::sync::Mutex::default(),
+            last_started: tokio::sync::Mutex::default(),
         })
     }
 
@@ -105,7 +115,7 @@ impl HookRunner {
         Self::new(String::new(), Arc::new(|| Ok(Default::default())))
     }
 
-    async fn load_config(&self) -> Result<(Checks, Hooks), String> {
+    pub(super) async fn load_config(&self) -> Result<(Checks, Hooks), String> {
         let loader = Arc::clone(&self.config_loader);
         run_blocking(move || loader()).await
     }

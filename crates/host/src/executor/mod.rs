@@ -8,6 +8,7 @@
 //! This file defines `Executor`, dispatches the actions and triggers the periodic housekeeping. The
 //! submodules implement them by topic.
 
+mod after_start;
 mod artifacts;
 mod crashes;
 mod data;
@@ -271,6 +272,7 @@ impl HostEffects for Executor {
         probe: &'a HealthProbe,
         switch: &'a ReadinessSwitch,
     ) -> BoxFuture<'a, Sample> {
+        self.hook_runner.run_missed_after_start(ledger, probe);
         Box::pin(self.build_sample(ledger, probe, switch))
     }
 

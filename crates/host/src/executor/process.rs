@@ -5,7 +5,7 @@ use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::text::format_names;
 use aegis_updates_core::host_machine::{EffectOutput, Failure, FailureKind, LaunchConfig, Process};
 use aegis_updates_fail_point::fail_point;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::Executor;
 use super::failures::{process_failure, timed_out};
@@ -55,7 +55,7 @@ impl Executor {
     }
 
     /// Restores the binary's execute permission if it was removed, starts the database, and
-    /// verifies that it runs the binary with this digest.
+    /// verifies that it runs the binary with this digest. Then runs the `after_start` hook.
     pub(super) async fn start(
         &self,
         digest: &Digest,
@@ -70,6 +70,7 @@ impl Executor {
         unlocked.map_err(|error| process_failure(Error::Io(error)))?;
         let installed = self.digests.cached_at(self.paths.install.program(), digest);
         self.process.set_installed_digest(installed);
+        let started_at = Instant::now();
         let started = async {
             let identity = self.process.start(*digest, launch_config).await?;
             let running = RunningProcess::from_identity(identity, &self.digests).await?;
@@ -100,6 +101,17 @@ impl Executor {
                 FailureKind::Permanent,
                 format!("the database started with binary {actual} instead of {expected}"),
             ));
+        }
+        let time_left = time_limit
+            .as_duration()
+            .saturating_sub(started_at.elapsed());
+        let hook_result = self
+            .hook_runner
+            .on_started(running.identity, time_left)
+            .await;
+        // A broken hook must not block a rollback, so there the database's health decides.
+        if matches!(launch_config, LaunchConfig::Configured { .. }) {
+            hook_result?;
         }
         Ok(EffectOutput::Started {
             process: to_process(running.identity, self.process.restarts_after_crash()),

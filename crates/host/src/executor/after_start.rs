@@ -1,0 +1,108 @@
+//! Runs the `after_start` hook, which makes a started database usable, for example by unsealing it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use aegis_updates_core::host_machine::{Failure, FailureKind, HealthProbe, Ledger};
+use aegis_updates_core::plans::progress::Step;
+use tokio::time::{Instant, sleep};
+
+use super::HookRunner;
+use crate::process::ProcessIdentity;
+use crate::subprocess;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+impl HookRunner {
+    /// Repeats the hook until it succeeds, because the database may not have opened its port yet. If
+    /// the process exits, verification reports that instead.
+    pub(super) async fn on_started(
+        &self,
+        process: ProcessIdentity,
+        time_limit: Duration,
+    ) -> Result<(), Failure> {
+        let started = Instant::now();
+        let time_left = || time_limit.saturating_sub(started.elapsed());
+        let mut last_started = self.last_started.lock().await;
+        *last_started = Some(process);
+        let command = match self.load_config().await {
+            Ok((_, hooks)) => hooks.after_start,
+            // Most hosts have no such hook, and a database that needs it fails its verification.
+            Err(why) => {
+                tracing::warn!(why, "failed to read the hooks after a start");
+                return Ok(());
+            }
+        };
+        while let Err(error) = subprocess::run(&command, &self.node, "", time_left()).await {
+            if !process.is_running() {
+                break;
+            }
+            // An attempt without time to finish would replace this error with a timeout.
+            if time_left() < RETRY_INTERVAL * 4 {
+                let why = format!("hook after_start failed: {error}");
+                tracing::warn!("{why}");
+                return Err(Failure::new(FailureKind::Permanent, why));
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Runs the hook in the background for a process that is being verified and that this daemon did
+    /// not start. A process manager completes a restart even if the daemon is killed.
+    pub(super) fn run_missed_after_start(self: &Arc<Self>, ledger: &Ledger, probe: &HealthProbe) {
+        let (Some(Step::Verifying), Some(work), Some(process)) =
+            (ledger.step(), &ledger.work, probe.process)
+        else {
+            return;
+        };
+        let process = ProcessIdentity {
+            pid: process.pid,
+            start_ticks: process.start_time,
+        };
+        let is_missed = self
+            .last_started
+            .try_lock()
+            .is_ok_and(|mut last| process.is_running() && last.replace(process) != Some(process));
+        if is_missed {
+            let (runner, time_limit) =
+                (Arc::clone(self), work.intent.deadlines.start.as_duration());
+            tokio::spawn(async move { runner.on_started(process, time_limit).await });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::checks::Checks;
+    use crate::executor::Hooks;
+
+    /// Runs `script` as the hook, with a temporary directory in `NODE`.
+    async fn run(script: &str, process: ProcessIdentity, seconds: u64) -> Result<(), Failure> {
+        let directory = tempfile::tempdir().unwrap();
+        let hooks = Hooks {
+            after_start: ["sh", "-c", script].map(str::to_owned).to_vec(),
+            ..Hooks::default()
+        };
+        let loader = move || Ok((Checks::default(), hooks.clone()));
+        let runner = HookRunner::new(directory.path().display().to_string(), Arc::new(loader));
+        runner
+            .on_started(process, Duration::from_secs(seconds))
+            .await
+    }
+
+    #[tokio::test]
+    async fn hook_is_repeated_until_success_timeout_or_exit() {
+        let running = ProcessIdentity::from_pid(std::process::id()).unwrap();
+        let fails_once = "! mkdir $NODE/tried";
+        run(fails_once, running, 20).await.unwrap();
+        let failure = run("false", running, 1).await.unwrap_err();
+        assert!(failure.detail.starts_with("hook after_start failed"));
+        let exited = ProcessIdentity {
+            start_ticks: 0,
+            ..running
+        };
+        run("false", exited, 20).await.unwrap();
+    }
+}
