@@ -5,11 +5,12 @@
 //! balancers behind one address look like one, and a monitoring probe looks like a balancer. A
 //! client of `/ready` cannot acknowledge either, because it may need several failed checks to react.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::host_machine::Acknowledgement;
+use serde::{Deserialize, Serialize};
 
 /// How long a balancer is remembered after its last poll. One that stalls or restarts is still
 /// awaited during this time.
@@ -19,12 +20,22 @@ const DISCOVERY_TIME: Millis = Millis::seconds(5);
 /// Bounds the memory that clients of the port can use. Further balancers count as unnamed.
 const NAMED_MAX: usize = 64;
 
+/// The balancers that have polled recently. They are stored for the next daemon, because a slow one
+/// may not poll within its `DISCOVERY_TIME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct KnownBalancers {
+    named: BTreeSet<(IpAddr, String)>,
+    has_unnamed: bool,
+}
+
 /// The recent polls. Times are on the boot-time clock.
 #[derive(Debug)]
 pub struct Balancers {
     started_ms: u64,
     /// The last poll of each named balancer.
     named: BTreeMap<(IpAddr, String), Acknowledgement>,
+    /// The named balancers that polled the previous daemon and have not polled this one yet.
+    expected: BTreeSet<(IpAddr, String)>,
     /// The time of the last poll that acknowledged nothing.
     unnamed_ms: Option<u64>,
     /// The time of the last agent check without a name.
@@ -36,13 +47,44 @@ impl Balancers {
         Self {
             started_ms: now_ms,
             named: BTreeMap::new(),
+            expected: BTreeSet::new(),
             unnamed_ms: None,
             nameless_check_ms: None,
         }
     }
 
+    /// Awaits the previous daemon's balancers as if each had polled when this daemon started.
+    pub fn resume(&mut self, known: KnownBalancers) {
+        self.expected = known.named;
+        if known.has_unnamed {
+            self.record_unnamed(self.started_ms);
+        }
+    }
+
+    pub fn known(&self, now_ms: u64) -> KnownBalancers {
+        let recent = self
+            .named
+            .iter()
+            .filter(|(_, poll)| is_recent(poll.since_ms, now_ms));
+        let expected = self
+            .expected
+            .iter()
+            .filter(|_| is_recent(self.started_ms, now_ms));
+        KnownBalancers {
+            named: recent
+                .map(|(balancer, _)| balancer)
+                .chain(expected)
+                .cloned()
+                .collect(),
+            has_unnamed: self
+                .unnamed_ms
+                .is_some_and(|at_ms| is_recent(at_ms, now_ms)),
+        }
+    }
+
     /// Records that the balancer with this address and name has received a response.
     pub fn record_named(&mut self, balancer: (IpAddr, String), poll: Acknowledgement) {
+        self.expected.remove(&balancer);
         self.named
             .retain(|_, last| is_recent(last.since_ms, poll.since_ms));
         if self.named.len() >= NAMED_MAX && !self.named.contains_key(&balancer) {
@@ -72,7 +114,9 @@ impl Balancers {
     /// Returns the readiness that every balancer has acknowledged, if there is one.
     pub fn acknowledgement(&self, now_ms: u64) -> Option<Acknowledgement> {
         let is_discovering = now_ms.saturating_sub(self.started_ms) < DISCOVERY_TIME.0;
+        let is_expecting = !self.expected.is_empty() && is_recent(self.started_ms, now_ms);
         if is_discovering
+            || is_expecting
             || self
                 .unnamed_ms
                 .is_some_and(|at_ms| is_recent(at_ms, now_ms))
@@ -146,5 +190,28 @@ mod tests {
             poll(balancers, &number.to_string(), true, 66_000);
         }
         assert_eq!(poll(balancers, "a", true, 67_000), None);
+    }
+
+    #[test]
+    fn restarted_daemon_awaits_the_balancers_that_it_knew() {
+        let restart = |previous: &Balancers| {
+            let mut next = Balancers::new(10_000);
+            next.resume(previous.known(9_000));
+            next
+        };
+        let previous = &mut Balancers::new(0);
+        poll(previous, "fast", true, 1_000);
+        assert!(poll(&mut restart(previous), "fast", true, 15_000).is_some());
+
+        poll(previous, "slow", true, 1_000);
+        let next = &mut restart(previous);
+        assert_eq!(poll(next, "fast", true, 15_000), None);
+        assert!(poll(next, "slow", true, 31_000).is_some());
+
+        previous.record_unnamed(1_000);
+        let next = &mut restart(previous);
+        poll(next, "slow", true, 15_000);
+        assert_eq!(poll(next, "fast", true, 15_000), None);
+        assert!(poll(&mut restart(previous), "fast", true, 71_000).is_some());
     }
 }

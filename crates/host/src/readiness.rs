@@ -2,6 +2,7 @@
 //! the HAProxy agent-check server that exposes it. The host's event loop (`driver`) sets the value.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,8 +13,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, watch};
 
-use crate::balancers::{Balancers, POLL_TIMEOUT};
-use crate::boot_clock;
+use crate::balancers::{Balancers, KnownBalancers, POLL_TIMEOUT};
+use crate::files::run_blocking;
+use crate::{boot_clock, json_file};
 
 /// Limits the time and the bytes that one poll may use.
 const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,6 +106,36 @@ impl ReadinessSwitch {
         self.balancers
             .borrow()
             .acknowledgement(boot_clock::now_ms())
+    }
+
+    /// Loads the previous daemon's balancers from `path`, and returns the task that keeps the file
+    /// current. Call it before the listeners serve. Blocking.
+    pub fn remember_balancers(&self, path: PathBuf) -> impl Future<Output = ()> + use<> {
+        let mut stored: KnownBalancers = match json_file::read::<KnownBalancers>(&path) {
+            Ok(stored) => stored.unwrap_or_default(),
+            Err(error) => {
+                tracing::warn!(%error, "failed to read the known load balancers");
+                // Any balancer may have been listed.
+                self.record_unnamed_poll();
+                KnownBalancers::default()
+            }
+        };
+        self.balancers
+            .send_modify(|balancers| balancers.resume(stored.clone()));
+        let mut polls = self.balancers.subscribe();
+        async move {
+            while polls.changed().await.is_ok() {
+                let known = polls.borrow().known(boot_clock::now_ms());
+                if known == stored {
+                    continue;
+                }
+                stored.clone_from(&known);
+                let path = path.clone();
+                if let Err(error) = run_blocking(move || json_file::write(&path, &known)).await {
+                    tracing::warn!(%error, "failed to store the known load balancers");
+                }
+            }
+        }
     }
 
     /// Waits until a load balancer next polls.
@@ -202,5 +234,19 @@ mod tests {
         assert_eq!(poll(address).await, "up 0%\n");
         assert!(switch.current().reason.contains("1.1.0"));
         server.abort();
+    }
+
+    #[tokio::test]
+    async fn known_balancers_survive_a_restart() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("balancers.json");
+        let [first, second] = [(); 2].map(|()| ReadinessSwitch::new(State::Ready, ""));
+        let store = first.remember_balancers(path.clone());
+        first.record_unnamed_poll();
+        drop(first);
+        store.await;
+        drop(second.remember_balancers(path));
+        let known = second.balancers.borrow().known(boot_clock::now_ms());
+        assert_ne!(known, KnownBalancers::default());
     }
 }
