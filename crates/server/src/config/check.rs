@@ -29,6 +29,7 @@ pub fn check(config: &Config) -> Vec<Problem> {
     check_listeners(config, &mut problems);
     check_timing(config, &mut problems);
     database(config, &mut problems);
+    check_stop_hook(config, &mut problems);
     if let Some(proxy) = &config.origins.proxy
         && !is_http(proxy)
     {
@@ -208,6 +209,19 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
             "applies only to the `http` adapter, but database.adapter is `aegis`",
         )),
         _ => {}
+    }
+}
+
+fn check_stop_hook(config: &Config, problems: &mut Vec<Problem>) {
+    if config.hooks.stop.is_empty() {
+        return;
+    }
+    if config.database.manager != Some(Manager::Command) {
+        let why = "requires database.manager = \"command\". With another manager, set database.stop_signal";
+        problems.push(Problem::new("hooks.stop", why));
+    } else if config.database.stop_signal.is_some() {
+        let why = "replaces database.stop_signal, so set only one of them";
+        problems.push(Problem::new("hooks.stop", why));
     }
 }
 

@@ -20,7 +20,9 @@ pub fn fill_defaults(mut config: Config) -> Config {
         tls.certificate = config.node.data_dir.join("tls/member.pem");
         tls.key = config.node.data_dir.join("tls/member.key");
     }
-    with_earlier_lan_timing(&config).unwrap_or(config)
+    with_earlier_lan_timing(&config)
+        .or_else(|| with_shorter_wan_election(&config))
+        .unwrap_or(config)
 }
 
 /// If `database.address` is a loopback address and the member address is not, returns the database
@@ -51,6 +53,17 @@ fn with_earlier_lan_timing(config: &Config) -> Option<Config> {
     earlier.raft.election_min.get_or_insert(Millis(150));
     earlier.raft.election_max.get_or_insert(Millis(300));
     has_valid_timing(&earlier).then_some(earlier)
+}
+
+/// The `wan` profile's longest election does not fit the default quorum loss grace period, which a
+/// cluster cannot change. Returns the configuration with one that does, if it is valid only then.
+fn with_shorter_wan_election(config: &Config) -> Option<Config> {
+    if config.raft.profile != Profile::Wan || has_valid_timing(config) {
+        return None;
+    }
+    let mut shorter = config.clone();
+    shorter.raft.election_max.get_or_insert(Millis(1_600));
+    has_valid_timing(&shorter).then_some(shorter)
 }
 
 fn has_valid_timing(config: &Config) -> bool {

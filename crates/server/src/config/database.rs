@@ -10,6 +10,7 @@ use aegis_updates_core::base::duration::Millis;
 pub use aegis_updates_host::adapter::http::{Condition, Counter, Endpoint, Settings as Http};
 use aegis_updates_host::files;
 use aegis_updates_host::install::Install;
+pub use aegis_updates_host::process::StopSignal;
 pub use aegis_updates_host::process::launch::argument;
 use serde::{Deserialize, Serialize};
 
@@ -37,6 +38,8 @@ pub struct Database {
     pub pm2_home: Option<PathBuf>,
     /// Required with `manager = "command"`.
     pub commands: Option<Commands>,
+    /// The signal that stops the database. Defaults to SIGTERM.
+    pub stop_signal: Option<StopSignal>,
     /// The database's `--node-id`. Defaults to the node's name.
     pub node_id: Option<String>,
     /// The path of the database's binary, which an update replaces.

@@ -17,6 +17,11 @@ fn problem_keys(text: &str, variables: &[(&str, &str)]) -> Vec<&'static str> {
 }
 
 #[test]
+fn wan_profile_is_valid_with_the_other_defaults() {
+    assert!(problem_keys(EXAMPLE, &[("AEGIS_UPDATES_RAFT__PROFILE", "wan")]).is_empty());
+}
+
+#[test]
 fn example_is_valid() {
     assert_eq!(problem_keys(EXAMPLE, &[]), Vec::<&str>::new());
 }
@@ -79,11 +84,7 @@ fn invalid_value_names_its_key() {
             "1s",
             "cluster.quorum_loss_grace",
         ),
-        (
-            "AEGIS_UPDATES_RAFT__PROFILE",
-            "wan",
-            "cluster.quorum_loss_grace",
-        ),
+        ("AEGIS_UPDATES_HOOKS__STOP", "[\"true\"]", "hooks.stop"),
         ("AEGIS_UPDATES_RAFT__HEARTBEAT", "300ms", "raft"),
         (
             "AEGIS_UPDATES_CLUSTER__MAX_VOTERS",

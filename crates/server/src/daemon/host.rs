@@ -19,7 +19,7 @@ use aegis_updates_host::files::io_context;
 use aegis_updates_host::json_file::is_too_new;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::{
-    BuiltinManager, CommandBackend, ExternalManager, Pm2, ProcessManager, Systemd, proc,
+    BuiltinManager, CommandBackend, ExternalManager, Pm2, ProcessManager, StopMethod, Systemd, proc,
 };
 use aegis_updates_host::session::{Owner, ResourceLimits};
 use aegis_updates_host::trust::Keyring;
@@ -127,6 +127,14 @@ pub fn process_manager(
     // External managers store their state in the same directory as the host agent's progress
     // record.
     let ledger = &dirs.ledger;
+    let stop_method = StopMethod {
+        signal: database.stop_signal.unwrap_or_default(),
+        command: config.hooks.stop.clone(),
+        node: config.node.name.to_string(),
+    };
+    let external = |manager: ExternalManager| -> Arc<dyn ProcessManager> {
+        Arc::new(manager.with_stop_method(stop_method))
+    };
     Ok(match selection.manager {
         Manager::Own => {
             let commands = supervisor_commands::candidates(config_path).map_err(Error::Io)?;
@@ -136,7 +144,7 @@ pub fn process_manager(
                 commands,
             ))
         }
-        Manager::Systemd => Arc::new(ExternalManager::new(
+        Manager::Systemd => external(ExternalManager::new(
             Systemd::new(&selection.unit),
             install,
             ledger,
@@ -146,7 +154,7 @@ pub fn process_manager(
                 .pm2_home
                 .or_else(|| default_pm2_home(database.user.as_deref()));
             let home = home.ok_or(Error::Pm2Home)?;
-            Arc::new(ExternalManager::new(
+            external(ExternalManager::new(
                 Pm2::new(selection.unit, home),
                 install,
                 ledger,
@@ -160,7 +168,7 @@ pub fn process_manager(
                 status,
                 port,
             };
-            Arc::new(ExternalManager::new(command, install, ledger))
+            external(ExternalManager::new(command, install, ledger))
         }
     })
 }
@@ -270,6 +278,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
         release_link: database.release_link.clone(),
         working_dir: database.works_in(),
         database_dir: database.data(),
+        stop_signal: database.stop_signal.unwrap_or_default(),
         log: database.log.clone(),
         owner: database.user.as_deref().map(lookup_user).transpose()?,
         limits: ResourceLimits {

@@ -12,7 +12,7 @@ use crate::config::load::load;
 
 /// The tables and keys for which a restart makes no difference. They are read each time they are
 /// used, or only by `cluster init` and `cluster join`.
-const NO_RESTART: [&str; 12] = [
+const NO_RESTART: [&str; 16] = [
     "checks",
     "cluster",
     "database.arguments",
@@ -22,7 +22,11 @@ const NO_RESTART: [&str; 12] = [
     "database.open_files",
     "database.user",
     "database.working_dir",
-    "hooks",
+    "hooks.after_drain",
+    "hooks.after_start",
+    "hooks.after_undrain",
+    "hooks.named",
+    "hooks.restore",
     "node.joins_watched",
     "node.zone",
 ];

@@ -123,6 +123,8 @@ pub async fn serve(config: Config, options: Options) -> Result<(), Error> {
         readiness_switch.clone(),
         has_rebooted,
     ));
+    background_tasks
+        .spawn(readiness_switch.remember_balancers(dirs.data_dir.join("balancers.json")));
     clone_check::record_address(&config);
     background_tasks.spawn(super::reload::warn_of_unapplied_keys(path.clone()));
     background_tasks.spawn({

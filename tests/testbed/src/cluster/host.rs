@@ -254,6 +254,7 @@ impl Host {
             log: self.directory.join("database.log"),
             credentials_file: None,
             carry_secrets: None,
+            stop_signal: None,
             ca_file: None,
             tls_name: None,
             timeout: Millis::seconds(2),
