@@ -22,8 +22,8 @@ use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, AdvanceCaRotation, ArmNode, CancelPlan, Change, Command, FailNode, Grant,
     HandleUnreachable, OpenMembership, OpenTerm, PausePlan, Purpose, RecordBackup,
-    RecordHandoffFailure, RecordNotified, RecordQuorumLoss, RecordUnreachable, RecoverCluster,
-    RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
+    RecordHandoffFailure, RecordNoReturn, RecordNotified, RecordQuorumLoss, RecordUnreachable,
+    RecoverCluster, RevertNode, RollBackPlan, RollBackRevoked, RollNewest, Tick, UpdateAddresses,
 };
 use aegis_updates_core::state_machine::refusal::Refusal;
 use aegis_updates_core::state_machine::state::{ClusterMeta, State};
@@ -192,6 +192,13 @@ fn leader_commands(state: &State) -> Vec<Command> {
         }));
     }
     for plan in PLANS {
+        commands.push(
+            RecordNoReturn {
+                plan,
+                node: node_name(2),
+            }
+            .into(),
+        );
         let down_nodes = vec![node_name(2)];
         commands.push(Command::RecordQuorumLoss(RecordQuorumLoss {
             plan,

@@ -16,7 +16,7 @@ use aegis_updates_core::fleet::observation::{Database, Notice, Observation, Repo
 use aegis_updates_core::state_machine::apply::apply;
 use aegis_updates_core::state_machine::commands::{
     AcceptPermit, AcknowledgeLoss, Change, Command, CreateToken, FormCluster, OpenMembership,
-    OpenTerm, PausePlan, RaiseVersion, Settings, Tick,
+    OpenTerm, PausePlan, RaiseVersion, RecordNoReturn, Settings, Tick,
 };
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_core::state_machine::submission::{Position, RequestKey, Submission};
@@ -111,6 +111,14 @@ fn entries() -> Vec<(&'static str, Submission)> {
         ),
         ("pause", Command::PausePlan(PausePlan { plan: PlanId(1) })),
         ("finalize", Command::RaiseVersion(raise)),
+        (
+            "no_return",
+            RecordNoReturn {
+                plan: PlanId(1),
+                node: "a".parse().unwrap(),
+            }
+            .into(),
+        ),
         ("data_lost", Command::Observe(loss)),
         (
             "acknowledge_loss",

@@ -106,6 +106,7 @@ fn inputs(ledger: &Ledger, uptime_ms: u64) -> Vec<Input> {
         others_unverified: false,
         drain_over: false,
         cannot_record_loss: false,
+        spread: Default::default(),
     };
     vec![
         Input::Contact { at_ms: uptime_ms },

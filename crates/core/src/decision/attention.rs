@@ -16,8 +16,8 @@ use super::decide::decide;
 use super::rollout::{is_reachable, unreachable_wait};
 use super::wait_reasons::{Help, Wait, WaitKind};
 use super::{
-    automatic, ca_rotation, data_advice, degraded, down_hosts, mixed_versions, outage, paused,
-    wait_reasons,
+    automatic, ca_rotation, data_advice, degraded, down_hosts, group_problems, group_quorum,
+    mixed_versions, outage, paused, wait_reasons,
 };
 use crate::base::digest::Digest;
 use crate::base::ids::{NodeName, PlanId};
@@ -69,6 +69,7 @@ pub fn explain(state: &State, view: &ClusterView) -> Vec<Wait> {
     waits.extend(nodes.filter_map(|node| node_wait(state, view, node)));
     data_advice::add_waits(state, view, &mut waits);
     // Add cluster-wide conditions.
+    waits.extend(group_problems::waits(state, view));
     waits.extend(ca_rotation::wait(state, view));
     waits.extend(state.snapshots.open().filter_map(backup_wait));
     waits.extend(diverged_state_waits(state));
@@ -128,7 +129,10 @@ fn name_unit_instances(state: &State, waits: &mut [Wait]) {
 /// Adds a notice for each active irreversible plan. Past the point of no return, it also removes
 /// rollback suggestions, which would be rejected.
 fn apply_no_return(state: &State, waits: &mut Vec<Wait>) {
-    for plan in state.active_plans().filter(|plan| plan.is_irreversible()) {
+    for plan in state
+        .active_plans()
+        .filter(|plan| plan.is_irreversible() || plan.past_point_of_no_return)
+    {
         if plan.past_point_of_no_return {
             let rollback_commands = [
                 "aegis-updates rollback".to_owned(),
@@ -385,11 +389,17 @@ pub fn start_warnings(state: &State, view: &ClusterView) -> Vec<String> {
         )),
     };
     let losses = state.nodes.values().filter_map(data_advice::lost_wait);
-    let node_waits = urgent.chain(losses).map(|wait| wait.detail);
+    let node_waits = urgent
+        .chain(losses)
+        .chain(group_problems::waits(state, view))
+        .map(|wait| wait.detail);
     let settings = changed_settings(state, view)
         .map(|(name, changes)| format!("{name} will restart with changed settings: {changes}"));
     let warnings = approval_warning.into_iter().chain(node_waits);
-    warnings.chain(settings).collect()
+    warnings
+        .chain(group_quorum::two_voter_warning(view))
+        .chain(settings)
+        .collect()
 }
 
 /// Reports databases whose configured settings have changed since they were started.

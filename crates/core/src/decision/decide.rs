@@ -13,6 +13,7 @@
 //!            v
 //!   work that no plan still wants? -------> RevertNode
 //!   host marked down? --------------------> SkipNode, MarkNodeUp
+//!   old version no longer accepted? ------> RecordNoReturn
 //!            |
 //!            v
 //!   for each active plan:
@@ -37,7 +38,7 @@
 //! `decide` keeps nothing between calls, so a new leader needs no recovery procedure.
 
 use super::wait_reasons::Wait;
-use super::{automatic, ca_rotation, down_hosts, wait_reasons};
+use super::{automatic, ca_rotation, down_hosts, no_return, wait_reasons};
 use crate::base::ids::MemberId;
 use crate::decision::{housekeeping, paused, rollback, rollout};
 use crate::fleet::view::ClusterView;
@@ -81,8 +82,9 @@ pub fn decide(state: &State, view: &ClusterView) -> Decision {
     if !view.is_leader || !state.head.term.opened || state.head.term.number != view.term {
         return Decision::wait(vec![wait_reasons::not_leading()]);
     }
-    if let Some(command) =
-        housekeeping::revert_unwanted(state).or_else(|| down_hosts::next(state, view))
+    if let Some(command) = housekeeping::revert_unwanted(state)
+        .or_else(|| down_hosts::next(state, view))
+        .or_else(|| no_return::next(state, view))
     {
         return Decision::propose(command);
     }

@@ -6,6 +6,7 @@
 
 use super::wait::{ROLL_FORWARD_COMMAND, Wait, WaitKind};
 use crate::base::quorum_math::majority;
+use crate::base::version::Cluster;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::strategy::Strategy;
@@ -48,8 +49,8 @@ fn includes_drift(state: &State, command: &str) -> bool {
     })
 }
 
-/// Returns whether the cluster accepts an update or a restart with these flags. It does not if the
-/// nodes without a slot are too few to form a majority of the voters.
+/// Returns whether the cluster accepts an update or a restart with these flags. Below cluster
+/// version 3, it does not if the nodes without a slot are too few to form a majority of the voters.
 pub fn can_start_plan(state: &State, view: &ClusterView) -> bool {
     check_budget(state, &strategy(state, view)).is_ok()
 }
@@ -64,12 +65,18 @@ fn strategy(state: &State, view: &ClusterView) -> Strategy {
     let available = state.nodes.values().filter(is_available).count();
     let is_degraded = available < majority(node_count);
     let slot_holders = state.nodes.values().filter(|node| node.slot.is_some());
+    // The nodes that are out may depend on each other, for a quorum or for a slot.
+    let max_unavailable = if is_degraded && state.head.version >= Cluster::THIRD {
+        node_count - available
+    } else {
+        slot_holders.count()
+    };
     Strategy {
         min_available: u32::try_from(available)
             .ok()
             .filter(|_| is_degraded && node_count > 1),
         allow_downtime: is_degraded || node_count == 1,
-        max_unavailable: u32::try_from(slot_holders.count().max(1)).unwrap_or(u32::MAX),
+        max_unavailable: u32::try_from(max_unavailable.max(1)).unwrap_or(u32::MAX),
         ..Strategy::default()
     }
 }

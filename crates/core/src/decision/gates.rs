@@ -8,7 +8,7 @@
 use crate::base::ids::MemberId;
 use crate::base::limits::QUORUM_ACK_AGE_MAX;
 use crate::base::quorum_math::majority;
-use crate::decision::{order, quorum, replication};
+use crate::decision::{group_problems, group_quorum, order, quorum, recovery, replication};
 use crate::fleet::intent::Evidence;
 use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
@@ -23,7 +23,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     let mut blocked = Vec::new();
     blocked.extend(quorum_acknowledged(view).err());
     // A hard fork is an update that stops all nodes together, so no majority could be kept up.
-    if !plan.strategy.hard_fork {
+    if !plan.strategy.hard_fork && !recovery::repairs(state, view, plan, node) {
         blocked.extend(members(state, view, node).err());
     }
     blocked.extend(gates::for_update(state, &fresh_health(view), plan, node));
@@ -31,15 +31,16 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked.extend(quorum::check_database_quorum(state, view, plan).err());
     blocked.extend(safe_to_stop(view, node).err());
     blocked.extend(replication::check_candidate(view, node).err());
+    blocked.extend(group_problems::check(view, plan, node).err());
     // The checks above already name a member that is down.
     if blocked.is_empty() {
-        blocked.extend(replication::check_others(state, view, plan, node).err());
+        blocked.extend(other_databases(state, view, plan, node).err());
     }
     blocked
 }
 
-/// Returns every check that currently blocks the rollback of `node`. An unhealthy node needs only a
-/// Raft quorum and a stable membership.
+/// Returns every check that currently blocks the rollback of `node`. A database that does not
+/// respond needs only a Raft quorum and a stable membership.
 pub fn for_rollback(
     state: &State,
     view: &ClusterView,
@@ -58,9 +59,21 @@ pub fn for_rollback(
         is_unhealthy,
     ));
     if blocked.is_empty() {
-        blocked.extend(replication::check_others(state, view, plan, node).err());
+        blocked.extend(other_databases(state, view, plan, node).err());
     }
     blocked
+}
+
+/// Checks that the other databases can do without this one. It runs before every grant and permit.
+pub fn other_databases(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Result<(), BlockedGate> {
+    recovery::check_one_at_a_time(state, view, plan, node)?;
+    replication::check_others(state, view, plan, node)?;
+    group_quorum::check(state, view, plan, node)
 }
 
 /// Returns the health of every node that has a recent sample.
@@ -164,6 +177,8 @@ fn safe_to_stop(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
             Gate::SafeToStop,
             format!("the host of {} has not reported recently", node.name),
         )),
+        // A database that is down cannot consent, and the update may be what repairs it.
+        Some(sample) if !sample.responds() => Ok(()),
         Some(sample) => sample
             .safe_to_stop
             .clone()

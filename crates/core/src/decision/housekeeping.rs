@@ -12,7 +12,7 @@ use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
 use crate::base::shared::sorted_lookup;
-use crate::decision::quorum;
+use crate::decision::{quorum, recovery};
 use crate::fleet::intent::Goal;
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
@@ -123,6 +123,9 @@ fn fail_if_unhealthy(
     let is_updated = progress.status == progress::Status::Updated && !plan.rolls_back(&node.name);
     // If too few databases are serving, the quorum-loss handling applies instead.
     if !is_updated || quorum::check_database_quorum(state, view, plan).is_err() {
+        return None;
+    }
+    if recovery::has_cluster_wide_symptom(state, view, plan, node) {
         return None;
     }
     let detail = format!(

@@ -10,12 +10,13 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::fleet::node::Node;
+use crate::fleet::observation::IntentResult;
 use crate::plans::plan::{Plan, Status};
 use crate::plans::progress;
 use crate::plans::spec::{Binary, Release};
 use crate::plans::version::{is_older, is_same};
 use crate::releases::quarantine::Quarantine;
-use crate::state_machine::commands::plan::roll_back_plan::targets;
+use crate::state_machine::commands::plan::roll_back_plan::{failed_rollback_target, targets};
 use crate::state_machine::no_return;
 use crate::state_machine::state::State;
 
@@ -35,6 +36,8 @@ enum RemedyRank {
     PartialRollback,
     /// Roll a release that has failed on a node before.
     RetryFailed,
+    /// Repeat a rollback whose binary has left a node unhealthy.
+    FailedRollback,
 }
 
 /// Returns the best remedies. `node_binaries` maps each node to the binary that it runs or would
@@ -59,19 +62,23 @@ pub fn suggest(
         {
             continue;
         }
-        let candidate = rollback_remedy(plan, &rollback_targets, node_binaries);
+        let mut candidate = rollback_remedy(plan, &rollback_targets, node_binaries);
         // A partial rollback is only a first step, so it is suggested for one plan at most. After a
         // newer irreversible plan it would move nodes away from the only version that all can run.
         let is_superseded = updates
             .iter()
             .any(|newer| newer.id > plan.id && newer.past_point_of_no_return);
         if candidate.0 == RemedyRank::FullRollback || (candidates.is_empty() && !is_superseded) {
+            if has_failed_rollback(state, plan) {
+                candidate.0 = RemedyRank::FailedRollback;
+            }
             candidates.push(candidate);
         }
     }
     // Then add the releases that some node runs, unless they are revoked or older than an
     // irreversible one.
-    for release in running_releases(&updates, node_binaries) {
+    let releases = running_releases(&updates, node_binaries).into_iter();
+    for release in releases.chain(last_good_release(state, &updates, node_binaries)) {
         let quarantine = state.quarantine.get(&release.sha256);
         let is_revoked = quarantine.is_some_and(Quarantine::is_revoked);
         let changes_affected_node =
@@ -101,6 +108,21 @@ pub fn suggest(
         .take(REMEDIES_MAX)
         .map(|(_, _, help)| help)
         .collect()
+}
+
+/// Whether a node is unhealthy on the binary that a rollback of `update` has already installed.
+fn has_failed_rollback(state: &State, update: &Plan) -> bool {
+    let mut unhealthy = state.nodes.values().filter(|node| !node.database.healthy);
+    unhealthy.any(|node| {
+        let outcome = node.result.as_ref().map(|result| &result.outcome);
+        matches!(
+            outcome,
+            Some(IntentResult::Failed {
+                class: Class::HealthGateFailed,
+                ..
+            })
+        ) && failed_rollback_target(state, update, &node.name).is_some()
+    })
 }
 
 /// Returns the rank, the resulting versions and the command for rolling back `plan`.
@@ -207,6 +229,27 @@ fn running_releases<'a>(
     releases
         .filter(|release| binaries.contains(&release.sha256) && seen.insert(release.sha256))
         .collect()
+}
+
+/// If every node has failed, returns the newest release that has run here, that no node has now, and
+/// that was not found to be at fault.
+fn last_good_release<'a>(
+    state: &State,
+    updates: &[&'a Plan],
+    binaries: &BTreeMap<&NodeName, Digest>,
+) -> Option<&'a Release> {
+    if state.nodes.values().any(|node| node.database.healthy) {
+        return None;
+    }
+    let started = updates
+        .iter()
+        .filter(|plan| plan.nodes.values().any(|node| node.permitted));
+    started
+        .filter_map(|plan| plan.release.as_ref())
+        .find(|release| {
+            !state.quarantine.contains_key(&release.sha256)
+                && binaries.values().all(|it| *it != release.sha256)
+        })
 }
 
 /// Returns whether every node of the plan was either updated or skipped.

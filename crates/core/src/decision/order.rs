@@ -6,7 +6,7 @@
 use crate::base::ids::NodeName;
 use crate::base::shared::sorted_lookup;
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host};
+use crate::fleet::view::{ClusterView, Host, Sample};
 use crate::plans::plan::Plan;
 use crate::plans::strategy::Order;
 use crate::state_machine::state::State;
@@ -52,9 +52,21 @@ fn rank<'a>(
         host.is_some_and(Host::leads_database),
         is_leader_node(view, node),
     );
-    // A node that is marked down is already out of rotation, so updating it costs no capacity.
-    let is_in_service = node.marked_down.is_none();
-    (!is_unhealthy, zone, is_in_service, is_leader, &node.name)
+    // A node that is marked down or holds a slot is already out of rotation, so updating it costs no
+    // capacity.
+    let is_in_service = (node.slot.is_none(), node.marked_down.is_none());
+    // A database that responds has to wait for those that do not.
+    let responds = host
+        .and_then(Host::fresh_sample)
+        .is_none_or(Sample::responds);
+    (
+        !is_unhealthy,
+        responds,
+        zone,
+        is_in_service,
+        is_leader,
+        &node.name,
+    )
 }
 
 /// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and
@@ -76,6 +88,7 @@ pub fn rollback_order<'a>(
             .map_or(0, |progress| progress.since_run_ms);
         (
             !is_unhealthy(view, node),
+            view.fresh_sample(&node.name).is_none_or(Sample::responds),
             view.hosts.get(&node.name).is_some_and(Host::leads_database),
             is_leader_node(view, node),
             std::cmp::Reverse(changed_at_ms),

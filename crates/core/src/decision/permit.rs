@@ -7,7 +7,7 @@
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;
-use crate::decision::{gates, order, replication};
+use crate::decision::{gates, order, recovery};
 use crate::fleet::intent::{Goal, Permit};
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
@@ -19,8 +19,8 @@ use crate::state_machine::state::State;
 
 /// Returns an error if the leader must not append `permit` now.
 ///
-/// A rolling update also checks the remaining voters. Any other work, such as a rollback, skips the
-/// check of the other databases if the node is unhealthy.
+/// A rolling update also checks the remaining voters. Any other work, such as a rollback, skips
+/// `min_available` if the node is unhealthy.
 pub fn check_permit(
     state: &State,
     view: &ClusterView,
@@ -41,15 +41,17 @@ pub fn check_permit(
     let plan = state.plan(intent.plan)?;
     let to_refusal = |blocked| Refusal::GateShut { blocked };
     gates::quorum_acknowledged(view).map_err(to_refusal)?;
+    let other_databases = || gates::other_databases(state, view, plan, node).map_err(to_refusal);
     match intent.goal {
+        Goal::Update { .. } if recovery::repairs(state, view, plan, node) => {}
         Goal::Update { .. } if !intent.hard_fork => {
             gates::members(state, view, node).map_err(to_refusal)?;
         }
-        _ if order::is_unhealthy(view, node) => return Ok(()),
+        _ if order::is_unhealthy(view, node) => return other_databases(),
         _ => {}
     }
     check_min_available(state, &gates::fresh_health(view), plan, node).map_err(to_refusal)?;
-    replication::check_others(state, view, plan, node).map_err(to_refusal)
+    other_databases()
 }
 
 /// Delays a database's stop until the other members have applied the cache invalidations up to log

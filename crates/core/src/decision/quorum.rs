@@ -3,6 +3,7 @@
 //! The threshold is based on all configured nodes. A database counts as lost only if it is known
 //! not to be serving.
 
+use super::recovery;
 use crate::base::duration::Millis;
 use crate::base::ids::NodeName;
 use crate::base::quorum_math::majority;
@@ -26,6 +27,14 @@ pub fn declare_loss(state: &State, view: &ClusterView, plan: &Plan) -> Option<Co
     // quorum has been lost for as long as it has been down.
     let threshold_loss = down.get(losses_needed(state, plan).checked_sub(1)?)?;
     let downtime = threshold_loss.1;
+    // A rollback cannot cure a symptom that the untouched nodes have too.
+    let mut changed = plan
+        .nodes
+        .join(&state.nodes)
+        .filter(|(_, progress, _)| progress.permitted);
+    if changed.any(|(_, _, node)| recovery::has_cluster_wide_symptom(state, view, plan, node)) {
+        return None;
+    }
     let names = down.iter().map(|(name, _)| name.clone()).collect();
     (downtime.0 > grace).then_some(Command::RecordQuorumLoss(RecordQuorumLoss {
         plan: plan.id,
@@ -77,8 +86,9 @@ fn down_databases(state: &State, view: &ClusterView) -> Vec<(NodeName, Millis)> 
 /// Returns how long a database has been down. It is down if its host reports that, or if the host
 /// is unreachable and the leader's own probe fails. Returns `None` if it is healthy or unknown.
 fn down_for(host: &Host) -> Option<Millis> {
-    if host.fresh_sample().is_some() {
-        return host.unhealthy_for;
+    if let Some(sample) = host.fresh_sample() {
+        // An alarm fails the health check of a database that still has its quorum.
+        return host.unhealthy_for.filter(|_| !sample.is_caught_up());
     }
     // A successful probe restarts the count.
     let downtime = host

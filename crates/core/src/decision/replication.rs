@@ -6,7 +6,7 @@
 
 use crate::base::ids::NodeName;
 use crate::fleet::node::Node;
-use crate::fleet::view::{ClusterView, Host, Sample};
+use crate::fleet::view::{ClusterView, Sample};
 use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 use crate::plans::progress::Status;
@@ -22,7 +22,7 @@ pub fn check_others(
     plan: &Plan,
     candidate: &Node,
 ) -> Result<(), BlockedGate> {
-    let applies = match fresh_sample(view, &candidate.name) {
+    let applies = match view.fresh_sample(&candidate.name) {
         Some(_) => serving_replica(view, &candidate.name).is_some(),
         // The candidate may be serving, so the other members show whether the database replicates.
         None => view
@@ -34,7 +34,7 @@ pub fn check_others(
         return Ok(());
     }
     for node in state.other_nodes_without_slot(&candidate.name) {
-        let detail = match fresh_sample(view, &node.name) {
+        let detail = match view.fresh_sample(&node.name) {
             Some(sample) if sample.healthy => {
                 check_caught_up(&node.name, sample)?;
                 continue;
@@ -64,18 +64,15 @@ fn check_caught_up(name: &NodeName, sample: &Sample) -> Result<(), BlockedGate> 
     Err(BlockedGate::new(Gate::SafeToStop, detail))
 }
 
-/// Returns the node's sample if its database is healthy and reports on replication. Stopping an
-/// unhealthy database costs its group nothing.
+/// Returns the node's sample if its database is healthy and reports on replication. `recovery` and
+/// `group_quorum` cover an unhealthy one.
 fn serving_replica<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a Sample> {
-    fresh_sample(view, name).filter(|sample| sample.healthy && sample.replication.is_some())
-}
-
-fn fresh_sample<'a>(view: &'a ClusterView, name: &NodeName) -> Option<&'a Sample> {
-    view.hosts.get(name).and_then(Host::fresh_sample)
+    view.fresh_sample(name)
+        .filter(|sample| sample.healthy && sample.replication.is_some())
 }
 
 /// Returns whether an operator has decided to proceed without this node.
-fn is_excluded(plan: &Plan, node: &Node) -> bool {
+pub fn is_excluded(plan: &Plan, node: &Node) -> bool {
     let status = plan.nodes.get(&node.name).map(|progress| &progress.status);
     node.marked_down.is_some()
         || matches!(status, Some(Status::Skipped { .. }))

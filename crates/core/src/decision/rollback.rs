@@ -1,7 +1,7 @@
 //! Chooses the next action of a plan whose status is `RollingBack`.
 //!
-//! A rollback has its own safety checks. An unhealthy node needs only a Raft quorum and a stable
-//! membership.
+//! A rollback has its own safety checks. A database that does not respond needs only a Raft quorum
+//! and a stable membership.
 //!
 //! A *grant* is the leader's decision to let one node be disrupted. An *intent* is the work that
 //! the leader has assigned to a node. A *revert* returns a node to rotation on its unchanged

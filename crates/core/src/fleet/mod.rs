@@ -14,4 +14,5 @@ pub mod intent;
 pub mod label;
 pub mod node;
 pub mod observation;
+pub mod spread;
 pub mod view;

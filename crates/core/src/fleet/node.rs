@@ -160,6 +160,15 @@ impl Node {
             .any(|permit| permit.kind == PermitKind::Restart)
     }
 
+    /// Returns whether the host has a grant that it has not finished, and so may stop its database.
+    pub fn is_being_disrupted(&self) -> bool {
+        self.result.is_none()
+            && self
+                .intent
+                .as_ref()
+                .is_some_and(|intent| intent.goal.disrupts())
+    }
+
     /// Returns whether the node has an intent whose result the host has not reported.
     pub const fn has_pending_intent(&self) -> bool {
         self.intent.is_some() && self.result.is_none()

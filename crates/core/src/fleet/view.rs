@@ -156,6 +156,20 @@ pub struct ClusterView {
     pub hosts: BTreeMap<NodeName, Host>,
 }
 
+impl ClusterView {
+    /// Returns the node's last sample if it is recent enough to act on.
+    pub fn fresh_sample(&self, name: &NodeName) -> Option<&Sample> {
+        self.hosts.get(name)?.fresh_sample()
+    }
+
+    /// Returns what each responding database has recently reported about its replication group.
+    pub fn groups(&self) -> impl Iterator<Item = (&NodeName, &Group)> {
+        self.hosts
+            .iter()
+            .filter_map(|(name, host)| Some((name, host.fresh_sample()?.group()?)))
+    }
+}
+
 impl Host {
     /// Returns the database's health according to a recent sample. `None` means unknown, which
     /// callers must treat as unsafe.

@@ -20,6 +20,7 @@ use crate::data::status::LostData;
 use crate::fleet::intent::{Intent, Permit};
 use crate::fleet::node::{Node, ReportedResult};
 use crate::fleet::observation::Database;
+use crate::fleet::spread::Spread;
 use crate::fleet::view::Replication;
 use crate::plans::plan::Plan;
 
@@ -114,6 +115,9 @@ pub struct AppliedState {
     /// The cluster version is too old for `Notice::DataLost`.
     #[serde(default)]
     pub cannot_record_loss: bool,
+    /// Whether the other nodes are unhealthy. Set only while this one is being restarted.
+    #[serde(default)]
+    pub spread: Spread,
 }
 
 /// The result of one check of the database's process, installed binary and health.
@@ -246,10 +250,21 @@ pub enum FailureKind {
 
 impl AppliedState {
     /// Extracts a node's state. `plan` is the plan of the node's newest intent.
-    pub fn for_node(node: &Node, plan: Option<&Plan>, drain_over: bool, version: Cluster) -> Self {
+    pub fn for_node<'a>(
+        node: &Node,
+        plan: Option<&Plan>,
+        drain_over: bool,
+        version: Cluster,
+        all_nodes: impl Iterator<Item = &'a Node>,
+    ) -> Self {
         let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
         Self {
             drain_over,
+            spread: plan
+                .filter(|_| node.is_past_commit_point())
+                .map_or(Spread::Local, |plan| {
+                    Spread::around(&node.name, plan, all_nodes)
+                }),
             cannot_record_loss: version < Cluster::THIRD,
             others_unverified: plan.is_some_and(|plan| plan.has_other_unverified_nodes(&node.name)),
             generation: node.generation,

@@ -10,8 +10,8 @@
 //! With a quorum, it also restores the last good binary, once, if an externally installed one never
 //! becomes healthy.
 //!
-//! Recovery never stops a healthy database. It runs outside the disruption budget, so several hosts
-//! could otherwise go down together. `restore` performs the restore.
+//! Recovery runs outside the disruption budget, so `may_stop` keeps several hosts from going down
+//! together. `restore` performs the restore.
 //!
 //! A *generation* is the increasing number of an *intent*, the work that the leader assigns to a
 //! node. The *ledger* is the host's durable state. An *answer* is the reported result of that work.
@@ -20,12 +20,12 @@
 use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::{EffectOwner, IsolatedRecovery, Phase, Work};
-use super::{data_checks, data_loss, probes, restore, revert, swap};
+use super::{data_checks, data_loss, fallback, probes, restore, revert, swap};
+use crate::base::digest::Digest;
 use crate::base::limits::ISOLATED_AFTER;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::IntentResult;
 use crate::plans::progress::Step;
-use crate::plans::spec::Binary;
 
 /// Makes one recovery transition. Returns `None` if none is needed and the normal work should
 /// continue.
@@ -43,6 +43,9 @@ pub(super) fn drive_recovery(context: &mut StepContext) -> Option<Flow> {
             | IsolatedRecovery::Healed
             | IsolatedRecovery::Restored,
         ) => {}
+    }
+    if let Some(flow) = fallback::drive(context) {
+        return Some(flow);
     }
     let applied = context.memory.applied.as_ref();
     let observe_only = applied.is_some_and(|applied| applied.observe_only);
@@ -76,14 +79,32 @@ fn keeps_out_of_rotation(context: &StepContext, work: &Work) -> bool {
     has_started || (work.phase == Phase::Accepted && out_of_rotation)
 }
 
+/// Whether a host may stop its database without a permit.
+///
+/// A database that responds may hold a vote or serve reads. It is stopped only after its update has
+/// failed, because the node then holds a slot, and never if it replicates: the partition that isolates
+/// the host also makes such a database unhealthy.
+pub(super) fn may_stop(context: &StepContext, probe: &HealthProbe) -> bool {
+    let has_failed_alone = failed_after_commit_point(context) && probe.replication.is_none();
+    !probe.responds() || (has_failed_alone && !probe.database.healthy)
+}
+
 /// Recovers an unhealthy database on an isolated host.
 fn recover_database(context: &mut StepContext, probe: &HealthProbe) -> Option<Flow> {
-    if probe.database.healthy || context.now.ms < context.memory.restore_retry_at_ms {
+    if !may_stop(context, probe) || context.now.ms < context.memory.restore_retry_at_ms {
         return None;
     }
     match context.ledger.recovery {
         // Starting either binary would be unsafe.
         _ if is_in_unresolved_hard_fork(context) || awaits_restore(context, probe) => None,
+        // A member that replicates may not respond until it reaches its peers, and they may no longer
+        // accept the previous version.
+        _ if probe.replication.is_some() => {
+            let can_start = probe.is_down() && context.ledger.recovery.is_none();
+            can_start
+                .then(|| start_installed_binary(context, probe))
+                .flatten()
+        }
         // The update failed, so restore the previous binary.
         None if failed_after_commit_point(context) => Some(restore::begin_restore(
             context,
@@ -171,10 +192,14 @@ fn replace_external_binary(context: &mut StepContext) -> Option<Flow> {
     let already_restored = context.ledger.recovery == Some(IsolatedRecovery::Restored);
     let must_wait =
         in_progress || probe.manager.stopped_by_operator || !is_persistently_unhealthy(context);
-    if already_restored || must_wait || context.now.ms < context.memory.restore_retry_at_ms {
+    if already_restored
+        || must_wait
+        || probe.responds()
+        || context.now.ms < context.memory.restore_retry_at_ms
+    {
         return None;
     }
-    let last_good = context.ledger.last_good.clone();
+    let last_good = context.ledger.last_good.as_ref().map(|it| it.digest);
     Some(restore::begin_restore(context, &probe, last_good))
 }
 
@@ -221,8 +246,8 @@ pub(super) fn failed_after_commit_point(context: &StepContext) -> bool {
 
 /// Returns the binary that recovery may restore, or `None` if there is none or only an operator
 /// may decide.
-fn rollback_target(context: &StepContext) -> Option<Binary> {
-    match context.work().map(|work| &work.intent.goal) {
+fn rollback_target(context: &StepContext) -> Option<Digest> {
+    let binary = match context.work().map(|work| &work.intent.goal) {
         // The other binary would migrate the restored data again.
         _ if context
             .work()
@@ -247,7 +272,8 @@ fn rollback_target(context: &StepContext) -> Option<Binary> {
         Some(Goal::Stage { .. } | Goal::Drain | Goal::Revert) | None => {
             context.ledger.last_good.clone()
         }
-    }
+    };
+    fallback::binary(context).or(binary.map(|binary| binary.digest))
 }
 
 impl Work {

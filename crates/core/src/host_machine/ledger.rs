@@ -135,6 +135,9 @@ pub struct Work {
     #[serde(default)]
     #[serde(rename = "ran")]
     pub previous_binary: Option<Digest>,
+    /// In a rollback, the binary to reinstall if the target does not start. See `fallback`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub working_binary: Option<Digest>,
     /// Each peer's `last_seen` time for this node while the database was down. A later value shows
     /// that the node has rejoined.
     #[serde(rename = "marks")]
@@ -317,6 +320,7 @@ impl Ledger {
             last_good_digest,
             target_digest,
             rollback_digest,
+            self.work.as_ref().and_then(|work| work.working_binary),
             self.accepted,
         ]
         .into_iter()

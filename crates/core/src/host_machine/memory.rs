@@ -74,6 +74,8 @@ pub struct Memory {
     pub backup_retry_at_ms: u64,
     /// The generation after whose failure the database was already started once.
     pub restarted_for: Option<Generation>,
+    /// The generation whose failed rollback this daemon has tried to undo.
+    pub fallback_for: Option<Generation>,
     /// The data checks have allowed the restore of an earlier binary outside a plan.
     pub is_restore_protected: bool,
     /// The host had no quorum when the current recovery began.
@@ -94,6 +96,14 @@ impl Memory {
         self.restarts.push((probe.at_ms, probe.database.digest));
         let surplus = self.restarts.len().saturating_sub(RESTART_HISTORY_LEN);
         self.restarts.drain(..surplus);
+    }
+
+    /// Whether the probed binary has recently exited unexpectedly.
+    pub fn has_crashed(&self, probe: &HealthProbe) -> bool {
+        self.restarts.iter().any(|(at_ms, digest)| {
+            *digest == probe.database.digest
+                && probe.at_ms.saturating_sub(*at_ms) < CRASH_LOOP_WINDOW.0
+        })
     }
 
     /// Marks the probe as unhealthy if the database is in a crash loop.

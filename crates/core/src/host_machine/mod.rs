@@ -48,7 +48,7 @@
 //! | `context`, `work` | One call of `advance`, and the dispatch to the current step |
 //! | `permits`, `probes`, `reports` | Generations and permits, health probes, outgoing reports |
 //! | `staging`, `drain`, `swap`, `verify`, `revert` | The steps |
-//! | `isolation`, `restore` | Recovery without a plan, for example after losing quorum |
+//! | `isolation`, `fallback`, `restore` | Recovery without a plan, after losing quorum or a failed rollback |
 //! | `data_checks`, `data_loss` | Protection of client data |
 
 pub mod input;
@@ -80,6 +80,7 @@ mod verify;
 
 mod revert;
 
+mod fallback;
 mod isolation;
 mod restore;
 

@@ -298,6 +298,7 @@ impl Work {
             failure: None,
             replaces: None,
             previous_binary: None,
+            working_binary: None,
             peer_baselines: None,
             rejoin: None,
             protection: None,

@@ -266,6 +266,7 @@ fn forget_process(context: &mut StepContext) {
         probe.database.digest = None;
         probe.database.version = None;
         probe.database.healthy = false;
+        probe.has_response = false;
     }
 }
 
@@ -305,6 +306,11 @@ impl HealthProbe {
     /// database that hangs would be too old to act on.
     pub const fn age_ms(&self, now_ms: u64) -> u64 {
         now_ms.saturating_sub(self.at_ms.saturating_add(self.waited_ms))
+    }
+
+    /// Whether the database responds, healthy or not.
+    pub const fn responds(&self) -> bool {
+        self.database.healthy || self.has_response
     }
 
     pub const fn is_down(&self) -> bool {

@@ -12,10 +12,9 @@ use super::context::{Flow, StepContext};
 use super::data_checks::{self, DataTask};
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{EffectOwner, IsolatedRecovery};
-use super::{data_loss, probes, reports, revert, swap};
+use super::{data_loss, fallback, isolation, probes, reports, revert, swap};
 use crate::base::digest::Digest;
 use crate::fleet::observation::{Notice, Report};
-use crate::plans::spec::Binary;
 
 /// The values of `part` after each part of a restore, in order. The swap precedes the stop, so that
 /// a process manager that restarts the database immediately runs the restored binary.
@@ -28,9 +27,8 @@ const STOPPED: u8 = 3;
 pub(super) fn begin_restore(
     context: &mut StepContext,
     probe: &HealthProbe,
-    target: Option<Binary>,
+    digest: Option<Digest>,
 ) -> Flow {
-    let digest = target.map(|target| target.digest);
     let candidate = digest.filter(|digest| probe.database.installed != Some(*digest));
     let candidate = candidate.filter(|digest| !data_loss::rollback_loses_writes(context, *digest));
     context.memory.recovery_began_isolated = probes::is_isolated(context);
@@ -51,15 +49,15 @@ pub(super) fn drive_restore(context: &mut StepContext, part: u8, digest: Digest)
         let Some(probe) = probes::recent_probe(context) else {
             return Flow::Wait;
         };
-        let should_abandon =
-            probe.database.healthy || data_loss::rollback_loses_writes(context, digest);
+        let should_abandon = !isolation::may_stop(context, &probe)
+            || data_loss::rollback_loses_writes(context, digest);
         if should_abandon {
             // If the swap has happened, reinstall the running binary. Otherwise just end the
             // restore.
             let running = probe.database.digest.filter(|_| part == SWAPPED);
             let undoing = running.map(|digest| IsolatedRecovery::Undoing { part: 0, digest });
             context.ledger.recovery =
-                undoing.or(probe.database.healthy.then_some(IsolatedRecovery::Healed));
+                undoing.or(probe.responds().then_some(IsolatedRecovery::Healed));
             return Flow::Continue;
         }
     }
@@ -188,7 +186,11 @@ pub(super) fn handle_recovery_result(
     reports::report(
         context,
         Report::Noticed(
-            if probes::is_isolated(context) || context.memory.recovery_began_isolated {
+            if restoring.is_some_and(|(_, digest)| fallback::binary(context) == Some(digest)) {
+                Notice::ActedIsolated {
+                    detail: format!("the rollback target did not start, so this host {outcome}"),
+                }
+            } else if probes::is_isolated(context) || context.memory.recovery_began_isolated {
                 Notice::ActedIsolated {
                     detail: format!("while it had no quorum, this host {outcome}"),
                 }

@@ -10,7 +10,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{Failure, FailureKind, HealthProbe};
 use super::ledger::Work;
-use super::{data_checks, reports, revert, work};
+use super::{data_checks, fallback, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -44,6 +44,11 @@ pub(super) fn drive_staging(context: &mut StepContext, work: &Work, probe: &Heal
         return Flow::Wait;
     };
     match work.part {
+        0 if *back_up_data && probe.replication.is_some() => {
+            let detail = "--back-up-data cannot be used with a database that replicates, because a restored \
+                          member would lack writes that it has acknowledged; roll without it";
+            work::fail(context, Step::Staging, Class::StagingFailed, detail)
+        }
         0 => preflight(context, work, probe, target, *allow_drift),
         part if part < FETCH_DONE => fetch(context, work, target, url.as_ref(), *back_up_data),
         FETCH_DONE => data_checks::rehearse(context, work)
@@ -103,6 +108,9 @@ fn preflight(
     if let Some(drift) = probe.manager.drift.as_ref().filter(|_| !allow_drift) {
         let detail = format!("{drift}; fix this or add `--allow-drift`");
         return work::fail(context, Step::Staging, Class::StagingFailed, detail);
+    }
+    if let Some(flow) = fallback::refuse_old_version(context, work, Step::Staging, target) {
+        return flow;
     }
     // There must be a binary to roll back to. One that may have lost data is the last choice.
     let (healthy, last_good) = (probe.healthy_binary(), context.ledger.last_good.clone());

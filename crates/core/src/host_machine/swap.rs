@@ -12,7 +12,7 @@ use super::context::{Flow, StepContext};
 use super::input::HealthProbe;
 use super::ledger::Work;
 use super::permits::PermitStatus;
-use super::{drain, permits, probes, reports, revert, work};
+use super::{drain, fallback, permits, probes, reports, revert, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
@@ -98,6 +98,11 @@ fn commit_swap(
     not_after_ms: u64,
 ) -> Flow {
     if let Some(flow) = drain::revert_if_recovered(context, work) {
+        return flow;
+    }
+    if let Some(target) = work.intent.goal.target_binary()
+        && let Some(flow) = fallback::refuse_old_version(context, work, Step::Swapping, target)
+    {
         return flow;
     }
     let observed = context.memory.probe.as_ref().map(|probe| &probe.database);

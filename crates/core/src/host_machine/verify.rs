@@ -15,7 +15,7 @@ use super::action::Effect;
 use super::context::{Flow, StepContext};
 use super::input::{FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
-use super::{data_checks, work};
+use super::{data_checks, probes, work};
 use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
@@ -84,17 +84,15 @@ pub(super) fn drive_verifying(context: &mut StepContext, work: &Work, probe: &He
     }
     // Do not time out in the middle of a run of healthy probes.
     if context.elapsed(work.since_ms) >= deadlines.verify.0 && context.memory.good_probes == 0 {
-        let class = if context.memory.wrong_versions > 0 {
-            Class::VersionMismatch
-        } else {
-            Class::HealthGateFailed
-        };
         let detail = format!(
             "{}, {} after it started",
             probe.describe(),
             format_duration(deadlines.verify.0)
         );
-        return work::fail(context, Step::Verifying, class, detail);
+        if context.memory.wrong_versions > 0 {
+            return work::fail(context, Step::Verifying, Class::VersionMismatch, detail);
+        }
+        return fail_health_check(context, Step::Verifying, probe, detail);
     }
     Flow::Wait
 }
@@ -282,7 +280,7 @@ pub(super) fn drive_soaking(context: &mut StepContext, work: &Work, probe: &Heal
             let detail = format!(
                 "the database did not stay healthy for a full soak period within {soak_timeout}"
             );
-            return work::fail(context, Step::Soaking, Class::HealthGateFailed, detail);
+            return fail_health_check(context, Step::Soaking, probe, detail);
         }
         return Flow::Wait;
     }
@@ -352,7 +350,38 @@ fn fail_if_unhealthy(context: &mut StepContext, work: &Work, probe: &HealthProbe
         "health checks failed for longer than {grace}: {}",
         probe.describe()
     );
-    unhealthy.then(|| work::fail(context, step, Class::HealthGateFailed, detail))
+    unhealthy.then(|| fail_health_check(context, step, probe, detail))
+}
+
+/// Fails the work because the database is unhealthy. If the cause lies outside this host, the class
+/// is `RejoinFailed`, which does not quarantine the release.
+fn fail_health_check(
+    context: &mut StepContext,
+    step: Step,
+    probe: &HealthProbe,
+    detail: String,
+) -> Flow {
+    let replication = probe.replication.as_ref();
+    // A member that starts without a quorum may not respond at all.
+    let is_running = (probe.responds() || (replication.is_some() && !probe.is_down()))
+        && !context.memory.has_crashed(probe);
+    let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
+    let applied = context.memory.applied.as_ref();
+    let cause = if applied.is_some_and(|it| it.spread.is_cluster_wide(is_caught_up)) {
+        Some("most other nodes are unhealthy too")
+    } else {
+        (replication.is_some() && probes::is_isolated(context))
+            .then_some("the host cannot reach the others")
+    };
+    match cause.filter(|_| is_running) {
+        Some(cause) => work::fail(
+            context,
+            step,
+            Class::RejoinFailed,
+            format!("{detail}; {cause}"),
+        ),
+        None => work::fail(context, step, Class::HealthGateFailed, detail),
+    }
 }
 
 /// Whether any peer has provided a baseline.

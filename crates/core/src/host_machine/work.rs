@@ -15,7 +15,7 @@ use super::data_checks::DataEffect;
 use super::input::{EffectOutput, Failure, FailureKind, HealthProbe};
 use super::ledger::{Phase, Work};
 use super::permits::PermitStatus;
-use super::{data_loss, drain, permits, probes, reports, revert, staging, swap, verify};
+use super::{data_loss, drain, fallback, permits, probes, reports, revert, staging, swap, verify};
 use crate::base::failure::Class;
 use crate::fleet::intent::{Goal, Intent, PermitKind};
 use crate::fleet::observation::{IntentResult, Rejoin, Report};
@@ -90,13 +90,21 @@ fn request_drain(context: &mut StepContext, work: &Work) -> Flow {
             "a rollback would discard data that clients wrote to this node since the update";
         return fail(context, Step::Draining, Class::ApplyFailed, detail);
     }
+    if let Some(target) = work.intent.goal.target_binary()
+        && let Some(flow) = fallback::refuse_old_version(context, work, Step::Draining, target)
+    {
+        return flow;
+    }
     if !work.is_rollback()
         && let Some(flow) = drain::prepare_files(context, work, &probe)
     {
         return flow;
     }
     match permits::poll_permit(context, PermitKind::Drain) {
-        PermitStatus::Granted { .. } => enter(context, Step::Draining),
+        PermitStatus::Granted { .. } => {
+            fallback::record_working_binary(context, work);
+            enter(context, Step::Draining)
+        }
         PermitStatus::Waiting => Flow::Wait,
         PermitStatus::Expired { reason } => {
             revert::revert_and_answer(context, IntentResult::GrantReturned { reason })

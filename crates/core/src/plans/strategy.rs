@@ -192,6 +192,13 @@ impl Strategy {
             })
     }
 
+    /// Whether the operator has explicitly allowed the plan to run without a majority of `nodes`. It
+    /// may then restart several nodes at once if they are already out of service.
+    pub fn is_repair(&self, nodes: usize) -> bool {
+        let is_minority = |count: u32| (count as usize) < majority(nodes);
+        self.allow_downtime && !self.hard_fork && self.min_available.is_some_and(is_minority)
+    }
+
     /// Estimates how long updating `nodes` nodes takes if nothing blocks or fails.
     pub fn estimate_duration(&self, nodes: usize, deadlines: &Deadlines) -> Millis {
         let batch_size = usize::try_from(self.max_unavailable).unwrap_or(usize::MAX);

@@ -31,6 +31,11 @@ pub fn is_older(release: &Version, running: &str) -> bool {
         .is_some_and(|running| release.cmp_precedence(&running) == Ordering::Less)
 }
 
+/// Returns whether one reported version is older than another. False if either cannot be parsed.
+pub fn is_below(version: &str, limit: &str) -> bool {
+    parse_reported(version).is_some_and(|version| is_older(&version, limit))
+}
+
 /// Selects the releases that a request for `requested` can mean, in their original order.
 ///
 /// A request with build metadata means only that build. One without means the release that has

@@ -11,6 +11,7 @@ use crate::base::duration::format_duration;
 use crate::base::ids::NodeName;
 use crate::base::limits::URL_LENGTH_MAX;
 use crate::base::quorum_math::majority;
+use crate::base::version::Cluster;
 use crate::plans::origins::Origins;
 use crate::plans::spec::Release;
 use crate::plans::strategy::Strategy;
@@ -176,7 +177,9 @@ pub fn check_budget(state: &State, strategy: &Strategy) -> Result<(), Refusal> {
     // the leader checks the voters again before it updates each node.
     let loses_majority = voters >= 3 && nodes.saturating_sub(down) < majority(voters);
     // A hard fork stops every database by design, and the daemons keep running.
-    if loses_majority && !strategy.hard_fork {
+    // In a repair, the leader still checks the voters before it stops a node that serves.
+    let is_repair = state.head.version >= Cluster::THIRD && strategy.is_repair(nodes);
+    if loses_majority && !strategy.hard_fork && !is_repair {
         let detail = format!("with {down} hosts down, the {voters} voters would have no majority");
         return Err(Refusal::QuorumUnsafe { detail });
     }

@@ -59,6 +59,7 @@ impl ClusterLink for AgentLink {
             plan,
             expiry.is_some_and(has_expired),
             state.head.version,
+            state.nodes.values(),
         ))
     }
 

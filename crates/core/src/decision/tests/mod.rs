@@ -16,6 +16,7 @@ mod order;
 
 mod revert;
 
+mod group;
 mod quorum;
 mod replication;
 

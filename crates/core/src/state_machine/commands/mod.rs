@@ -32,7 +32,8 @@ use self::node::{
 };
 use self::plan::{
     approve_plan, cancel_plan, create_plan, edit_plan, execute_plan, hold_rolls, override_gate,
-    pause_plan, record_quorum_loss, release_hold, restore_backups, resume_plan, roll_back_plan,
+    pause_plan, record_no_return, record_quorum_loss, release_hold, restore_backups, resume_plan,
+    roll_back_plan,
 };
 use self::release::{
     lift_quarantine, quarantine_release, record_upload, roll_back_revoked, roll_newest,
@@ -204,6 +205,7 @@ commands! {
     record_unreachable::RecordUnreachable as "NoteCutOff",
     record_quorum_loss::RecordQuorumLoss as "LoseQuorum",
     acknowledge_loss::AcknowledgeLoss,
+    record_no_return::RecordNoReturn,
 }
 
 impl Apply for Command {

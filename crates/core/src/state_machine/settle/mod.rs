@@ -23,7 +23,9 @@ use crate::base::digest::Digest;
 use crate::base::failure::Class;
 use crate::base::ids::{NodeName, PlanId};
 use crate::base::text::format_names;
+use crate::base::version::Cluster;
 use crate::fleet::node::Node;
+use crate::fleet::spread::Spread;
 use crate::plans::plan::{Canary, Plan, RollbackCause, Scope, Status};
 use crate::plans::progress::{self, Progress};
 use crate::plans::strategy::OnNodeFailure;
@@ -243,6 +245,14 @@ fn handle_node_failures(
         class,
         since_run_ms: state.run_ms(),
     };
+    // A node cannot rejoin a cluster that is unhealthy as a whole, and a rollback would not help.
+    let is_cluster_wide = state.head.version >= Cluster::THIRD
+        && class == Class::RejoinFailed
+        && !plan.strategy.hard_fork
+        && Spread::around(&name, plan, state.nodes.values()) != Spread::Local;
+    if is_cluster_wide && plan.status == Status::InProgress {
+        return pause(state, context, plan.id, why);
+    }
     let cause = match plan.strategy.on_node_failure {
         OnNodeFailure::RollbackAll => cause(Scope::All),
         OnNodeFailure::RollbackNode => cause(Scope::Nodes(

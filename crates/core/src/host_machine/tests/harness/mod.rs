@@ -185,6 +185,7 @@ impl Harness {
                 others_unverified: false,
                 drain_over: false,
                 cannot_record_loss: false,
+                spread: Default::default(),
             },
             contact: true,
             allowed_permits: BTreeSet::from([PermitKind::Drain, PermitKind::Restart]),

@@ -8,6 +8,7 @@ pub mod execute_plan;
 pub mod hold_rolls;
 pub mod override_gate;
 pub mod pause_plan;
+pub mod record_no_return;
 pub mod record_quorum_loss;
 pub mod release_hold;
 pub mod restore_backups;

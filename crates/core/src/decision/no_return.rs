@@ -1,0 +1,38 @@
+//! Detects the point of no return that a database reports, such as a rise of etcd's cluster version.
+
+use crate::base::version::Cluster;
+use crate::fleet::view::ClusterView;
+use crate::plans::plan::Plan;
+use crate::plans::version::{is_below, is_older};
+use crate::state_machine::commands::{Command, RecordNoReturn};
+use crate::state_machine::state::State;
+
+/// Returns the command for an update whose rollback target can no longer run in the database's group.
+///
+/// Below cluster version 3 nothing is recorded, and the first host refuses the rollback.
+pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
+    if state.head.version < Cluster::THIRD {
+        return None;
+    }
+    view.groups().find_map(|(name, group)| {
+        let min_version = group.min_version.as_ref()?.as_ref().ok()?;
+        let running = view.fresh_sample(name)?.digest?;
+        let has_passed = |plan: &&Plan| {
+            let release = plan.release.as_ref();
+            let changed = plan.nodes.values().filter(|it| it.permitted);
+            let mut targets = changed.filter_map(|it| it.rollback_target.as_ref());
+            RecordNoReturn::applies_to(plan)
+                && release
+                    .is_some_and(|it| it.sha256 == running && !is_older(&it.version, min_version))
+                && targets.any(|target| is_below(&target.version, min_version))
+        };
+        let plan = state.plans.values().rev().find(has_passed)?.id;
+        Some(
+            RecordNoReturn {
+                plan,
+                node: name.clone(),
+            }
+            .into(),
+        )
+    })
+}
