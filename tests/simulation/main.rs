@@ -11,6 +11,7 @@
 //!
 //! - `scenarios` holds scripted runs in the same model.
 //! - `data_recovery` runs seeds in which the databases hold data.
+//! - `quorum_recovery` runs seeds in which the database has a quorum of its own.
 //! - `data_procedure` runs single steps of the data checks on one model host.
 //! - `explorer` searches a smaller model exhaustively.
 //! - `fabricated` tests the invariant checks themselves.
@@ -22,6 +23,7 @@ mod data_recovery;
 mod explorer;
 mod fabricated;
 mod operator_recovery;
+mod quorum_recovery;
 mod scenarios;
 mod stored_text;
 
@@ -53,7 +55,8 @@ fn simulate(seed: u64, keep_trace: bool) -> World {
     let mut random = Random::new(seed);
     let mut config = WorldConfig::generate(&mut random.split());
     config.checks_data = seed.is_multiple_of(2);
-    config.replicates = seed.is_multiple_of(3);
+    // A database that replicates refuses a copy of its data directory.
+    config.replicates = seed.is_multiple_of(3) && config.releases.iter().all(|it| !it.back_up_data);
     config.balancer_acknowledges = seed.is_multiple_of(5);
     let mut world = World::new(random.next(), config, keep_trace);
     world.form();
@@ -110,6 +113,11 @@ fn seeds() {
 #[test]
 fn recovery_with_data() {
     run_seeds(data_recovery::simulate, " --data");
+}
+
+#[test]
+fn recovery_with_quorum() {
+    run_seeds(quorum_recovery::simulate, " --quorum");
 }
 
 /// Runs the seeds that the environment selects, and fails on any violation. `flags` select the same

@@ -80,8 +80,8 @@ pub fn follow_suggestions(world: &mut World, mut first: Option<String>) -> Resul
             };
         }
         // Prefer an untried command, so that one that was just rejected is not repeated.
-        // A host can refuse a command because of its data. The other remedies then matter too.
-        let remedies = if world.config.data.is_some() {
+        // A remedy can fail because of a node's data or group. The others then matter too.
+        let remedies = if world.config.data.is_some() || world.config.quorum.is_some() {
             usize::MAX
         } else {
             1

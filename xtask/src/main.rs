@@ -47,7 +47,7 @@ Build:
 
 Test:
   test     Check formatting and lints, run every test, and print counts per suite
-  simulate [--seeds N] [--from N] [--trace LINES] [--failures N]
+  simulate [--data | --quorum] [--seeds N] [--from N] [--trace LINES] [--failures N]
            Run the simulation for a range of seeds
   suites [--seeds N] [--rounds N] [--cuts N] [--hours N] [--from N] [--release] [SUITE ...]
            Run the long suites and print a table of results. --release optimizes them

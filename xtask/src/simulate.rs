@@ -1,6 +1,7 @@
-//! `cargo xtask simulate [--data] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
+//! `cargo xtask simulate [--data | --quorum] [--seeds N] [--from N] [--trace LINES] [--failures N]`: runs the
 //! deterministic cluster simulation for a range of random seeds. With `--data`, the databases hold
-//! records and the releases may harm them. A failing seed prints the command that reproduces it.
+//! records and the releases may harm them. With `--quorum`, they have a quorum of their own.
+//! A failing seed prints the command that reproduces it.
 
 use crate::setup::{self, FEATURES};
 use crate::shell::{Failure, run};
@@ -14,11 +15,13 @@ const FLAGS: [(&str, &str); 4] = [
 ];
 
 pub fn execute(arguments: &[String]) -> Result<(), Failure> {
-    let (data, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(|it| it == "--data");
-    let test = if data.is_empty() {
-        "seeds"
-    } else {
-        "recovery_with_data"
+    let is_kind = |it: &String| it == "--data" || it == "--quorum";
+    let (kinds, others): (Vec<_>, Vec<_>) = arguments.iter().cloned().partition(is_kind);
+    let test = match kinds.as_slice() {
+        [] => "seeds",
+        [kind] if kind == "--data" => "recovery_with_data",
+        [_] => "recovery_with_quorum",
+        _ => return Err(Failure("use only one of --data and --quorum".to_owned())),
     };
     let vars = parse_flags(&others)?;
     let build_env = setup::build_env()?;

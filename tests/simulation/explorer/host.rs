@@ -68,7 +68,13 @@ impl Model {
             return;
         };
         // `false`: no timed drain has expired.
-        let applied = AppliedState::for_node(node, state.active_plan(), false, state.head.version);
+        let applied = AppliedState::for_node(
+            node,
+            state.active_plan(),
+            false,
+            state.head.version,
+            state.nodes.values(),
+        );
         self.send_input(index, Input::AppliedState(applied));
     }
 

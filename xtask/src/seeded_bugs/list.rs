@@ -23,6 +23,7 @@ pub enum Detector {
 
 const SIMULATION: &[Detector] = &[Detector::Simulation("seeds")];
 const WITH_DATA: &[Detector] = &[Detector::Simulation("recovery_with_data")];
+const WITH_QUORUM: &[Detector] = &[Detector::Simulation("recovery_with_quorum")];
 /// Random faults on an in-process cluster.
 const CHAOS: &[Detector] = &[Detector::Test {
     executable: "cluster",
@@ -163,6 +164,8 @@ pub const SEEDED_BUGS: &[SeededBug] = &[
     caught_by("files-not-saved", WITH_DATA),
     caught_by("missing-data-serves", WITH_DATA),
     caught_by("import-skipped", WITH_DATA),
+    caught_by("unhealthy-stopped-together", WITH_QUORUM),
+    caught_by("database-members-ignored", WITH_QUORUM),
     caught_by("missing-data-lacks-advice", WITH_DATA),
     caught_by("root-walks-data", USER_RIGHTS),
     caught_by("skip-drain", DAEMONS),

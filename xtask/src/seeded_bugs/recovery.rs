@@ -54,6 +54,21 @@ pub const RECOVERY_PATCHES: &[Patch] = &[
         "if records.carry.is_import_due {",
         "if records.carry.is_import_due && !PLANTED {",
     ),
+    // R7: unhealthy members are rolled back together.
+    patch(
+        "unhealthy-stopped-together",
+        "crates/core/src/decision/gates.rs",
+        "recovery::check_one_at_a_time(state, view, plan, node)?;",
+        "if PLANTED && order::is_unhealthy(view, node) { return Ok(()); }
+    recovery::check_one_at_a_time(state, view, plan, node)?;",
+    ),
+    // R7: a member without a daemon is taken to be up.
+    patch(
+        "database-members-ignored",
+        "crates/core/src/decision/group_quorum.rs",
+        "map_or(member.is_caught_up,",
+        "map_or(PLANTED || member.is_caught_up,",
+    ),
     // R8: missing data is reported without a remedy.
     patch(
         "missing-data-lacks-advice",

@@ -33,6 +33,12 @@ const ALL_CALLS: &[(&str, &str)] = &[("SYSCALLS", "all")];
 pub const SUITES: &[Suite] = &[
     suite("simulation", "simulation", "seeds", &[]),
     suite("data-simulation", "simulation", "recovery_with_data", &[]),
+    suite(
+        "quorum-simulation",
+        "simulation",
+        "recovery_with_quorum",
+        &[],
+    ),
     Suite {
         build_kind: BuildKind::Replay,
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])

@@ -16,6 +16,7 @@ use super::data::config::DataConfig;
 use super::invariants::checks_and_hooks::CheckOutcome;
 use super::random::Random;
 use super::world::host::{Behaviour, Catalog, Release};
+use super::world::quorum::QuorumConfig;
 
 /// The parameters of one simulated run.
 #[derive(Debug, Clone)]
@@ -51,6 +52,8 @@ pub struct WorldConfig {
     pub data: Option<DataConfig>,
     /// Whether the database has a leader of its own, and needs time to catch up after a start.
     pub replicates: bool,
+    /// Gives a database that replicates a quorum of its own.
+    pub quorum: Option<QuorumConfig>,
     /// Whether the load balancer acknowledges readiness, so that the waits for it can end early.
     pub balancer_acknowledges: bool,
     pub colleagues: Vec<Colleague>,
@@ -126,6 +129,7 @@ impl WorldConfig {
             checks_data: false,
             data: None,
             replicates: false,
+            quorum: None,
             balancer_acknowledges: false,
             colleagues: Vec::new(),
             failing_check: None,
@@ -220,6 +224,7 @@ pub fn fixed_config(hosts: usize) -> WorldConfig {
         checks_data: false,
         data: None,
         replicates: false,
+        quorum: None,
         balancer_acknowledges: false,
     }
 }

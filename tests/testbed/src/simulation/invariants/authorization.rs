@@ -40,6 +40,7 @@ pub const fn allowed_proposer(command: &Command) -> Option<AllowedProposer<'_>> 
         | Command::FailNode(_)
         | Command::HandleUnreachable(_)
         | Command::RecordUnreachable(_)
+        | Command::RecordNoReturn(_)
         | Command::RecordQuorumLoss(_) => AllowedProposer::Leader,
         _ => return None,
     })

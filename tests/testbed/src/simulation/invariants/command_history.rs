@@ -34,6 +34,8 @@ pub struct CommandHistory {
     /// Plans that have allowed a host to restart its database, even if that node has since left the
     /// cluster.
     pub past_commit_point: BTreeSet<PlanId>,
+    /// Plans whose point of no return the database has reported.
+    pub reported_no_return: BTreeSet<PlanId>,
     /// Plans whose canary nodes (those updated first, before an operator confirms the rest) have
     /// all been updated at some point.
     pub canaries_updated: BTreeSet<PlanId>,
@@ -105,6 +107,9 @@ impl CommandHistory {
             let intent = step.after.nodes[&accept.node].intent.as_ref();
             self.past_commit_point
                 .extend(intent.map(|intent| intent.plan));
+        }
+        if let Command::RecordNoReturn(record) = step.command {
+            self.reported_no_return.insert(record.plan);
         }
         if !step.facts.is_empty() {
             let with_canaries_done = step.after.active_plans().filter(canary_nodes::all_updated);

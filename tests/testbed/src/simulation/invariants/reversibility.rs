@@ -35,7 +35,9 @@ pub fn check(step: &Step<'_>, history: &CommandHistory) -> Result<(), String> {
         (Command::Grant(grant), Ok(_)) => check_backups_complete(step.after, grant),
         (Command::RollBackPlan(_), Err(Refusal::PastNoReturn { plan })) => {
             let plan = &step.after.plans[plan];
-            if plan.is_irreversible() && history.past_commit_point.contains(&plan.id) {
+            let is_declared =
+                plan.is_irreversible() || history.reported_no_return.contains(&plan.id);
+            if is_declared && history.past_commit_point.contains(&plan.id) {
                 Ok(())
             } else {
                 Err(format!(

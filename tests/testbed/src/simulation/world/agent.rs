@@ -15,6 +15,7 @@ use aegis_updates_core::base::limits::ISOLATED_AFTER;
 use aegis_updates_core::fleet::intent::{Permit, PermitKind};
 use aegis_updates_core::fleet::node::Node;
 use aegis_updates_core::fleet::observation::{Database, Observation};
+use aegis_updates_core::fleet::spread::Spread;
 use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{
     Action, AppliedState, Effect, HealthProbe, Host as Machine, Input, Ledger, Now,
@@ -160,7 +161,14 @@ impl World {
             .as_ref()
             .and_then(|intent| member.state.plans.get(&intent.plan));
         let is_plan_active = plan.is_some_and(|plan| plan.status.is_active());
-        let known = machine.memory.applied.as_ref();
+        let spread = plan
+            .filter(|_| node.is_past_commit_point())
+            .map(|plan| Spread::around(&node.name, plan, member.state.nodes.values()));
+        let known = machine
+            .memory
+            .applied
+            .as_ref()
+            .filter(|it| it.spread == spread.unwrap_or_default());
         // Always resend for a hard fork (all nodes switch together), which depends on other nodes,
         // and for a timed drain, which depends on the time.
         let is_self_contained =
@@ -187,6 +195,7 @@ impl World {
                     plan,
                     is_drain_expired,
                     member.state.head.version,
+                    member.state.nodes.values(),
                 )),
             );
         }
@@ -201,7 +210,7 @@ impl World {
             at_ms: member.boot_ms(now),
             waited_ms: 0,
             reports_healthy: database.healthy,
-            has_response: false,
+            has_response: member.host.responds(self.now),
             process_error: None,
             database,
             process: member.host.process.as_ref().map(|process| Seen {
@@ -493,7 +502,7 @@ impl World {
             ready: member.host.ready,
             drained: database.drained,
             safe_to_stop: Ok(()),
-            has_response: false,
+            has_response: member.host.responds(self.now),
             replication: self.replication(id),
             // 1 TiB, so that disk space never blocks a plan.
             disk_free_bytes: 1 << 40,

@@ -6,6 +6,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::MemberId;
 use aegis_updates_core::fleet::intent::Goal;
 
+use super::host::Behaviour;
 use super::{Event, World};
 use crate::rules::verified_binaries;
 use crate::simulation::invariants::reversibility;
@@ -24,6 +25,11 @@ impl World {
         let Some(process) = self.members[at].host.start(&self.config.catalog, now) else {
             return;
         };
+        process.is_joining = self.config.quorum.is_some();
+        if self.quorum.is_version_raised && process.digest == self.config.initial_binary {
+            process.behaviour = Behaviour::CrashesAtStart;
+        }
+        self.quorum.stopped.remove(&id);
         let (run, digest, exit_ms) = (process.run, process.digest, process.dies_at_ms());
         let name = self.members[at].name.clone();
         self.trace.record(

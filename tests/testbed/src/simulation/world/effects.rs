@@ -265,9 +265,10 @@ impl World {
         let host = &mut self.member_mut(id).host;
         let running_digest = host.process.as_ref().map(|process| process.digest);
         let is_available = match from {
-            // A rollback plan stages nothing, because its target is a saved binary.
-            BinarySource::Staged => host.staged.contains(&digest) || host.backups.contains(&digest),
-            BinarySource::Backup => host.backups.contains(&digest),
+            // The executor falls back from either directory to the other.
+            BinarySource::Staged | BinarySource::Backup => {
+                host.staged.contains(&digest) || host.backups.contains(&digest)
+            }
             BinarySource::Running => running_digest == Some(digest),
         };
         host.prepared = is_available.then_some(digest).or(host.prepared);
@@ -494,6 +495,7 @@ impl World {
         process.stopping = true;
         let run = process.run;
         self.with_data(id, |it| it.host.data.check_stop());
+        self.check_quorum_at_stop(id);
         let isolated = self.member(id).agent.disk.recovery.is_some();
         let retries = self.config.strategy.deadlines.restart_retries;
         self.truth

@@ -69,12 +69,34 @@ pub struct Process {
     pub stopping: bool,
     /// An injected host fault makes the process unhealthy until then, regardless of the release.
     pub unhealthy_until_ms: u64,
+    /// The effects of the database's own quorum. See `quorum`.
+    pub is_joining: bool,
+    pub lacks_quorum: bool,
+    pub is_alarmed: bool,
 }
 
 impl Process {
+    /// Whether the process has loaded its data and does not hang.
+    pub fn is_up(&self, now_ms: u64) -> bool {
+        let loading_ms = match self.behaviour {
+            Behaviour::Slow { ms } => ms.max(WARM_UP_MS),
+            _ => WARM_UP_MS,
+        };
+        now_ms >= self.unhealthy_until_ms.max(self.started_ms + loading_ms) && !self.stopping
+    }
+
+    pub fn responds(&self, now_ms: u64) -> bool {
+        self.is_up(now_ms) && !self.is_joining
+    }
+
     pub fn is_healthy(&self, now_ms: u64) -> bool {
+        self.works(now_ms) && !self.is_alarmed
+    }
+
+    /// Whether the process is healthy apart from an alarm.
+    pub fn works(&self, now_ms: u64) -> bool {
         let age = now_ms.saturating_sub(self.started_ms);
-        if now_ms < self.unhealthy_until_ms || self.stopping || age < WARM_UP_MS {
+        if !self.responds(now_ms) || self.lacks_quorum {
             return false;
         }
         match self.behaviour {
@@ -229,7 +251,7 @@ impl Host {
 
     /// Starts the installed binary. Returns `None` if it is missing or locked, or a process is
     /// already running.
-    pub fn start(&mut self, catalog: &Catalog, now_ms: u64) -> Option<&Process> {
+    pub fn start(&mut self, catalog: &Catalog, now_ms: u64) -> Option<&mut Process> {
         if self.process.is_some() || self.locked {
             return None;
         }
@@ -251,6 +273,9 @@ impl Host {
             started_ms: now_ms,
             stopping: false,
             unhealthy_until_ms: 0,
+            is_joining: false,
+            lacks_quorum: false,
+            is_alarmed: false,
         };
         Some(self.process.insert(process))
     }
@@ -310,10 +335,16 @@ impl Host {
             .is_some_and(|process| process.is_healthy(now_ms))
     }
 
+    pub fn responds(&self, now_ms: u64) -> bool {
+        self.process
+            .as_ref()
+            .is_some_and(|process| process.responds(now_ms))
+    }
+
     /// Returns whether the database is healthy and visible to its peers.
     pub fn is_seen_by_peers(&self, now_ms: u64) -> bool {
         let is_visible = |process: &Process| {
-            process.is_healthy(now_ms) && now_ms >= process.started_ms + process.peer_delay_ms()
+            process.works(now_ms) && now_ms >= process.started_ms + process.peer_delay_ms()
         };
         self.process.as_ref().is_some_and(is_visible)
     }

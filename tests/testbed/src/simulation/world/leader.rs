@@ -93,11 +93,16 @@ impl World {
         }
         let evidence = self.health_evidence(id);
         let proposed_command = decision.proposal.as_ref();
-        if let Err(detail) = quorum_loss::check_decision(
-            &self.members[member_index].state,
-            &evidence,
-            proposed_command,
-        ) {
+        // R7 decides whether a database that is unhealthy but responds counts as lost.
+        let mut samples = view.hosts.values().filter_map(|host| host.fresh_sample());
+        let is_clear_cut = samples.all(|it| it.healthy || !it.has_response);
+        if is_clear_cut
+            && let Err(detail) = quorum_loss::check_decision(
+                &self.members[member_index].state,
+                &evidence,
+                proposed_command,
+            )
+        {
             self.oracle.record_violation("losses", detail);
         }
         let gates = decision.waits.iter().map(|wait| wait.code.as_str());
@@ -125,6 +130,18 @@ impl World {
         let state = &self.member(id).state;
         // A hard fork stops all databases together, while the daemons keep running.
         if state.active_plans().any(|plan| plan.strategy.hard_fork) {
+            return;
+        }
+        // A repair may restart the nodes that are out of service together.
+        let view = self.view(id);
+        let is_out = view
+            .fresh_sample(candidate)
+            .is_some_and(|it| !it.healthy || !it.ready || it.drained);
+        if is_out
+            && state
+                .active_plans()
+                .any(|plan| plan.strategy.allow_downtime)
+        {
             return;
         }
         let is_unaffected = |voter: &&MemberId| {

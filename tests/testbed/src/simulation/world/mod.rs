@@ -18,6 +18,7 @@ pub mod keys;
 pub mod links;
 pub mod log;
 pub mod member;
+pub mod quorum;
 
 mod approvers;
 mod background_actors;
@@ -147,6 +148,8 @@ pub struct World {
     pub members: Vec<Member>,
     pub truth: GroundTruth,
     pub oracle: Oracle,
+    /// Unused unless the database has a quorum of its own.
+    pub quorum: quorum::QuorumState,
     pub coverage: Coverage,
     pub trace: Trace,
     /// What the leader was waiting for at its last step.
@@ -186,6 +189,7 @@ impl World {
             members: Vec::new(),
             truth: GroundTruth::default(),
             oracle,
+            quorum: quorum::QuorumState::default(),
             coverage: Coverage::default(),
             trace: Trace::new(keep_trace),
             waits: Vec::new(),
@@ -274,6 +278,7 @@ impl World {
         match event {
             Event::Raft => {
                 self.step_raft();
+                self.step_quorum();
                 self.truth.sample_hosts(&self.members, self.now);
                 self.step_clients();
                 self.step_data_clients();

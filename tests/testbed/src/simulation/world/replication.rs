@@ -16,11 +16,11 @@ impl World {
     pub fn replication(&self, id: MemberId) -> Option<Replication> {
         let process = self.member(id).host.process.as_ref();
         let is_caught_up = process.is_some_and(|process| {
-            process.is_healthy(self.now) && self.now >= process.started_ms + CATCH_UP_MS
+            process.works(self.now) && self.now >= process.started_ms + CATCH_UP_MS
         });
         let leader = (self.now / LEADER_TENURE_MS) as usize % self.members.len();
         self.config.replicates.then(|| Replication {
-            group: Box::default(),
+            group: Box::new(self.group(id)),
             is_leader: is_caught_up && self.index_of(id) == leader,
             caught_up: is_caught_up
                 .then_some(())
