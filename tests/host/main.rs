@@ -17,6 +17,7 @@ mod interop;
 mod managers;
 mod origins;
 mod parsers;
+mod probe_commands;
 mod provenance;
 mod reference_node;
 mod release_formats;

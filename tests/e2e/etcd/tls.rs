@@ -4,7 +4,6 @@ use std::fs;
 use std::process::Stdio;
 use std::time::Duration;
 
-use aegis_updates_core::fleet::view::Replication;
 use aegis_updates_host::adapter::Http;
 use aegis_updates_host::adapter::http::Connection;
 use aegis_updates_server::config::Config;
@@ -62,13 +61,9 @@ async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
         )
     };
     let trusted = adapter(Some(ca_file.clone()), Some(identity.clone())).unwrap();
-    let expected = Some(Replication {
-        group: Box::default(),
-        is_leader: true,
-        caught_up: Ok(()),
-    });
     wait_for(WAIT_TIMEOUT, "the member leads", async || {
-        (trusted.replication().await == expected).then_some(())
+        let replication = trusted.probe(&[], WAIT_TIMEOUT).await.replication?;
+        (replication.is_leader && replication.caught_up.is_ok()).then_some(())
     })
     .await;
     let health = trusted.health().await;
@@ -76,7 +71,8 @@ async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
 
     let anonymous = adapter(Some(ca_file.clone()), None).unwrap();
     assert!(!anonymous.health().await.healthy);
-    assert!(anonymous.replication().await.unwrap().caught_up.is_err());
+    let probe = anonymous.probe(&[], WAIT_TIMEOUT).await;
+    assert!(probe.replication.unwrap().caught_up.is_err());
     let error = adapter(Some(ca_file.clone()), Some(ca_file)).unwrap_err();
     assert!(error.to_string().contains("no PEM private key"), "{error}");
 }

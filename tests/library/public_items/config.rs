@@ -6,7 +6,7 @@ use std::num::NonZeroUsize;
 
 use aegis_updates::cli::{ConfigVerb, Exit};
 use aegis_updates::config::database::{
-    Adapter, Commands, Condition, Counter, Endpoint, Http, Manager, RejoinEvidence,
+    Adapter, Commands, Condition, Counter, Endpoint, Http, Manager, MemberPointers, RejoinEvidence,
 };
 use aegis_updates::config::load::Error;
 use aegis_updates::config::*;
@@ -48,11 +48,19 @@ fields! {
         flush: Option<Endpoint>, safe_to_stop: Option<Endpoint>, delegate: Option<Endpoint>, backup: Option<Endpoint>,
         probe_arguments: Vec<String>, version: Option<Endpoint>, caught_up: Option<Endpoint>, leader: Option<Endpoint>,
         transfer_leadership: Option<Endpoint>, member_id_pointer: Option<String>, client_certificate: Option<PathBuf>,
-        inventory: BTreeMap<String, Counter>,
+        inventory: BTreeMap<String, Counter>, transfer_optional: bool, follow_leader: Option<Endpoint>,
+        save_role: Option<Endpoint>, cluster_id_pointer: Option<String>, learner_pointer: Option<String>,
+        members: Option<Endpoint>, member_pointers: Option<MemberPointers>, min_version: Option<Endpoint>,
+        min_version_pointer: String, alarm: Option<Endpoint>, alarm_pointer: String, environment_file: Option<PathBuf>,
     }
-    Endpoint { url: String, method: String, statuses: Vec<u16>, body: Option<String>, condition: Option<Condition> }
+    MemberPointers { list: String, id: String, address: String, name: Option<String>, learner: Option<String> }
+    Endpoint {
+        url: String, method: String, statuses: Vec<u16>, body: Option<String>, condition: Option<Condition>,
+        command: Vec<String>,
+    }
     Condition {
         pointer: String, equals: Option<serde_json::Value>, equals_pointer: Option<String>, at_most: Option<u64>,
+        at_least: Option<u64>, if_missing: Option<bool>,
     }
     Counter { url: String, pointer: String, files: Vec<String> }
     check::Problem { key: &'static str, why: String }

@@ -1,6 +1,7 @@
 //! Errors from configuring a database adapter or calling the database's API.
 
 use std::path::PathBuf;
+use std::process::ExitStatus;
 
 use aegis_updates_core::data::unknown::Unknown;
 use aegis_updates_http_client::root_cause;
@@ -11,8 +12,23 @@ pub enum Error {
     Client(#[source] reqwest::Error),
     #[error("{url} {}", silence(.source))]
     NoResponse { url: String, source: reqwest::Error },
-    #[error("{url} returned HTTP status {status}")]
-    UnexpectedStatus { url: String, status: u16 },
+    #[error("{url} returned HTTP status {status}{}", suffix(.quote))]
+    UnexpectedStatus {
+        url: String,
+        status: u16,
+        quote: String,
+    },
+    #[error("{origin} failed ({status}){}", suffix(.quote))]
+    CommandFailed {
+        origin: String,
+        status: ExitStatus,
+        quote: String,
+    },
+    #[error("{origin} timed out")]
+    CommandTimedOut { origin: String },
+    /// The command gave no verdict, which implies nothing about the database.
+    #[error("failed to run {origin}: {why}; check the command in [database.http]")]
+    CommandNotRun { origin: String, why: String },
     #[error("invalid response from {url}: {why}")]
     InvalidResponse { url: String, why: String },
     /// The response is valid, but does not meet the endpoint's condition.
@@ -59,6 +75,15 @@ impl Error {
             | Self::LoginRefused { .. } => Unknown::LoginRefused,
             _ => Unknown::BadResponse { detail },
         }
+    }
+}
+
+/// Formats what the database reported, if anything, for the end of a message.
+fn suffix(quote: &str) -> String {
+    if quote.is_empty() {
+        String::new()
+    } else {
+        format!(": {quote}")
     }
 }
 

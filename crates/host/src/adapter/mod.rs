@@ -16,6 +16,7 @@ mod json_stream;
 mod request;
 
 pub use aegis::Aegis;
+use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::view::Replication;
 use aegis_updates_core::plans::version;
 pub use data::REPLICATED_MODEL;
@@ -41,6 +42,29 @@ impl HealthSample {
             healthy: false,
             version: None,
             detail: detail.into(),
+        }
+    }
+}
+
+/// The result of the periodic probe.
+#[derive(Debug)]
+pub struct Probe {
+    pub health: HealthSample,
+    /// The database responded, if only with an error.
+    pub has_response: bool,
+    /// Why the health check could not be run. If set, `health` implies nothing about the database.
+    pub unknown_reason: Option<String>,
+    /// The database's role and progress in its own replication group, if the adapter can read them.
+    pub replication: Option<Replication>,
+}
+
+impl Probe {
+    const fn from_health(health: HealthSample, has_response: bool) -> Self {
+        Self {
+            health,
+            has_response,
+            unknown_reason: None,
+            replication: None,
         }
     }
 }
@@ -132,13 +156,22 @@ impl Adapter {
         }
     }
 
-    /// Probes the database's role and progress in its own replication group, if the adapter can.
-    pub async fn replication(&self) -> Option<Replication> {
-        match self {
+    /// Probes the database's health and replication, and returns within `time_limit`.
+    pub async fn probe(&self, peers: &[Peer], time_limit: Millis) -> Probe {
+        let mut probe = match self {
             // Every Aegis node reports itself as leader, and none catches up after a restart.
-            Self::Aegis(_) => None,
-            Self::Http(http) => http.replication().await,
-        }
+            Self::Aegis(aegis) => {
+                let probe = tokio::time::timeout(time_limit.as_duration(), aegis.probe()).await;
+                probe.unwrap_or_else(|_| {
+                    let detail = format!("no response within {time_limit}");
+                    Probe::from_health(HealthSample::unhealthy(detail), false)
+                })
+            }
+            Self::Http(http) => Box::pin(http.probe(peers, time_limit.as_duration())).await,
+        };
+        let reported = probe.health.version.take();
+        probe.health.version = reported.map(|text| version::find_in(&text).to_owned());
+        probe
     }
 
     /// If the database leads its replication group, moves that role to one of `peers`.

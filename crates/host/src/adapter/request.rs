@@ -31,7 +31,7 @@ impl BufferedResponse {
         })
     }
 
-    /// Returns an error unless the status is 2xx.
+    /// Returns an error unless the status is 2xx. It omits the body, which can hold records or secrets.
     pub fn require_success(self) -> Result<Self, Error> {
         if self.status.is_success() {
             Ok(self)
@@ -39,6 +39,7 @@ impl BufferedResponse {
             Err(Error::UnexpectedStatus {
                 status: self.status.as_u16(),
                 url: self.url,
+                quote: String::new(),
             })
         }
     }

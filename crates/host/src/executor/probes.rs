@@ -4,13 +4,12 @@
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::fleet::observation::Database;
-use aegis_updates_core::fleet::view::{Remarks, Replication, Sample};
+use aegis_updates_core::fleet::view::{Remarks, Sample};
 use aegis_updates_core::host_machine::{HealthProbe, Ledger};
-use tokio::time::timeout;
 
 use super::process::to_process;
 use super::{Executor, HostPaths};
-use crate::adapter::HealthSample;
+use crate::adapter::Probe;
 use crate::binary::free_space;
 use crate::binary::install::start_lock;
 use crate::boot_clock;
@@ -35,10 +34,14 @@ impl Executor {
         // attributed to this one.
         let inspected = self.inspect_process().await;
         let asked_ms = boot_clock::now_ms();
-        let (health, replication) = tokio::join!(
-            self.health(response_timeout),
-            self.replication(response_timeout)
-        );
+        let peers = self.link.peers();
+        let Probe {
+            health,
+            has_response,
+            unknown_reason,
+            replication,
+        } = self.adapter.probe(&peers, response_timeout).await;
+        let is_unknown = unknown_reason.is_some();
         let waited_ms = (boot_clock::now_ms() - asked_ms).min(response_timeout.0);
         // Report an error if the process and the health response contradict each other.
         let (running, installed, process_error) = match inspected {
@@ -48,6 +51,7 @@ impl Executor {
             Ok((running, installed)) => {
                 let unhealthy_process = running.as_ref().filter(|_| !health.healthy);
                 let process_error = match unhealthy_process {
+                    Some(_) if is_unknown => unknown_reason,
                     Some(running) => self.port_mismatch(running.identity.pid).await,
                     None => None,
                 };
@@ -73,7 +77,8 @@ impl Executor {
                 drained,
             },
             reports_healthy: health.healthy,
-            has_response: health.healthy,
+            // A database that could not be asked must not be treated as dead.
+            has_response: has_response || (is_unknown && (is_running || process_error.is_some())),
             process_error,
             process: running
                 .map(|running| to_process(running.identity, self.process.restarts_after_crash())),
@@ -120,25 +125,6 @@ impl Executor {
     async fn inspect_process(&self) -> Result<(Option<RunningProcess>, Option<Digest>), Error> {
         let running = RunningProcess::find(&*self.process, &self.digests).await?;
         Ok((running, self.installed().await?))
-    }
-
-    async fn health(&self, response_timeout: Millis) -> HealthSample {
-        let response = timeout(response_timeout.as_duration(), self.adapter.health()).await;
-        response.unwrap_or_else(|_| {
-            HealthSample::unhealthy(format!("no response within {response_timeout}"))
-        })
-    }
-
-    async fn replication(&self, response_timeout: Millis) -> Option<Replication> {
-        let response = timeout(response_timeout.as_duration(), self.adapter.replication()).await;
-        response.unwrap_or_else(|_| {
-            let caught_up = Err(format!("no response within {response_timeout}"));
-            Some(Replication {
-                group: Box::default(),
-                is_leader: false,
-                caught_up,
-            })
-        })
     }
 
     /// Returns the installed binary's digest, or `None` if the file is missing.

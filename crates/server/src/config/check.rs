@@ -152,10 +152,12 @@ fn database(config: &Config, problems: &mut Vec<Problem>) {
     let database = &config.database;
     let address = url::Url::parse(&database.address).ok();
     let address = address.filter(|url| {
-        matches!(url.scheme(), "http" | "https") && url.port_or_known_default().is_some()
+        let is_tcp = url.scheme() == "tcp" && database.adapter == Adapter::Http;
+        (is_tcp || matches!(url.scheme(), "http" | "https"))
+            && url.port_or_known_default().is_some()
     });
     let why = match address {
-        None => "must have the form http://host:port",
+        None => "must have the form http://host:port, or tcp://host:port with the `http` adapter",
         Some(url) if !url.username().is_empty() || url.password().is_some() => {
             "must not contain a user name or password, because other members can read it. Use database.credentials_file"
         }

@@ -7,7 +7,9 @@ use std::path::PathBuf;
 
 use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::duration::Millis;
-pub use aegis_updates_host::adapter::http::{Condition, Counter, Endpoint, Settings as Http};
+pub use aegis_updates_host::adapter::http::{
+    Condition, Counter, Endpoint, MemberPointers, Settings as Http,
+};
 use aegis_updates_host::files;
 use aegis_updates_host::install::Install;
 pub use aegis_updates_host::process::StopSignal;
@@ -24,7 +26,7 @@ const HIDDEN: &str = "(hidden)";
 pub struct Database {
     #[serde(default)]
     pub adapter: Adapter,
-    /// The URL at which this daemon reaches the database, as `http://host:port`.
+    /// The URL at which this daemon reaches the database, as `http://host:port` or `tcp://host:port`.
     pub address: String,
     /// The URL that other hosts use, if it differs from `address`.
     pub address_advertised: Option<String>,

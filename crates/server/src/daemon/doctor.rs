@@ -13,8 +13,10 @@ use std::time::Duration;
 use aegis_updates_api::client::{Client, Endpoint, Settings};
 use aegis_updates_api::cluster::Cluster;
 use aegis_updates_api::member::Consistency;
+use aegis_updates_api::nodes::{Node, Nodes};
 use aegis_updates_api::releases::Releases;
 use aegis_updates_api::summary::Summary;
+use aegis_updates_core::base::address::host_and_port;
 use aegis_updates_core::base::duration::Millis;
 use aegis_updates_core::base::limits::RECONNECT_GRACE;
 use aegis_updates_core::decision::wait_reasons::{Wait, WaitKind};
@@ -26,7 +28,7 @@ use aegis_updates_host::install::Install;
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::proc;
 use aegis_updates_host::process::systemd::unit_of;
-use aegis_updates_host::{files, marker};
+use aegis_updates_host::{adapter, files, marker};
 use futures_util::future::{BoxFuture, join_all};
 use rustix::fs::StatVfsMountFlags;
 
@@ -82,16 +84,20 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     }
     // The host, and the database's health, replication and login.
     run_host_checks(config, path, &mut report);
-    let can_test_login = match host::adapter(config) {
+    let can_test_login = match host::adapter(config).as_deref() {
+        Ok(adapter::Adapter::Http(http)) => {
+            report("database", check_probes(http, None).await);
+            if http.probes_peers() {
+                for peer in other_nodes(config).await.unwrap_or_default() {
+                    let problem = check_probes(http, Some(host_and_port(&peer.address))).await;
+                    report(&format!("database of {}", peer.node), problem);
+                }
+            }
+            false
+        }
         Ok(adapter) => {
             let sample = adapter.health().await;
-            let problem = if sample.healthy {
-                let replication = adapter.replication().await;
-                replication.and_then(|replication| replication.caught_up.err())
-            } else {
-                Some(sample.detail)
-            };
-            report("database", problem);
+            report("database", (!sample.healthy).then_some(sample.detail));
             sample.healthy
         }
         Err(error) => {
@@ -150,6 +156,21 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
         });
     }
     findings
+}
+
+/// Runs every read-only probe on this host's database, or on the one at `remote`.
+async fn check_probes(http: &adapter::Http, remote: Option<&str>) -> Option<String> {
+    let problems = http.diagnose(remote).await.into_iter();
+    let problems: Vec<String> = problems.map(|(key, why)| format!("{key}: {why}")).collect();
+    (!problems.is_empty()).then(|| problems.join("; "))
+}
+
+/// Asks the local daemon for the other nodes. Returns `None` if it is not running.
+async fn other_nodes(config: &Config) -> Option<Vec<Node>> {
+    let client = local_client(config, Some(Consistency::Local))?;
+    let Nodes { mut nodes, .. } = client.get("/nodes").await.ok()?;
+    nodes.retain(|node| node.node != config.node.name);
+    Some(nodes)
 }
 
 /// Returns a function that runs the host checks for a plan preview and lists the problems. That

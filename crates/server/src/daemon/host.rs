@@ -26,7 +26,7 @@ use aegis_updates_host::trust::Keyring;
 use aegis_updates_host::{adapter, files, json_file, protection, supervisor};
 
 use super::data_directory::DataDirectory;
-use super::supervisor_commands;
+use super::{probe_commands, supervisor_commands};
 use crate::config::database::{Database, Manager};
 use crate::config::{Config, database, environment};
 
@@ -93,6 +93,8 @@ pub fn adapter(config: &Config) -> Result<Arc<Adapter>, Error> {
                 });
             };
             let connection = http::Connection {
+                address: host_and_port(&database.address).to_owned(),
+                commands: probe_commands::runner(database, configured)?,
                 timeout: database.timeout.as_duration(),
                 ca_file: database.ca_file.clone(),
                 tls_name: database.tls_name.clone(),
@@ -259,12 +261,7 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     let dirs = DataDirectory::of(config);
     let mut environment = database.environment.clone();
     if let Some(path) = &database.environment_file {
-        let text = std::fs::read_to_string(path).map_err(io_context("read", path));
-        let variables = environment::parse(&text.map_err(Error::Io)?);
-        environment.extend(variables.map_err(|problem| Error::Environment {
-            path: path.clone(),
-            problem,
-        })?);
+        environment.extend(read_environment(path)?);
     }
     let settings = supervisor::Settings::new(
         dirs.supervisor,
@@ -289,9 +286,18 @@ pub fn supervisor_settings(config: &Config) -> Result<supervisor::Settings, Erro
     })
 }
 
+/// Reads a file of `NAME=value` lines.
+pub(super) fn read_environment(path: &Path) -> Result<Vec<(String, String)>, Error> {
+    let text = std::fs::read_to_string(path).map_err(io_context("read", path));
+    environment::parse(&text.map_err(Error::Io)?).map_err(|problem| Error::Environment {
+        path: path.to_owned(),
+        problem,
+    })
+}
+
 /// Looks up a user's IDs with `id`, which covers every user database that the system is configured
 /// for.
-fn lookup_user(user: &str) -> Result<Owner, Error> {
+pub(super) fn lookup_user(user: &str) -> Result<Owner, Error> {
     let ids = |flag| {
         let output = command_output("id", &[flag, "--", user])?;
         let ids: Result<Vec<u32>, _> = output.split_whitespace().map(str::parse).collect();

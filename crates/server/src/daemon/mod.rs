@@ -22,6 +22,7 @@ mod local_host;
 pub mod login;
 mod memory;
 mod ownership;
+mod probe_commands;
 mod raft_runtime;
 mod random;
 pub mod recover;

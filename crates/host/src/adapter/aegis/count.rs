@@ -342,6 +342,7 @@ impl Aegis {
             status => Err(Error::UnexpectedStatus {
                 url,
                 status: status.as_u16(),
+                quote: String::new(),
             }),
         }
     }

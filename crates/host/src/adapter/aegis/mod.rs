@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::request::BufferedResponse;
-use super::{Error, HealthSample, Peer, PeerView, RejoinEvidence, request};
+use super::{Error, HealthSample, Peer, PeerView, Probe, RejoinEvidence, request};
 use crate::protection::FENCE_SOURCE;
 
 /// The administrator that a trial creates in its copy of the data.
@@ -185,8 +185,13 @@ impl Aegis {
     }
 
     pub async fn health(&self) -> HealthSample {
+        self.probe().await.health
+    }
+
+    /// Like `health`, but also reports whether the server responded.
+    pub async fn probe(&self) -> Probe {
         let address = &self.settings.address;
-        check_health(self.client_for(address), &self.url(address, "/health")).await
+        probe_health(self.client_for(address), &self.url(address, "/health")).await
     }
 
     /// Checks the health of another node's database.
@@ -378,14 +383,15 @@ impl Aegis {
 
 /// Checks an Aegis `/health` URL, which needs no login.
 pub async fn check_health(client: &Client, url: &str) -> HealthSample {
-    let response = match request::send(client.get(url), url).await {
-        Ok(response) => response,
-        Err(error) => return HealthSample::unhealthy(error.to_string()),
-    };
-    match response.json() {
-        Ok(body) => parse_health(response.status, &body),
-        Err(error) => HealthSample::unhealthy(error.to_string()),
-    }
+    probe_health(client, url).await.health
+}
+
+async fn probe_health(client: &Client, url: &str) -> Probe {
+    let response = request::send(client.get(url), url).await;
+    let has_response = !matches!(response, Err(Error::NoResponse { .. }));
+    let health = response.and_then(|it| Ok(parse_health(it.status, &it.json()?)));
+    let health = health.unwrap_or_else(|error| HealthSample::unhealthy(error.to_string()));
+    Probe::from_health(health, has_response)
 }
 
 /// Interprets a health response. Only HTTP 200 with the status `healthy` and a version counts as

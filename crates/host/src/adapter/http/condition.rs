@@ -1,18 +1,22 @@
-//! A test of a value in a JSON response, as written in the `condition` of an endpoint.
+//! A test of a value in a response, as written in the `condition` of an endpoint.
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// Compares the value at `pointer` with exactly one of the other fields.
+/// Compares the value at `pointer` with a constant, another value or a range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Condition {
-    /// A JSON pointer (RFC 6901) into the response.
+    /// A JSON pointer (RFC 6901) into the response. Defaults to the whole text.
+    #[serde(default)]
     pub pointer: String,
     pub equals: Option<Value>,
     /// A JSON pointer to another value in the same response.
     pub equals_pointer: Option<String>,
     pub at_most: Option<u64>,
+    pub at_least: Option<u64>,
+    /// The result if there is no value at `pointer`. By default, the result is unknown.
+    pub if_missing: Option<bool>,
 }
 
 impl Condition {
@@ -21,28 +25,38 @@ impl Condition {
         let comparisons = [
             self.equals.is_some(),
             self.equals_pointer.is_some(),
-            self.at_most.is_some(),
+            self.is_range(),
         ];
         let mut pointers = [&self.pointer].into_iter().chain(&self.equals_pointer);
         if comparisons.into_iter().filter(|is_set| *is_set).count() != 1 {
-            Some("needs exactly one of `equals`, `equals_pointer` and `at_most`")
-        } else if pointers.any(|pointer| !pointer.starts_with('/')) {
+            Some(
+                "needs exactly one of `equals`, `equals_pointer` and a range (`at_least`, `at_most`)",
+            )
+        } else if pointers.any(|pointer| !is_pointer(pointer)) {
             Some("needs JSON pointers that start with a slash")
         } else {
             None
         }
     }
 
+    const fn is_range(&self) -> bool {
+        self.at_least.is_some() || self.at_most.is_some()
+    }
+
     /// Returns whether `response` meets the condition. Fails if a value is missing, because the
     /// result is then unknown.
     pub(super) fn holds(&self, response: &Value) -> Result<bool, String> {
-        let value = text_at(response, &self.pointer)?;
-        if let Some(limit) = self.at_most {
+        let value = match text_at(response, &self.pointer) {
+            Ok(value) => value,
+            Err(why) => return self.if_missing.ok_or(why),
+        };
+        if self.is_range() {
             let number: f64 = value
                 .parse()
                 .map_err(|_| format!("{} is not a number", self.pointer))?;
             // Some databases report an unknown lag as -1.
-            return Ok((0.0..=limit as f64).contains(&number));
+            let (least, most) = (self.at_least.unwrap_or(0), self.at_most.unwrap_or(u64::MAX));
+            return Ok((least as f64..=most as f64).contains(&number));
         }
         let expected = match &self.equals_pointer {
             Some(pointer) => Some(text_at(response, pointer)?),
@@ -50,6 +64,15 @@ impl Condition {
         };
         Ok(expected == Some(value))
     }
+}
+
+pub(super) fn is_pointer(text: &str) -> bool {
+    text.is_empty() || text.starts_with('/')
+}
+
+/// Whether `pointer` is set and leads to `true`.
+pub(super) fn is_true(response: &Value, pointer: Option<&str>) -> bool {
+    pointer.is_some_and(|pointer| text_at(response, pointer).is_ok_and(|it| it == "true"))
 }
 
 /// Returns the value at `pointer` as text. A null counts as missing.
@@ -97,6 +120,12 @@ mod tests {
             ),
             (json!({ "pointer": "/lag", "at_most": 12 }), Some(true)),
             (json!({ "pointer": "/lag", "at_most": 11 }), Some(false)),
+            (json!({ "pointer": "/lag", "at_least": 12 }), Some(true)),
+            (json!({ "pointer": "/lag", "at_least": 13 }), Some(false)),
+            (
+                json!({ "pointer": "/none", "equals": 1, "if_missing": true }),
+                Some(true),
+            ),
             (json!({ "pointer": "/up", "at_most": 11 }), None),
             (json!({ "pointer": "/unknown", "at_most": 11 }), Some(false)),
         ] {

@@ -1,36 +1,45 @@
-//! The generic adapter for any database with an HTTP API. Each operation calls a URL from the
-//! host's configuration. Optional steps without a URL are skipped.
+//! The generic adapter. Each operation calls an endpoint from the host's configuration, which is a
+//! URL or a command. Optional steps without an endpoint are skipped.
 
+mod command;
 mod condition;
 mod counter;
+mod diagnosis;
 mod endpoint;
-mod replication;
+mod group;
+mod output;
+mod probe;
+mod responses;
 mod settings;
+mod transfer;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_core::base::address::redact_url;
 use aegis_updates_core::base::limits::DATABASE_BACKUP_MAX;
 use aegis_updates_http_client::TlsTrust;
 use reqwest::Client;
-use reqwest::header::CONTENT_TYPE;
-use serde_json::Value;
 
+pub use self::command::CommandRunner;
 pub use self::condition::Condition;
 pub use self::counter::Counter;
 pub use self::endpoint::Endpoint;
+pub use self::group::MemberPointers;
 pub use self::settings::Settings;
 use super::aegis::Credentials;
-use super::request::BufferedResponse;
-use super::{Error, Flush, HealthSample, request};
+use super::{Error, Flush, request};
 use aegis_updates_core::data::reading::{Count, Reading};
 use aegis_updates_core::data::unknown::Unknown;
 
 /// The settings from the `[database]` table that apply to every request.
 #[derive(Debug, Clone, Default)]
 pub struct Connection {
+    /// The database's `host:port`.
+    pub address: String,
+    pub commands: CommandRunner,
     pub timeout: Duration,
     /// The certificate to trust for HTTPS: the database's own or its CA's.
     pub ca_file: Option<PathBuf>,
@@ -45,41 +54,35 @@ pub struct Http {
     settings: Settings,
     connection: Connection,
     client: Client,
+    /// Set with `tls_name`. It accepts a peer whose certificate names that peer's own host instead.
+    peer_client: Option<Client>,
+    memory: Mutex<probe::Memory>,
 }
 
 impl Http {
     /// Validates the settings and reads the certificates. Blocking.
     pub fn new(settings: Settings, connection: Connection) -> Result<Self, Error> {
         settings.validate()?;
-        let client = request::client(connection.timeout, tls_trust(&settings, &connection)?)?;
+        let client_for = |tls_name: Option<&str>| -> Result<Client, Error> {
+            request::client(
+                connection.timeout,
+                tls_trust(&settings, &connection, tls_name)?,
+            )
+        };
+        let tls_name = connection.tls_name.as_deref();
+        let client = client_for(tls_name)?;
+        let peer_client = tls_name.map(|_| client_for(None)).transpose()?;
         Ok(Self {
             settings,
             connection,
             client,
+            peer_client,
+            memory: Mutex::default(),
         })
     }
 
     pub fn probe_arguments(&self) -> &[String] {
         &self.settings.probe_arguments
-    }
-
-    /// Checks the database's health. It is healthy if `health` succeeds and its version can be read.
-    pub async fn health(&self) -> HealthSample {
-        let health = self.call(&self.settings.health);
-        let (health, version) = match &self.settings.version {
-            Some(endpoint) => {
-                let (health, version) = tokio::join!(health, self.call(endpoint));
-                (health.map(drop), version)
-            }
-            None => (Ok(()), health.await),
-        };
-        let version = version.and_then(|response| self.read_version(response));
-        let error = health.as_ref().err().or(version.as_ref().err());
-        HealthSample {
-            healthy: error.is_none(),
-            detail: error.map_or_else(|| "healthy".to_owned(), Error::to_string),
-            version: version.ok(),
-        }
     }
 
     pub const fn counters(&self) -> &BTreeMap<String, Counter> {
@@ -92,7 +95,7 @@ impl Http {
         for (model, counter) in self.counters() {
             let response = self.call(&Endpoint::get(counter.url.clone())).await;
             let refused = |detail| Count::Refused(Unknown::BadResponse { detail });
-            let count = match response.and_then(|response| response.json()) {
+            let count = match response.map(|output| output.value) {
                 Ok(body) => counter.extract_count(model, &body).unwrap_or_else(|| {
                     refused(format!("the response has no count at {}", counter.pointer))
                 }),
@@ -144,9 +147,9 @@ impl Http {
             what: "create a backup; set `database.http.backup` to its backup endpoint",
         })?;
         let response = self
-            .call_with_timeout(endpoint, DATABASE_BACKUP_MAX.as_duration())
+            .call_at(endpoint, None, DATABASE_BACKUP_MAX.as_duration())
             .await?;
-        let body = response.json().unwrap_or_default();
+        let body = response.value;
         let mut pointers = ["/id", "/backup/id"].into_iter();
         let name = pointers.find_map(|pointer| body.pointer(pointer)?.as_str());
         Ok(name.unwrap_or("unnamed").to_owned())
@@ -159,51 +162,20 @@ impl Http {
         }
     }
 
-    fn read_version(&self, response: BufferedResponse) -> Result<String, Error> {
-        let (body, pointer) = (response.json()?, &self.settings.version_pointer);
-        let version = body.pointer(pointer).and_then(Value::as_str);
-        version
-            .map(str::to_owned)
-            .ok_or_else(|| Error::InvalidResponse {
-                url: response.url,
-                why: format!("there is no version string at {pointer}"),
-            })
-    }
-
     async fn call_if_configured(&self, endpoint: &Option<Endpoint>) -> Result<(), Error> {
         match endpoint {
             Some(endpoint) => self.call(endpoint).await.map(drop),
             None => Ok(()),
         }
     }
-
-    /// Calls `endpoint`, and fails unless the response means success.
-    async fn call(&self, endpoint: &Endpoint) -> Result<BufferedResponse, Error> {
-        self.call_with_timeout(endpoint, self.connection.timeout)
-            .await
-    }
-
-    async fn call_with_timeout(
-        &self,
-        endpoint: &Endpoint,
-        timeout: Duration,
-    ) -> Result<BufferedResponse, Error> {
-        let mut request = self.client.request(endpoint.method()?, &endpoint.url);
-        if let Some(Credentials { username, password }) = &self.connection.credentials {
-            request = request.basic_auth(username, Some(password));
-        }
-        if let Some(body) = &endpoint.body {
-            request = request
-                .header(CONTENT_TYPE, "application/json")
-                .body(body.clone());
-        }
-        let response = request::send(request.timeout(timeout), &redact_url(&endpoint.url)).await?;
-        endpoint.check(&response).map(|()| response)
-    }
 }
 
 /// Loads the trusted certificates and the client certificate. Blocking.
-fn tls_trust(settings: &Settings, connection: &Connection) -> Result<TlsTrust, Error> {
+fn tls_trust(
+    settings: &Settings,
+    connection: &Connection,
+    tls_name: Option<&str>,
+) -> Result<TlsTrust, Error> {
     let Some(ca_file) = &connection.ca_file else {
         let uses_https = settings
             .clone()
@@ -218,7 +190,7 @@ fn tls_trust(settings: &Settings, connection: &Connection) -> Result<TlsTrust, E
             None => Ok(TlsTrust::NoCertificates),
         };
     };
-    let trusted = request::trusted_certificates(ca_file, connection.tls_name.as_deref())?;
+    let trusted = request::trusted_certificates(ca_file, tls_name)?;
     Ok(TlsTrust::Custom(match &settings.client_certificate {
         Some(path) => request::load_pem("client_certificate", path, |pem| {
             trusted.with_client_certificate(pem)

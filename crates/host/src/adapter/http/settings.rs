@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Counter, Endpoint};
+use super::condition::is_pointer;
+use super::{Counter, Endpoint, MemberPointers};
 use crate::adapter::Error;
 
 /// The `[database.http]` table: the endpoints that the generic HTTP adapter calls.
@@ -27,6 +28,30 @@ pub struct Settings {
     /// A JSON Pointer to the value for `{successor}` in a peer's `leader` response. Defaults to the
     /// peer's node name.
     pub member_id_pointer: Option<String>,
+    /// Whether an update continues after a failed transfer.
+    #[serde(default)]
+    pub transfer_optional: bool,
+    /// Called on the other followers after a transfer, to point them at the successor.
+    pub follow_leader: Option<Endpoint>,
+    /// Called on the leader and every follower after a transfer, to persist their roles.
+    pub save_role: Option<Endpoint>,
+    /// A JSON Pointer to the group's ID in the `leader` response.
+    pub cluster_id_pointer: Option<String>,
+    /// A JSON Pointer to a value in the `leader` response that is true if the member does not vote.
+    pub learner_pointer: Option<String>,
+    /// Lists the members of a group that needs a majority.
+    pub members: Option<Endpoint>,
+    pub member_pointers: Option<MemberPointers>,
+    /// Reports the oldest version that can run in the group.
+    pub min_version: Option<Endpoint>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub min_version_pointer: String,
+    /// Reports the active alarms.
+    pub alarm: Option<Endpoint>,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub alarm_pointer: String,
+    /// A file of `NAME=value` lines for the environment of commands.
+    pub environment_file: Option<PathBuf>,
     pub drain: Option<Endpoint>,
     pub undrain: Option<Endpoint>,
     /// If unset, the database is expected to flush when it stops.
@@ -65,6 +90,11 @@ impl Settings {
             &mut self.caught_up,
             &mut self.leader,
             &mut self.transfer_leadership,
+            &mut self.follow_leader,
+            &mut self.save_role,
+            &mut self.members,
+            &mut self.min_version,
+            &mut self.alarm,
             &mut self.drain,
             &mut self.undrain,
             &mut self.flush,
@@ -75,19 +105,36 @@ impl Settings {
         optional.into_iter().flatten().chain([&mut self.health])
     }
 
+    fn validate_pointers(&self) -> Result<(), Error> {
+        let mut pointers = vec![
+            ("version_pointer", Some(&self.version_pointer)),
+            ("member_id_pointer", self.member_id_pointer.as_ref()),
+            ("cluster_id_pointer", self.cluster_id_pointer.as_ref()),
+            ("learner_pointer", self.learner_pointer.as_ref()),
+            ("min_version_pointer", Some(&self.min_version_pointer)),
+            ("alarm_pointer", Some(&self.alarm_pointer)),
+        ];
+        if let Some(it) = &self.member_pointers {
+            let all = [&it.list, &it.id, &it.address]
+                .into_iter()
+                .chain(&it.name)
+                .chain(&it.learner);
+            pointers.extend(all.map(|pointer| ("member_pointers", Some(pointer))));
+        }
+        for (setting, pointer) in pointers {
+            if pointer.is_some_and(|it| !is_pointer(it)) {
+                let why = "must start with a slash".to_owned();
+                return Err(Error::BadSetting { setting, why });
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn validate(&self) -> Result<(), Error> {
-        let is_pointer = |text: &String| text.starts_with('/');
+        self.validate_pointers()?;
+        let transfer = self.transfer_leadership.as_ref();
+        let has_successor = transfer.is_some_and(Endpoint::names_successor);
         let rules = [
-            (
-                is_pointer(&self.version_pointer),
-                "version_pointer",
-                "must start with a slash, such as `/version`",
-            ),
-            (
-                self.member_id_pointer.iter().all(is_pointer),
-                "member_id_pointer",
-                "must start with a slash",
-            ),
             (
                 self.leader.iter().all(|leader| leader.condition.is_some()),
                 "leader",
@@ -102,6 +149,35 @@ impl Settings {
                 self.transfer_leadership.is_none() || self.leader.is_some(),
                 "transfer_leadership",
                 "needs `leader` to be set too",
+            ),
+            (
+                self.members.is_none()
+                    || (self.member_pointers.is_some()
+                        && self.member_id_pointer.is_some()
+                        && self.leader.is_some()),
+                "members",
+                "needs `member_pointers`, `member_id_pointer` and `leader` to be set too",
+            ),
+            (
+                self.leader.is_some()
+                    || (self.cluster_id_pointer.is_none() && self.learner_pointer.is_none()),
+                "leader",
+                "is required with `cluster_id_pointer` or `learner_pointer`",
+            ),
+            (
+                self.caught_up.is_some() || (self.min_version.is_none() && self.alarm.is_none()),
+                "caught_up",
+                "is required with `min_version` or `alarm`",
+            ),
+            (
+                has_successor || (self.follow_leader.is_none() && self.save_role.is_none()),
+                "transfer_leadership",
+                "must name a successor if `follow_leader` or `save_role` is set",
+            ),
+            (
+                self.follow_leader.is_none() || self.cluster_id_pointer.is_some(),
+                "follow_leader",
+                "needs `cluster_id_pointer`, because a member of another cluster would lose its data",
             ),
         ];
         if let Some((_, setting, why)) = rules.into_iter().find(|(holds, ..)| !holds) {

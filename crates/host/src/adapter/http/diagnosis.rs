@@ -1,0 +1,69 @@
+//! Runs every read-only probe once, for `doctor`.
+
+use super::responses::Responses;
+use super::{Endpoint, Http};
+
+impl Http {
+    /// Whether the daemon probes other members. If not, their endpoints need not be reachable.
+    pub fn probes_peers(&self) -> bool {
+        let transfer = self.settings.transfer_leadership.as_ref();
+        self.settings.members.is_some() || transfer.is_some_and(Endpoint::names_successor)
+    }
+
+    /// Returns the key and the problem of each probe that fails, on this host's database or on the
+    /// member at `remote`. A problem that several probes share is listed once.
+    pub async fn diagnose(&self, remote: Option<&str>) -> Vec<(&'static str, String)> {
+        let settings = &self.settings;
+        let probes = [
+            ("health", Some(&settings.health)),
+            (
+                "version",
+                settings.version.as_ref().or(Some(&settings.health)),
+            ),
+            ("leader", settings.leader.as_ref()),
+            ("caught_up", settings.caught_up.as_ref()),
+            ("members", settings.members.as_ref()),
+            ("min_version", settings.min_version.as_ref()),
+            ("alarm", settings.alarm.as_ref()),
+            ("safe_to_stop", settings.safe_to_stop.as_ref()),
+        ];
+        let endpoints = probes.map(|(key, endpoint)| {
+            // The daemon needs only these two from other members.
+            let is_required = remote.is_none() || matches!(key, "leader" | "caught_up");
+            endpoint.filter(|it| is_required || it.can_reach_peers())
+        });
+        let responses = self
+            .fetch_all(&endpoints, remote, self.connection.timeout)
+            .await;
+        let mut problems: Vec<(&'static str, String)> = Vec::new();
+        for ((key, _), endpoint) in probes.into_iter().zip(endpoints) {
+            if let Some(endpoint) = endpoint
+                && let Err(problem) = self.check_probe(key, endpoint, &responses)
+                && problems.iter().all(|(_, known)| *known != problem)
+            {
+                problems.push((key, problem));
+            }
+        }
+        problems
+    }
+
+    fn check_probe(
+        &self,
+        key: &str,
+        endpoint: &Endpoint,
+        responses: &Responses<'_>,
+    ) -> Result<(), String> {
+        match (key, &self.settings.member_pointers) {
+            ("version", _) => responses.version().map(drop),
+            ("leader", _) => responses.role().map(drop),
+            ("caught_up", _) => responses.caught_up(),
+            ("min_version", _) => responses.min_version(endpoint).map(drop),
+            ("members" | "alarm", _) if responses.role().is_ok_and(|it| it.is_learner) => Ok(()),
+            ("members", Some(pointers)) => pointers.parse(responses.checked(endpoint)?).map(drop),
+            ("alarm", _) => self
+                .alarm_in(responses.checked(endpoint)?)
+                .map_or(Ok(()), Err),
+            _ => responses.checked(endpoint).map(drop),
+        }
+    }
+}

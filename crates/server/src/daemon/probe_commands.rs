@@ -1,0 +1,52 @@
+//! Determines the user and the environment of the commands in `[database.http]`.
+
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+
+use aegis_updates_host::adapter;
+use aegis_updates_host::adapter::http::CommandRunner;
+use aegis_updates_host::files::io_context;
+
+use super::host::{Error, lookup_user, read_environment};
+use crate::config::database::{Database, Http, Manager};
+
+/// Builds the runner. The user comes from the configuration, because commands also run while the
+/// database has no process. Blocking.
+pub(super) fn runner(database: &Database, settings: &Http) -> Result<CommandRunner, Error> {
+    if settings
+        .clone()
+        .endpoints_mut()
+        .all(|it| it.command.is_empty())
+    {
+        return Ok(CommandRunner::default());
+    }
+    let own_user = rustix::process::geteuid().as_raw();
+    let owner = database.user.as_deref().map(lookup_user).transpose()?;
+    // Only the built-in supervisor is known to run the database as the daemon's user.
+    if owner.is_none() && own_user == 0 && database.manager != Some(Manager::Own) {
+        return Err(Error::Adapter(adapter::Error::BadSetting {
+            setting: "user",
+            why: "is required, because the commands in [database.http] run as the database's user"
+                .to_owned(),
+        }));
+    }
+    let environment = settings.environment_file.as_deref().map(read_secrets);
+    Ok(CommandRunner {
+        owner: owner.filter(|owner| owner.user != own_user),
+        environment: environment.transpose()?.unwrap_or_default(),
+    })
+}
+
+fn read_secrets(path: &Path) -> Result<Vec<(String, String)>, Error> {
+    let metadata = path.metadata().map_err(io_context("read", path));
+    if metadata.map_err(Error::Io)?.mode() & 0o077 != 0 {
+        return Err(Error::Adapter(adapter::Error::Credentials {
+            path: path.to_owned(),
+            why: format!(
+                "is accessible to other users. Run `chmod 600 {}`",
+                path.display()
+            ),
+        }));
+    }
+    read_environment(path)
+}
