@@ -18,7 +18,7 @@ const EXAMPLES: [&str; 6] = [
     "deploy/prometheus/alerts.yml",
     "deploy/grafana/aegis-updates.json",
 ];
-const EXAMPLE_DIRECTORIES: [&str; 2] = ["deploy/ansible", "deploy/etcd"];
+const EXAMPLE_DIRECTORIES: [&str; 3] = ["deploy/ansible", "deploy/etcd", "deploy/valkey"];
 /// Each shell, and the path of its completion script under `/usr/share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/aegis-updates"),
