@@ -1,29 +1,37 @@
 //! Finds the databases that are running on this host, and describes each as seen through `/proc`.
 //! All functions block.
 
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use aegis_updates_host::process::detect::{DetectedManager, detect_manager};
 use aegis_updates_host::process::launch::{Launch, argument};
 use aegis_updates_host::process::proc;
 
+use super::profile::{Profile, is_loopback};
 use crate::config::check::host_is_local;
 
 /// The name of the database's binary, and its default port.
 const BINARY_NAME: &str = "aegis-server";
 const DEFAULT_PORT: u16 = 9090;
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
+const HEALTH_MAX_BYTES: u64 = 16 << 10;
 
 pub struct RunningDatabase {
     pub pid: u32,
     /// The file that it is executing, with all symbolic links resolved.
     pub binary: PathBuf,
     pub port: u16,
-    /// The address that it listens on. `None` if it listens on all addresses or on loopback.
+    /// The address that it listens on. `None` if it listens on all addresses, or is Aegis on loopback.
     pub host: Option<String>,
     /// Whether other hosts can reach it.
     pub is_exposed: bool,
     pub launch: Launch,
     pub manager: DetectedManager,
+    /// `None` for Aegis and for an unknown database.
+    pub profile: Option<Profile>,
 }
 
 /// A symbolic link through which the database was started, and whose target has a version in its
@@ -35,14 +43,19 @@ pub struct VersionLink {
     pub program: PathBuf,
 }
 
-/// Finds the database that listens on `port`. Without a port, finds all databases by their binary's
-/// name, or else the one on the default port. They are sorted by port.
+/// Finds the database that listens on `port`. Without a port, finds all Aegis servers by their
+/// binary's name, or else all databases that have a profile, or else the one on the default port.
+/// They are sorted by port.
 pub fn find_databases(port: Option<u16>) -> Result<Vec<RunningDatabase>, String> {
     let proc_error = |error: std::io::Error| format!("failed to read /proc: {error}");
     let mut pids = Vec::new();
     if port.is_none() {
         pids = proc::processes().map_err(proc_error)?;
         pids.retain(|pid| has_database_name(*pid));
+        if pids.is_empty() {
+            pids = proc::processes().map_err(proc_error)?;
+            pids.retain(|pid| serves_with_profile(*pid));
+        }
     }
     if pids.is_empty() {
         pids.extend(
@@ -78,6 +91,17 @@ fn has_database_name(pid: u32) -> bool {
         .any(|path| path.ends_with(BINARY_NAME))
 }
 
+fn detect_profile(pid: u32) -> Option<Profile> {
+    let (binary, words) = (proc::executable_path(pid)?, proc::command_line(pid)?);
+    Profile::detect(&binary, words.first()?, &Launch::from_pid(pid)?)
+}
+
+/// Requires the process to listen, which excludes a child that Valkey forked to save its data.
+fn serves_with_profile(pid: u32) -> bool {
+    let listening = detect_profile(pid).and_then(|profile| proc::listening(profile.port).ok());
+    listening.is_some_and(|listening| listening.pid == Some(pid))
+}
+
 /// Returns the path by which the process was started, if that leads to the file it is executing.
 fn started_as(pid: u32) -> Option<PathBuf> {
     let working_dir = std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?;
@@ -92,6 +116,18 @@ impl RunningDatabase {
     /// Returns `None` if the process has exited or this user may not inspect it.
     pub fn read(pid: u32, port: Option<u16>) -> Option<Self> {
         let launch = Launch::from_pid(pid)?;
+        if let Some(profile) = detect_profile(pid) {
+            return Some(Self {
+                pid,
+                binary: proc::executable_path(pid)?,
+                port: profile.port,
+                is_exposed: !is_loopback(&profile.host),
+                host: Some(profile.host.clone()).filter(|host| host != "0.0.0.0"),
+                launch,
+                manager: detect_manager(pid),
+                profile: Some(profile),
+            });
+        }
         let port_argument =
             argument(&launch.arguments, &["--port", "-p"]).and_then(|port| port.parse().ok());
         let host = argument(&launch.arguments, &["--host", "-H"]);
@@ -106,7 +142,36 @@ impl RunningDatabase {
             host: host.filter(|host| !host_is_local(host) && !is_wildcard(host)),
             launch,
             manager: detect_manager(pid),
+            profile: None,
         })
+    }
+
+    /// Recognizes Aegis by its name or flags, or else by its health response.
+    pub fn is_aegis(&self) -> bool {
+        let name = self
+            .binary
+            .file_name()
+            .unwrap_or_default()
+            .to_string_lossy();
+        name.starts_with(BINARY_NAME)
+            || has_database_name(self.pid)
+            || self.tls_certificate().is_some()
+            || self
+                .read_health()
+                .is_ok_and(|it| it.contains("\"status\"") && it.contains("\"version\""))
+    }
+
+    fn read_health(&self) -> io::Result<String> {
+        let host = argument(&self.launch.arguments, &["--host", "-H"]);
+        let mut stream = TcpStream::connect((host.as_deref().unwrap_or("127.0.0.1"), self.port))?;
+        stream.set_read_timeout(Some(HEALTH_TIMEOUT))?;
+        stream
+            .write_all(b"GET /health HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")?;
+        let mut response = String::new();
+        stream
+            .take(HEALTH_MAX_BYTES)
+            .read_to_string(&mut response)?;
+        Ok(response)
     }
 
     pub fn data_dir(&self) -> Option<PathBuf> {
@@ -114,9 +179,12 @@ impl RunningDatabase {
         Some(self.launch.working_dir.join(directory))
     }
 
-    /// Returns the certificate with which the database serves HTTPS, if it does.
+    /// Returns the certificate to trust, if the database serves HTTPS.
     pub fn tls_certificate(&self) -> Option<PathBuf> {
-        tls_certificate(&self.launch)
+        match &self.profile {
+            Some(profile) => profile.ca_file.clone(),
+            None => tls_certificate(&self.launch),
+        }
     }
 
     pub fn version_link(&self) -> Option<VersionLink> {

@@ -1,11 +1,13 @@
 //! Implements `adopt`, which finds the databases that are running on this host and generates a
 //! configuration for each.
 //!
-//! It does not start or stop anything. `discovery` inspects the processes, `shared_binary`
-//! rejects nodes that run the same file, and `credentials` stores the database login.
+//! It does not start or stop anything. `discovery` inspects the processes, `profile` recognizes
+//! etcd and Valkey, `shared_binary` rejects nodes that run the same file, and `credentials`
+//! stores the database login.
 
 pub mod credentials;
 mod discovery;
+mod profile;
 mod shared_binary;
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _, UdpSocket};
@@ -82,6 +84,7 @@ impl GeneratedConfig {
 /// Detects the databases and generates their configurations. Blocking.
 pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
     let databases = find_databases(options.port)?;
+    databases.iter().try_for_each(check_supported)?;
     databases.iter().try_for_each(shared_binary::check)?;
     let host = host_name().unwrap_or_else(|| "node-1".to_owned());
     let node_id = |database: &RunningDatabase| argument(&database.launch.arguments, &["--node-id"]);
@@ -113,6 +116,23 @@ pub fn adopt(options: &AdoptOptions) -> Result<Vec<GeneratedConfig>, String> {
     configs.collect()
 }
 
+/// Fails unless a working configuration can be generated for the database.
+fn check_supported(database: &RunningDatabase) -> Result<(), String> {
+    let (binary, port) = (database.binary.display(), database.port);
+    let has_unit = matches!(database.manager, DetectedManager::Systemd { .. });
+    match &database.profile {
+        None if !database.is_aegis() => Err(format!(
+            "`adopt` does not know the database {binary} on port {port}; it recognizes Aegis, etcd and Valkey. \
+             Write the configuration manually; `aegis-updates config example` prints a template"
+        )),
+        Some(profile) if profile.hides_launch && !has_unit => Err(format!(
+            "Valkey on port {port} has overwritten its arguments with a process title, so the daemon could not \
+             restart it. Add `set-proc-title no` to its configuration file, restart it and run `adopt` again"
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// Generates the configuration of the node `name`, to be written to `path`.
 fn generate(
     database: &RunningDatabase,
@@ -122,10 +142,10 @@ fn generate(
     let mut summary = database.describe();
     let node_id = argument(&database.launch.arguments, &["--node-id"]);
     let tls_certificate = database.tls_certificate();
-    let scheme = if tls_certificate.is_some() {
-        "https"
-    } else {
-        "http"
+    let scheme = match &database.profile {
+        Some(profile) => profile.scheme.as_str(),
+        None if tls_certificate.is_some() => "https",
+        None => "http",
     };
     let url = |host: &str| format!("{scheme}://{host}:{}", database.port);
 
@@ -190,7 +210,16 @@ fn generate(
     }
     summary.extend(configure_install(&mut database_table, database));
     let data_dir = database.data_dir();
-    if data_dir.is_none() {
+    if let Some(profile) = &database.profile {
+        summary.extend(profile.notes.iter().copied().map(str::to_owned));
+        set_string(&mut database_table, "adapter", "http");
+        database_table.insert("http".to_owned(), profile.probes(&url(host))?);
+        // Probe commands run as this user, under any process manager.
+        if let Some(owner) = &database.launch.owner {
+            let user = user_name(owner.user).unwrap_or(owner.user.to_string());
+            set_string(&mut database_table, "user", user);
+        }
+    } else if data_dir.is_none() {
         summary.push("warning: it has no --data-dir, so any restart loses all its data. A roll is refused until you add one.".to_owned());
     }
     // With the built-in supervisor, the data directory is already in the configured arguments.
