@@ -62,8 +62,9 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
         Goal::Update { .. } | Goal::Drain if is_active => request_drain(context, work),
         // A database that is down may be rolled back even after its plan has ended.
         Goal::Rollback { .. } if is_active || probe.is_down() => request_drain(context, work),
-        // This node cannot return to rotation by itself, and the next plan needs a result first.
-        _ if context.ledger.missing_data.is_some() => {
+        // The node holds a slot from an earlier plan. Only a result frees it, or lets the next plan
+        // take it over.
+        _ if context.ledger.missing_data.is_some() || is_still_assigned_staging(context) => {
             let detail = "the plan ended before this host began its work".to_owned();
             fail(context, Step::Staging, Class::StagingFailed, detail)
         }
@@ -72,6 +73,19 @@ fn drive_accepted(context: &mut StepContext, work: &Work, probe: &HealthProbe) -
             revert::clean_up(context, probe)
         }
     }
+}
+
+/// Whether the cluster still assigns staging work. A plan that ends withdraws that work, except from
+/// a node that holds a slot.
+fn is_still_assigned_staging(context: &StepContext) -> bool {
+    let intent = context
+        .memory
+        .applied
+        .as_ref()
+        .and_then(|it| it.intent.as_ref());
+    intent.is_some_and(|it| {
+        it.generation == context.ledger.newest_generation && matches!(it.goal, Goal::Stage { .. })
+    })
 }
 
 /// Checks that the disruption is still needed and safe, prepares the binaries, and then
