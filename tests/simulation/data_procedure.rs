@@ -175,3 +175,32 @@ fn skipped_rehearsal_does_not_excuse_a_failed_comparison() {
         assert!(matches!(verify(host), Err(Hold::Missing(_))));
     });
 }
+
+#[test]
+fn restore_keeps_its_source() {
+    with_host(DataConfig::default(), |host| {
+        let mut task = restore_after_update(host, "keys");
+        restart(host, &task);
+        verify(host).unwrap();
+        // Makes c-2 spare, like the files that a lossless rollback replaced.
+        host.host.data.records.retained.clear();
+        task.policy.restore_copy = Some(CopyId::numbered(2));
+        restart(host, &task);
+        verify(host).unwrap();
+        assert!(host.host.data.copies.contains_key(&CopyId::numbered(2)));
+    });
+}
+
+#[test]
+fn restore_names_its_copy_and_refuses_a_misspelled_model() {
+    with_host(DataConfig::default(), |host| {
+        let mut task = restore_after_update(host, "keys");
+        task.policy.accept_loss.insert("vault".to_owned());
+        let findings = complete(procedure::rehearse(host, &task)).unwrap().findings;
+        let names_copy = |it: &Finding| it.to_string().ends_with("keys since copy c-1");
+        assert!(findings.iter().any(names_copy), "{findings:?}");
+        task.policy.accept_loss.insert("document".to_owned());
+        let hold = complete(procedure::rehearse(host, &task)).unwrap_err();
+        assert!(matches!(hold, Hold::NoSuchModel { .. }), "{hold}");
+    });
+}

@@ -217,3 +217,18 @@ fn rollback_to_a_binary_that_drops_records_needs_consent() {
         assert!(hold.to_string().contains("(keys: 1 of 3)"), "{hold}");
     });
 }
+
+#[test]
+fn refused_rollback_names_the_login_first() {
+    with_host(DataConfig::default(), |host| {
+        let mut rollback = DataTask::recovery(running(host));
+        rollback.policy = DataPolicy::default();
+        run(host, &update_to("new"));
+        put(host, VAULT, 1);
+        host.host.data.login_refused_until_ms = u64::MAX;
+        let hold = complete(procedure::rehearse(host, &rollback)).unwrap_err();
+        let text = hold.to_string();
+        assert!(text.starts_with("the database refused the login"), "{text}");
+        assert!(text.ends_with("To proceed anyway, add --accept-loss vault"));
+    });
+}

@@ -49,9 +49,21 @@ pub async fn restart(session: &Session, args: RestartArgs) -> CommandResult {
         cautions.push(format!(
             "restoring {models} from {copy} discards later changes; the replaced files are kept as a new copy"
         ));
+        cautions.extend(login_warning(&body.accept_loss, node.as_str()));
     }
     let describe = |preview: &Preview| Ok(with_warnings(describe_preview(preview)?, &cautions));
     run_plan(session, body, args.detach, describe).await
+}
+
+/// Warns that restoring `users` can invalidate the daemon's own login.
+fn login_warning(models: &[String], node: &str) -> Option<String> {
+    models.iter().any(|model| model == "users").then(|| {
+        format!(
+            "restoring users also restores their passwords. If the daemon's login has changed since the copy, \
+             {node} may stay out of rotation: once it is being verified, put the earlier login in its \
+             `database.credentials_file`"
+        )
+    })
 }
 
 /// Describes the restart for the confirmation prompt, or returns the reasons that it cannot start.
@@ -71,4 +83,16 @@ pub fn describe_preview(preview: &Preview) -> Result<String, String> {
     let description =
         format!("Restart with the current settings, {pace}: {names}; takes about {duration}");
     Ok(with_warnings(description, &preview.cautions))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_restore_of_users_warns_about_the_login() {
+        let warning = login_warning(&["users".to_owned()], "db2").unwrap();
+        assert!(warning.contains("database.credentials_file"));
+        assert_eq!(login_warning(&["sql".to_owned()], "db2"), None);
+    }
 }

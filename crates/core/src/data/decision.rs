@@ -17,7 +17,7 @@ use super::facts::{Facts, Files, Live, Stop, Storage, Trial};
 use super::reading::{Amount, Loss, Reading, merge, models_of};
 use super::reasons::{Action, Consent, Finding, Hold};
 use super::unknown::Unknown;
-use crate::plans::data_policy::DataPolicy;
+use crate::plans::data_policy::{DataPolicy, REPLICATED_WRITES};
 
 /// Permission to start the target, and what must happen first.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,8 +88,15 @@ pub fn decide(facts: &Facts) -> Result<Start, Stop> {
         Storage::Memory => Action::RestartInMemory,
         Storage::Directory | Storage::Unknown => Action::Restart,
     };
+    let needs_export = facts.layout.storage != Storage::Memory
+        && refused.iter().any(|loss| loss.amount == Amount::Uncounted);
+    let login = match &facts.live {
+        Live::Uncounted { why, .. } if needs_export && why.is_login() => Some(why.clone()),
+        _ => None,
+    };
     Err(Stop::Hold(Hold::WouldLose {
         action,
+        login,
         consent: consent(policy, models_of(&refused)),
         losses: refused,
     }))
@@ -328,10 +335,21 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
         return Err(Hold::NoSuchCopy(copy.clone()).into());
     }
     let models = accepted_restorable(facts);
+    let mut restorable = facts.layout.restorable.clone();
+    restorable.insert(OTHER_FILES.to_owned());
     if models.is_empty() {
-        let mut restorable = facts.layout.restorable.clone();
-        restorable.insert(OTHER_FILES.to_owned());
         return Err(Hold::NothingToRestore { restorable }.into());
+    }
+    // The restart itself may need consent for a model that no copy restores.
+    for model in facts.task.policy.accept_loss.difference(&models) {
+        let mut readings = facts.counted().into_iter().chain(&facts.earlier);
+        let is_known = model == REPLICATED_WRITES
+            || facts.layout.in_memory.contains(model)
+            || readings.any(|reading| reading.models.contains_key(model));
+        if !is_known {
+            let model = model.clone();
+            return Err(Hold::NoSuchModel { model, restorable }.into());
+        }
     }
     let mut expected = None;
     if !facts.task.policy.skip_rehearsal {
@@ -346,7 +364,8 @@ fn restore_chosen_copy(facts: &Facts, copy: &CopyId, start: &mut Start) -> Resul
         start.survivors = Some(survivors(facts, reading));
         expected = Some(reading.clone());
     }
-    let changes = uncounted_changes(&models);
+    let loss = |model: &String| Loss::new(model, Amount::ChangesSince(copy.clone()));
+    let changes = models.iter().map(loss).collect();
     start.restores.push(Restore {
         copy: copy.clone(),
         models: Some(models),

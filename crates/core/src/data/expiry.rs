@@ -11,8 +11,8 @@ pub const REPLACED_KEPT_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 /// Allows two consecutive updates to both be rolled back.
 const BINARIES_KEPT: usize = 2;
 
-/// The copies that hold the only instance of lost data, each with the time at which it expires. A
-/// loss that no operator accepted has none.
+/// The copies that hold the only instance of lost data or were the source of a restore, each with
+/// the time at which it expires. A loss that no operator accepted has none.
 pub type Retained = BTreeMap<CopyId, Option<u64>>;
 
 /// The binaries that a verified node can still return to.

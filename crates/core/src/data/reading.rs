@@ -8,6 +8,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::copy::CopyId;
 use super::fingerprint::Content;
 use super::unknown::Unknown;
 use crate::base::text::format_names;
@@ -65,6 +66,8 @@ pub enum Amount {
     Values(Vec<String>),
     /// Whatever changed after a copy was made. The figures are record counts, if known.
     Changes { now: Option<u64>, copy: Option<u64> },
+    /// Whatever changed after the copy that an operator chose.
+    ChangesSince(CopyId),
     /// The records that the process has failed to write to its files.
     Unsaved,
     /// The model is in use, but could not be counted.
@@ -292,6 +295,7 @@ impl fmt::Display for Loss {
                 "changes to {model} since the roll, with {now} records now and {copy} in the copy"
             ),
             Amount::Changes { .. } => write!(f, "any changes to {model} since the roll"),
+            Amount::ChangesSince(copy) => write!(f, "any changes to {model} since copy {copy}"),
             Amount::Unsaved => write!(
                 f,
                 "{model}: the database has failed to save its latest records"

@@ -23,6 +23,9 @@ pub enum Hold {
         action: Action,
         losses: Vec<Loss>,
         consent: Consent,
+        /// The failed login that keeps the host from exporting the secrets.
+        #[serde(default)]
+        login: Option<Unknown>,
     },
     /// The host cannot store replicated writes while the database is down.
     WouldMissWrites {
@@ -43,6 +46,11 @@ pub enum Hold {
     /// `--restore-copy` names none of the `restorable` models. There are none if the database cannot
     /// count its data.
     NothingToRestore {
+        restorable: BTreeSet<String>,
+    },
+    /// `--restore-copy` names a model that the database does not have.
+    NoSuchModel {
+        model: String,
         restorable: BTreeSet<String>,
     },
     /// The binary cannot read these parts of the copy that an operator chose.
@@ -180,7 +188,11 @@ impl fmt::Display for Hold {
                 action,
                 losses,
                 consent,
+                login,
             } => {
+                if let Some(why) = login {
+                    write!(f, "{why}. Correct that and try again, which loses nothing. Without a login, ")?;
+                }
                 let action = match action {
                     Action::Restart => "the restart",
                     Action::RestartInMemory => {
@@ -215,6 +227,11 @@ impl fmt::Display for Hold {
             Self::NothingToRestore { restorable } => write!(
                 f,
                 "--accept-loss names no model that a copy can restore. Choose from: {}",
+                join(restorable, ", ")
+            ),
+            Self::NoSuchModel { model, restorable } => write!(
+                f,
+                "--accept-loss {model}: there is no such model. Choose from: {}",
                 join(restorable, ", ")
             ),
             Self::UnreadableCopy { copy, losses } => write!(

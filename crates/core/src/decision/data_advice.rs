@@ -54,10 +54,17 @@ pub(super) fn lost_wait(node: &Node) -> Option<Wait> {
     let name = &node.name;
     let losses: Vec<String> = node.losses.iter().map(ToString::to_string).collect();
     let detail = format!("{name} lost data: {}", losses.join("; "));
-    Some(Wait::needs_operator(DATA_LOST, name, detail).help(
-        "after you have reviewed the loss",
-        format!("aegis-updates node acknowledge-loss {name}"),
-    ))
+    let when = if node.losses.iter().all(|loss| loss.model == "vault") {
+        "enter the lost secrets again, then"
+    } else if node.losses.iter().any(|loss| loss.model == "vault") {
+        "enter the lost secrets again and review the other losses, then"
+    } else {
+        "after you have reviewed the loss"
+    };
+    Some(
+        Wait::needs_operator(DATA_LOST, name, detail)
+            .help(when, format!("aegis-updates node acknowledge-loss {name}")),
+    )
 }
 
 /// Describes the data that the node lacks, if any. It needs an operator unless a running plan is

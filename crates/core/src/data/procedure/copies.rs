@@ -1,7 +1,7 @@
 //! Deletes the copies that have expired, and spare ones if space is short.
 
-use crate::data::copy::CopyInfo;
-use crate::data::expiry::{self, Reachable};
+use crate::data::copy::{CopyId, CopyInfo, CopyKind};
+use crate::data::expiry::{self, REPLACED_KEPT_MS, Reachable};
 use crate::data::host::DataHost;
 use crate::data::records::Records;
 use crate::data::unknown::Unknown;
@@ -43,14 +43,26 @@ pub(super) async fn delete_conversions(host: &mut impl DataHost, records: &Recor
 }
 
 /// Deletes the copies that no rollback can use. The caller stores the records.
+///
+/// `source` is the copy that an operator has just restored from. It expires by age instead, so that
+/// its other models can still be restored.
 pub async fn expire_unusable(
     host: &mut impl DataHost,
     records: &mut Records,
     reachable: Reachable,
+    source: Option<&CopyId>,
 ) -> Result<(), Unknown> {
     let mut copies = host.copies().await?;
     for id in expiry::unusable(&copies, reachable, &records.retained) {
-        if !records.needs(&id) {
+        // A rollback would restore an outdated `--back-up-data` copy, so that kind cannot stay.
+        let can_stay = |copy: &&CopyInfo| copy.id == id && copy.kind != CopyKind::WholeDirectory;
+        if source == Some(&id)
+            && let Some(copy) = copies.iter().find(can_stay)
+        {
+            let until_ms = expiry::expires_unix_ms(copy, &records.retained)
+                .unwrap_or_else(|| host.unix_ms().saturating_add(REPLACED_KEPT_MS));
+            records.retained.insert(id, Some(until_ms));
+        } else if !records.needs(&id) {
             host.delete(&id).await?;
             copies.retain(|copy| copy.id != id);
         }

@@ -102,6 +102,7 @@ async fn try_rehearse(
                 action,
                 losses,
                 mut consent,
+                login,
             }),
             Err(_),
         ) => {
@@ -110,6 +111,7 @@ async fn try_rehearse(
                 action,
                 losses,
                 consent,
+                login,
             });
         }
         (start, write_store) => start.and_then(|start| write_store.map(|()| start))?,
@@ -296,7 +298,12 @@ async fn check_room_for(
         _ if task.is_rollback || is_same_binary => 1,
         Storage::Directory => 2,
     };
-    Ok(check_room(host, records, copies).await?)
+    // The source of a restore is not spare, although no restart refers to it yet.
+    let mut records = records.clone();
+    if let Some(source) = &task.policy.restore_copy {
+        records.retained.insert(source.clone(), None);
+    }
+    Ok(check_room(host, &records, copies).await?)
 }
 
 /// Returns the findings if the restart may proceed although replicated writes are not stored.

@@ -81,9 +81,12 @@ pub async fn verify(host: &mut impl DataHost) -> Result<Vec<Finding>, Hold> {
         rollback_target: restart.task.rollback_target,
         is_irreversible: restart.task.is_irreversible && binary == restart.task.target,
     };
+    let source = restart.task.policy.restore_copy.as_ref();
     // A copy that cannot be deleted now does not keep the node out. The next restart tries again.
     if host.layout().storage == Storage::Directory
-        && expire_unusable(host, &mut records, reachable).await.is_ok()
+        && expire_unusable(host, &mut records, reachable, source)
+            .await
+            .is_ok()
     {
         let _ = host.store(&records).await;
     }
