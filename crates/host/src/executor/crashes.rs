@@ -64,8 +64,7 @@ impl CrashTracker {
             let cause = timeout(READ_TIMEOUT, manager.describe_failure())
                 .await
                 .ok()
-                .flatten()
-                .map(strip_colours);
+                .flatten();
             self.lock().cause = Some((Instant::now(), cause));
         }
         let (read_at, cause) = self.lock().cause.clone()?;
@@ -74,35 +73,5 @@ impl CrashTracker {
 
     fn lock(&self) -> MutexGuard<'_, Tracked> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-/// Removes colour codes, whose escape characters the process manager has already dropped.
-fn strip_colours(cause: String) -> String {
-    // Without a reset code, text such as `[5ms]` is not a colour.
-    if !cause.contains("[0m") {
-        return cause;
-    }
-    let mut parts = cause.split('[');
-    let mut plain = parts.next().unwrap_or_default().to_owned();
-    for part in parts {
-        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit() || it == ';');
-        match rest.strip_prefix('m') {
-            Some(text) if rest != part => plain.push_str(text),
-            _ => plain.extend(["[", part]),
-        }
-    }
-    plain
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn colours_are_stripped_and_other_brackets_stay() {
-        let strip = |text: &str| strip_colours(text.to_owned());
-        assert_eq!(strip("[1;32mINFO[0m [main] [2]"), "INFO [main] [2]");
-        assert_eq!(strip("took [5ms]"), "took [5ms]");
     }
 }

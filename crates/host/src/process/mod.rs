@@ -200,7 +200,11 @@ const FAILURE_LINE_MAX: usize = 160;
 /// Formats how the database last exited and what it last logged, for a one-line message.
 fn format_failure(last_exit: Option<String>, log: &[String]) -> Option<String> {
     let printable = |line: &String| {
-        let characters = line
+        // A colour code runs from the escape sequence to the first letter.
+        let mut parts = line.split("\x1b[");
+        let mut plain = parts.next().unwrap_or_default().to_owned();
+        plain.extend(parts.filter_map(|part| Some(part.split_once(char::is_alphabetic)?.1)));
+        let characters = plain
             .trim()
             .chars()
             .filter(|character| !character.is_control());
@@ -268,5 +272,14 @@ mod tests {
             .unwrap();
         let clients = active_clients(address.port(), vec![std::process::id()]).await;
         assert!(clients.unwrap().is_empty());
+    }
+
+    #[test]
+    fn failure_has_no_colour_codes() {
+        let log = ["\x1b[1;32mINFO\x1b[0m took [5ms]".to_owned()];
+        assert_eq!(
+            super::format_failure(None, &log).unwrap(),
+            "last log lines: INFO took [5ms]"
+        );
     }
 }
