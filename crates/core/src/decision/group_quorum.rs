@@ -111,12 +111,14 @@ fn check_remaining(voters: &[(&str, bool)], needed: usize) -> Result<(), Blocked
     Err(BlockedGate::new(Gate::SafeToStop, detail))
 }
 
-/// Returns the node whose database reports that it is this member.
+/// Returns the node whose database is this member. A host remembers the ID while it is down.
 pub fn node_of<'a>(state: &'a State, view: &ClusterView, member: &GroupMember) -> Option<&'a Node> {
-    let (name, _) = view
-        .groups()
-        .find(|(_, group)| group.member_id.as_ref() == Some(&member.id))?;
-    state.nodes.get(name)
+    state.nodes.values().find(|node| {
+        let replication = view
+            .fresh_sample(&node.name)
+            .and_then(|it| it.replication.as_ref());
+        replication.is_some_and(|it| it.group.member_id.as_ref() == Some(&member.id))
+    })
 }
 
 /// Warns that a group of two voters loses its quorum in any plan.

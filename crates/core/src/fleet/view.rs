@@ -24,8 +24,8 @@ use crate::plans::progress::Step;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Sample {
     pub healthy: bool,
-    /// The database responded, if only with an error. Older daemons omit it, so use `responds`.
-    #[serde(default)]
+    /// The database responded, if only with an error. Use `responds`.
+    #[serde(default = "assume_response")]
     pub has_response: bool,
     pub version: Option<String>,
     /// The digest of the running binary. `None` if no process is running.
@@ -57,10 +57,15 @@ pub struct Replication {
     pub group: Box<Group>,
 }
 
+/// Older daemons do not report it, so any running database may respond.
+const fn assume_response() -> bool {
+    true
+}
+
 impl Sample {
     /// Whether the database responds. If so, it may hold a vote or serve reads even if it is unhealthy.
     pub const fn responds(&self) -> bool {
-        self.healthy || self.has_response
+        self.healthy || (self.has_response && self.digest.is_some())
     }
 
     /// Whether the database replicates and is caught up, which shows that its group has a quorum.

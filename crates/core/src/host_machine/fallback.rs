@@ -9,11 +9,15 @@ use super::input::HealthProbe;
 use super::ledger::{IsolatedRecovery, Phase, Work};
 use super::{data_checks, restore, work};
 use crate::base::digest::Digest;
+use crate::base::duration::Millis;
 use crate::base::failure::Class;
 use crate::fleet::observation::IntentResult;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
 use crate::plans::version::is_below;
+
+/// How long to wait for the database to report its minimum version.
+const MIN_VERSION_TIMEOUT: Millis = Millis::seconds(10);
 
 /// Fails the work if `target` is not known to be able to run in the database's group. A restore from
 /// a backup is exempt, because it replaces the group's state.
@@ -34,7 +38,10 @@ pub(super) fn refuse_old_version(
         Ok(min_version) if is_below(version, min_version) => format!(
             "the database is past its point of no return: it requires at least version {min_version}, so {version} would not start"
         ),
-        Err(why) if running.is_some_and(|running| is_below(version, running)) => {
+        Err(why) if running.map_or(work.is_rollback(), |running| is_below(version, running)) => {
+            if context.elapsed(work.since_ms) < MIN_VERSION_TIMEOUT.0 {
+                return Some(Flow::Wait);
+            }
             format!("cannot tell whether the database still accepts {version}: {why}")
         }
         Ok(_) | Err(_) => return None,

@@ -21,6 +21,7 @@ use crate::base::failure::Class;
 use crate::base::limits::HEALTH_AGE_MAX;
 use crate::fleet::intent::Goal;
 use crate::fleet::observation::Rejoin;
+use crate::fleet::spread::Spread;
 use crate::plans::progress::Step;
 
 /// The interval between peer queries. Databases exchange heartbeats every few seconds.
@@ -367,7 +368,12 @@ fn fail_health_check(
         && !context.memory.has_crashed(probe);
     let is_caught_up = replication.is_some_and(|it| it.caught_up.is_ok());
     let applied = context.memory.applied.as_ref();
-    let cause = if applied.is_some_and(|it| it.spread.is_cluster_wide(is_caught_up)) {
+    let spread = applied.map_or(Spread::Local, |it| it.spread);
+    // The first member that is rolled back cannot restore a quorum alone.
+    let awaits_others = replication.is_some()
+        && spread != Spread::Local
+        && context.work().is_some_and(Work::is_rollback);
+    let cause = if spread.is_cluster_wide(is_caught_up) || awaits_others {
         Some("most other nodes are unhealthy too")
     } else {
         (replication.is_some() && probes::is_isolated(context))

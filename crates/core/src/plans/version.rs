@@ -88,7 +88,7 @@ fn strip_v_prefix(text: &str) -> &str {
 
 /// Parses a version that a database reported. This is more lenient than for requests: `1.2` means
 /// `1.2.0`, and `2026.01.05` is accepted.
-fn parse_reported(text: &str) -> Option<Version> {
+pub fn parse_reported(text: &str) -> Option<Version> {
     let text = strip_v_prefix(text);
     // Split off any pre-release or build suffix, and normalize the numbers before it.
     let (numbers, suffix) = text.split_at(text.find(['-', '+']).unwrap_or(text.len()));

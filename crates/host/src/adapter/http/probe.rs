@@ -12,6 +12,7 @@ use super::Http;
 use super::responses::Responses;
 use crate::adapter::{HealthSample, Peer, Probe};
 
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long the members and alarms are cached.
 const GROUP_MAX_AGE: Duration = Duration::from_secs(2);
 /// How long a changed cluster ID is withheld. Valkey changes its ID in a failover, and samples from
@@ -77,8 +78,10 @@ impl Http {
             self.refresh_group(&previous, peers, timeout)
         );
         let mut has_response = responses.has_output();
-        if !has_response && responses.has_failed_command() {
-            // A client exits with the same status for a refused login and a refused connection.
+        // A refused login or certificate must not look like a database that is down. A command may
+        // retry either until it times out.
+        if !has_response && (Instant::now() < deadline || !settings.health.command.is_empty()) {
+            let deadline = Instant::now() + CONNECT_TIMEOUT;
             let connected = TcpStream::connect(self.connection.address.as_str());
             has_response = matches!(timeout_at(deadline, connected).await, Ok(Ok(_)));
         }

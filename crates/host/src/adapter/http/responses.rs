@@ -72,11 +72,6 @@ impl Responses<'_> {
         self.results.iter().any(|(_, result)| result.is_ok())
     }
 
-    pub fn has_failed_command(&self) -> bool {
-        let mut results = self.results.iter();
-        results.any(|(_, result)| matches!(result, Err(Error::CommandFailed { .. })))
-    }
-
     /// Returns why the health is unknown, if a command that it depends on could not be run.
     pub fn unknown_reason(&self) -> Option<String> {
         let mut endpoints = [&self.settings.health]
@@ -119,8 +114,7 @@ impl Responses<'_> {
         let text = output.text_at(&self.settings.min_version_pointer);
         let text = text.map_err(|error| error.to_string())?;
         let found = version::find_in(&text);
-        // This comparison holds for any text that the leader can parse as a version.
-        if version::is_newer(&semver::Version::new(u64::MAX, 0, 0), found) {
+        if version::parse_reported(found).is_some() {
             Ok(found.to_owned())
         } else {
             Err(output.invalid("there is no minimum version").to_string())
