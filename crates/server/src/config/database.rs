@@ -169,6 +169,9 @@ impl Database {
         }
         for endpoint in http.endpoints_mut() {
             endpoint.url = redact_url(&endpoint.url);
+            if endpoint.command.len() > 1 {
+                endpoint.command.splice(1.., [HIDDEN.to_owned()]);
+            }
             endpoint.body = endpoint.body.take().map(|_| HIDDEN.to_owned());
         }
     }
