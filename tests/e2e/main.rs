@@ -31,6 +31,7 @@ mod hard_fork;
 mod host_setups;
 mod inputs;
 mod plan_editing;
+mod profiles;
 mod real_aegis;
 mod release_archives;
 mod release_upload;

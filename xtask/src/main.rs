@@ -26,6 +26,7 @@ mod test;
 
 mod cargo_metadata;
 mod counts;
+mod databases;
 mod old_etcd;
 mod packages;
 mod pm2;

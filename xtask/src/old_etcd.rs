@@ -2,9 +2,8 @@
 //! Debian's. If the installation fails, those tests are skipped.
 
 use std::path::PathBuf;
-use std::process::Command;
 
-use crate::shell::{log, run};
+use crate::shell::log;
 
 const VERSION: &str = "3.4.16";
 
@@ -21,21 +20,11 @@ pub fn program() -> Option<PathBuf> {
     if program.is_file() {
         return Some(program);
     }
-    let mut micromamba = Command::new("micromamba");
-    micromamba.args([
-        "create",
-        "--yes",
-        "--quiet",
-        "--channel",
-        "conda-forge",
-        "--prefix",
-    ]);
-    micromamba.arg(&directory).arg(format!("etcd={VERSION}"));
-    match run(micromamba.stdout(std::io::stderr())) {
+    match crate::databases::install("etcd", VERSION, &directory) {
         Ok(()) => Some(program),
         Err(failure) => {
             log(format!(
-                "cannot install etcd {VERSION}, which needs micromamba, so its tests will be skipped: {failure}"
+                "cannot install etcd {VERSION}, so its tests will be skipped: {failure}"
             ));
             None
         }

@@ -28,10 +28,11 @@ static CLIENT: LazyLock<reqwest::Client> = LazyLock::new(|| {
         .unwrap()
 });
 
-/// Posts to a path below `/v3`. Returns `None` unless the request succeeds in time.
+/// Posts to a path below `/v3beta`, which both etcd 3.3 and 3.4 serve.
+/// Returns `None` unless the request succeeds in time.
 pub async fn call(address: &str, path: &str, body: Value, timeout: Duration) -> Option<Value> {
     let request = CLIENT
-        .post(format!("http://{address}/v3/{path}"))
+        .post(format!("http://{address}/v3beta/{path}"))
         .json(&body)
         .timeout(timeout);
     request
@@ -55,6 +56,19 @@ pub async fn put(address: &str, key: u64, timeout: Duration) -> bool {
     )
     .await
     .is_some()
+}
+
+/// Returns the keys below `count` that lack the value that [`put`] wrote, or `None` if the read fails.
+pub async fn missing_keys(address: &str, count: u64) -> Option<Vec<u64>> {
+    let range = json!({ "key": STANDARD.encode("key-"), "range_end": STANDARD.encode("key.") });
+    let response = call(address, "kv/range", range, WAIT_TIMEOUT).await?;
+    let pairs = response["kvs"].as_array().into_iter().flatten();
+    let intact: BTreeSet<&str> = pairs
+        .filter(|pair| pair["key"] == pair["value"])
+        .filter_map(|pair| pair["key"].as_str())
+        .collect();
+    let is_missing = |key: &u64| !intact.contains(&*STANDARD.encode(format!("key-{key}")));
+    Some((0..count).filter(is_missing).collect())
 }
 
 pub async fn status(address: &str) -> Option<Value> {
@@ -115,20 +129,9 @@ impl Writer {
         self.stop.cancel();
         let writes = self.task.await.unwrap();
         assert!(writes.acknowledged > 0);
-        let range = json!({ "key": STANDARD.encode("key-"), "range_end": STANDARD.encode("key.") });
         for address in &self.addresses {
-            let response = call(address, "kv/range", range.clone(), WAIT_TIMEOUT)
-                .await
-                .unwrap();
-            let pairs = response["kvs"].as_array().unwrap().iter();
-            let values: BTreeSet<&str> =
-                pairs.map(|pair| pair["value"].as_str().unwrap()).collect();
-            for key in 0..writes.acknowledged {
-                assert!(
-                    values.contains(&*STANDARD.encode(format!("key-{key}"))),
-                    "{address} lacks key {key}"
-                );
-            }
+            let missing = missing_keys(address, writes.acknowledged).await.unwrap();
+            assert!(missing.is_empty(), "{address} lacks keys {missing:?}");
         }
         writes
     }

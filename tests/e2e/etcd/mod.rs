@@ -4,7 +4,7 @@
 pub mod client;
 mod network;
 mod rolls;
-mod tls;
+pub mod tls;
 pub mod unmanaged;
 
 use std::path::Path;
@@ -20,7 +20,7 @@ use aegis_updates_testbed::timings::Timings;
 
 use self::network::Network;
 
-const PROFILE: &str = include_str!("../../../deploy/etcd/config.toml");
+pub const PROFILE: &str = include_str!("../../../deploy/etcd/config.toml");
 /// The flags that the manual gives for clients that connect to the members directly.
 const NO_BALANCER: [&str; 6] = [
     "--drain-grace",

@@ -118,8 +118,8 @@ async fn member_that_cannot_rejoin_is_rolled_back_and_no_other_is_touched() {
 async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
     let Some([old, new]) = releases() else { return };
     let weak_health = PROFILE.replace(
-        r#"/health", condition = { pointer = "/health", equals = "true" }"#,
-        r#"/version""#,
+        r#", condition = { pointer = "/leader", at_least = 1, if_missing = false }"#,
+        "",
     );
     assert_ne!(weak_health, PROFILE);
     let etcd = EtcdCluster::start_with_profile(&old, &weak_health).await;
@@ -172,7 +172,7 @@ async fn no_member_is_stopped_while_another_is_partitioned_lagging_or_down() {
 #[tokio::test(flavor = "multi_thread")]
 async fn preview_warns_if_rejoin_cannot_be_checked() {
     let Some([old, new]) = releases() else { return };
-    let (health_only, _) = PROFILE.split_once("# A linearizable read").unwrap();
+    let (health_only, _) = PROFILE.split_once("# A binary that is older").unwrap();
     let etcd = EtcdCluster::start_with_profile(&old, health_only).await;
     let previewed = etcd.run_for(&["plan", "preview"], &new, &[]).await;
     assert_output(

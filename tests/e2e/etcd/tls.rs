@@ -14,24 +14,33 @@ use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, 
 
 use super::{PROFILE, releases};
 
-#[tokio::test]
-async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
-    let Some([_, new]) = releases() else { return };
-    let directory = tempfile::tempdir().unwrap();
-    let [ca_file, identity] = ["ca.pem", "identity.pem"].map(|name| directory.path().join(name));
+pub fn authority() -> CertifiedIssuer<'static, KeyPair> {
     let mut authority = CertificateParams::default();
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     authority
         .distinguished_name
         .push(DnType::CommonName, "authority");
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap();
+    CertifiedIssuer::self_signed(authority, KeyPair::generate().unwrap()).unwrap()
+}
+
+/// Returns a certificate for `host` and its key, as PEM.
+pub fn issue(authority: &CertifiedIssuer<'_, KeyPair>, host: &str) -> String {
     let key = KeyPair::generate().unwrap();
-    let certificate = CertificateParams::new(["127.0.0.1".to_owned()])
+    let certificate = CertificateParams::new([host.to_owned()])
         .unwrap()
-        .signed_by(&key, &authority)
+        .signed_by(&key, authority)
         .unwrap();
+    certificate.pem() + &key.serialize_pem()
+}
+
+#[tokio::test]
+async fn probes_work_with_the_ca_and_a_client_certificate_and_fail_without() {
+    let Some([_, new]) = releases() else { return };
+    let directory = tempfile::tempdir().unwrap();
+    let [ca_file, identity] = ["ca.pem", "identity.pem"].map(|name| directory.path().join(name));
+    let authority = authority();
     fs::write(&ca_file, authority.pem()).unwrap();
-    fs::write(&identity, certificate.pem() + &key.serialize_pem()).unwrap();
+    fs::write(&identity, issue(&authority, "127.0.0.1")).unwrap();
 
     let [client, peer] = [(); 2].map(|()| Port::lease().unwrap());
     let url = format!("https://{}", client.address());

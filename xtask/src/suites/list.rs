@@ -5,6 +5,7 @@
 pub struct Suite {
     pub name: &'static str,
     pub executable: &'static str,
+    /// The name of a test, or of a module if it ends with `::`.
     pub test: &'static str,
     /// Environment variables for a full run. Command-line flags override them.
     pub variables: &'static [(&'static str, &'static str)],
@@ -18,6 +19,8 @@ pub enum BuildKind {
     Workspace,
     /// With the rest of the workspace, and with both versions of `aegis-server`.
     WithAegis,
+    /// With the rest of the workspace, and with the tested versions of etcd and Valkey.
+    WithDatabases,
     /// Separately, with the flags for deterministic replay.
     Replay,
 }
@@ -62,6 +65,19 @@ pub const SUITES: &[Suite] = &[
             "rounds::data::good_rolls_raise_no_false_alarm",
             &[],
         )
+    },
+    Suite {
+        build_kind: BuildKind::WithDatabases,
+        ..suite(
+            "quorum-rounds",
+            "e2e",
+            "rounds::quorum::random_rounds_do_no_harm",
+            &[("ROUNDS", "40")],
+        )
+    },
+    Suite {
+        build_kind: BuildKind::WithDatabases,
+        ..suite("profiles", "e2e", "profiles::", &[])
     },
     suite("namespaces", "e2e", "namespaces::cuts", &[]),
     suite(

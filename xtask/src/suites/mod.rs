@@ -17,9 +17,9 @@ use list::{BuildKind, SUITES, Suite};
 use table::Row;
 
 use crate::executables::{Build, SeedCount, build_replay, build_test};
-use crate::real_aegis;
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
+use crate::{databases, real_aegis};
 
 /// Each flag, with the environment variable that passes it to the tests.
 const FLAGS: [(&str, &str); 5] = [
@@ -100,7 +100,7 @@ fn run_suite(
     build: Build,
 ) -> Result<Row, Failure> {
     let path = match suite.build_kind {
-        BuildKind::Workspace | BuildKind::WithAegis => {
+        BuildKind::Workspace | BuildKind::WithAegis | BuildKind::WithDatabases => {
             build_test(build_env, suite.executable, build)?
         }
         BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
@@ -112,8 +112,14 @@ fn run_suite(
     if suite.build_kind == BuildKind::WithAegis {
         command.env(real_aegis::ENV_VAR, real_aegis::ensure_servers(build_env)?);
     }
+    if suite.build_kind == BuildKind::WithDatabases {
+        command.env(databases::ENV_VAR, databases::ensure_installed()?);
+    }
+    if !suite.test.ends_with("::") {
+        command.arg("--exact");
+    }
     command
-        .args(["--exact", suite.test, "--include-ignored", "--nocapture"])
+        .args([suite.test, "--include-ignored", "--nocapture"])
         .current_dir(build_env.workspace())
         .envs(suite.variables.iter().copied())
         .envs(variables)
@@ -129,7 +135,7 @@ fn run_suite(
     drop(command);
     for text in BufReader::new(reader).lines().map_while(Result::ok) {
         println!("{text}");
-        ran |= text == "running 1 test";
+        ran |= text.starts_with("running ") && text != "running 0 tests";
         row.parse_line(&text);
     }
     let status = child.wait().map_err(error_at(path.display()))?;

@@ -3,18 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
-
 use super::client::Dataset;
-use super::history::{Audit, CommandRun, History};
-use super::lab::name;
+use super::history::{Audit, History};
 use super::script::{FaultKind, Mode, Release, Script};
 use crate::real_aegis::OLD;
+use crate::rounds::harness::cli::CommandRun;
+use crate::rounds::harness::hosts::name;
 
 /// How long a loss may take to appear in `status` after a client could see it.
 const REPORT_DELAY: Duration = Duration::from_secs(10);
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Harm {
     // Acknowledged writes are gone at the end, with no consent and no report. The kind names what
     // preceded the loss.
@@ -35,8 +34,6 @@ pub enum Harm {
     /// A good release failed without a fault, or `status` reported lost secrets without a cause.
     FalseAlarm,
     BadReleasePassed,
-    /// The round panicked or hung, so it proves nothing.
-    RoundFailed,
 }
 
 /// The first example of each kind of harm.

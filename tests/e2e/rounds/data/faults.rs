@@ -9,10 +9,11 @@ use rustix::process::Signal;
 use tokio::time::{sleep, timeout};
 
 use super::client::SECOND_PASSWORD;
-use super::lab::{MEMBER_PORT, name, run_tool};
 use super::processes;
-use super::round::{POLL_INTERVAL, Phase, Round};
+use super::round::Round;
 use super::script::{Fault, FaultKind, Moment};
+use crate::rounds::harness::hosts::{MEMBER_PORT, name, run_tool};
+use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase};
 
 /// The space that a full disk has left. Aegis rewrites its files in place, so with no space at all
 /// it would destroy them by itself.
@@ -24,7 +25,9 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
     let node = round.reach(fault.moment).await;
     sleep(fault.delay).await;
     let announce = |target: &str| {
-        round.log(format!("fault: {:?} ({target})", fault.kind));
+        round
+            .timeline
+            .log(format!("fault: {:?} ({target})", fault.kind));
         round.history().injected.insert(format!("{:?}", fault.kind));
     };
     match fault.kind {
@@ -69,14 +72,14 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
             if !change_logins(&round, announce).await {
                 return;
             }
-            round.reach_phase(Phase::Healing).await;
+            round.timeline.reach_phase(Phase::Healing).await;
             round.lab.write_credentials(SECOND_PASSWORD);
         }
         FaultKind::KilledDaemon => {
-            round.lab.kill_daemon(node);
+            round.lab.hosts.kill_daemon(node);
             announce(&name(node));
             sleep(fault.duration).await;
-            round.lab.start_daemon(node);
+            round.lab.hosts.start_daemon(node);
         }
         FaultKind::KilledHelper | FaultKind::KilledListener => {
             let find = || processes::helpers(fault.kind == FaultKind::KilledListener).pop();
@@ -87,7 +90,7 @@ pub async fn inject(round: Arc<Round>, fault: Fault) {
             return;
         }
     }
-    round.log(format!("healed: {:?}", fault.kind));
+    round.timeline.log(format!("healed: {:?}", fault.kind));
 }
 
 /// Stops the new release on one node, and keeps it from starting again.
@@ -106,7 +109,9 @@ pub async fn crash_release(round: Arc<Round>, moment: Moment) {
     let size = |path: &std::path::Path| fs::metadata(path).map(|file| file.len()).ok();
     if size(format!("/proc/{pid}/exe").as_ref()) == size(&round.lab.releases.candidate.path) {
         processes::signal(pid, Signal::TERM);
-        round.log(format!("the release crashes on {}", name(node)));
+        round
+            .timeline
+            .log(format!("the release crashes on {}", name(node)));
         let has_exited = || (processes::database(&data_dir) != Some(pid)).then_some(());
         poll(Duration::from_secs(20), has_exited).await;
     }
@@ -129,7 +134,7 @@ async fn change_logins(round: &Round, announce: impl Fn(&str)) -> bool {
                 pending.retain(|other| *other != node);
             }
         }
-        if pending.is_empty() || round.phase() >= Phase::Healing {
+        if pending.is_empty() || round.timeline.phase() >= Phase::Healing {
             return pending.len() < round.script.nodes;
         }
         sleep(POLL_INTERVAL).await;

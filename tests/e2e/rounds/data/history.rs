@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::client::Dataset;
 use super::ledger::Discrepancy;
+use crate::rounds::harness::cli::CommandRun;
 
 #[derive(Debug, Default)]
 pub struct History {
@@ -32,27 +33,4 @@ pub struct Audit {
     /// Whether the node was ready both before and after the reading.
     pub is_ready: bool,
     pub discrepancies: BTreeMap<Dataset, Discrepancy>,
-}
-
-/// A command that the operator ran.
-#[derive(Debug, Clone)]
-pub struct CommandRun {
-    pub started: Duration,
-    pub ended: Duration,
-    /// The arguments, without the flags that the harness adds.
-    pub line: String,
-    pub exit_code: i32,
-    pub output: String,
-}
-
-impl CommandRun {
-    pub fn accepted_models(&self) -> Vec<&str> {
-        let lists = self.line.split("--accept-loss ").skip(1);
-        let lists = lists.filter_map(|rest| rest.split(' ').next());
-        lists.flat_map(|list| list.split(',')).collect()
-    }
-
-    pub fn is(&self, subcommand: &str) -> bool {
-        format!("{} ", self.line).starts_with(&format!("{subcommand} "))
-    }
 }

@@ -1,57 +1,46 @@
 //! The hosts of a round: daemons that run the real Aegis under the built-in supervisor. The ports
 //! are fixed, because each round has its own network namespace.
 
-use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::Mutex;
 use std::time::Duration;
 
-use aegis_updates_testbed::stage::{self, WAIT_TIMEOUT};
 use aegis_updates_testbed::support::http;
-use aegis_updates_testbed::support::wait::wait_for;
 use serde_json::json;
 
 use super::client::{FIRST_PASSWORD, USER};
 use super::releases::Releases;
 use super::script::{FaultKind, Login, Script};
+use crate::rounds::harness::hosts::{Hosts, PROBE_PORT, address, name, run_tool};
 
-// The ports of the first node. Each further node adds one.
+/// The port of the first node. Each further node adds one.
 const DATABASE_PORT: usize = 26_291;
-const API_PORT: usize = 26_461;
-pub const MEMBER_PORT: usize = 26_471;
-const PROBE_PORT: usize = 26_481;
-const AGENT_CHECK_PORT: usize = 26_491;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Lab {
-    directory: PathBuf,
+    pub hosts: Hosts,
     pub releases: Releases,
-    daemons: Mutex<BTreeMap<usize, Child>>,
 }
 
 impl Lab {
     /// Starts the daemons, which start the databases on the old version.
     pub async fn start(script: &Script, directory: &Path) -> Self {
-        run_tool("ip", &["link", "set", "lo", "up"]);
         let lab = Self {
-            directory: directory.to_owned(),
+            hosts: Hosts::new(directory),
             releases: Releases::build(script.release, directory),
-            daemons: Mutex::default(),
         };
         lab.write_credentials(FIRST_PASSWORD);
         for node in 0..script.nodes {
             lab.install(script, node);
-            lab.enroll(node).await;
-            lab.start_daemon(node);
+            lab.hosts.enroll(node).await;
+            lab.hosts.start_daemon(node);
         }
         lab
     }
 
     /// Returns the directory that stands for the node's data disk.
     pub fn disk(&self, node: usize) -> PathBuf {
-        self.host(node).join("disk")
+        self.hosts.host(node).join("disk")
     }
 
     pub fn data_dir(&self, node: usize) -> PathBuf {
@@ -60,52 +49,10 @@ impl Lab {
 
     pub fn write_credentials(&self, password: &str) {
         fs::write(
-            self.directory.join("credentials"),
+            self.hosts.directory.join("credentials"),
             format!("{USER}\n{password}\n"),
         )
         .unwrap();
-    }
-
-    /// Returns a command that runs the CLI on the first host.
-    pub fn cli(&self) -> tokio::process::Command {
-        let mut command = tokio::process::Command::new(stage::updater());
-        command
-            .env(
-                "AEGIS_UPDATES_CONTROL_SOCKET",
-                self.host(0).join("control.sock"),
-            )
-            .stdin(Stdio::null())
-            .kill_on_drop(true);
-        command
-    }
-
-    pub fn start_daemon(&self, node: usize) {
-        let log = File::options()
-            .create(true)
-            .append(true)
-            .open(self.host(node).join("daemon.log"));
-        let mut command = Command::new(stage::updater());
-        command
-            .args(["serve", "--config"])
-            .arg(self.host(node).join("config.toml"));
-        command
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(log.unwrap());
-        self.daemons
-            .lock()
-            .unwrap()
-            .insert(node, command.spawn().unwrap());
-    }
-
-    pub fn kill_daemon(&self, node: usize) {
-        let mut daemon = self.daemons.lock().unwrap().remove(&node).unwrap();
-        daemon.kill().unwrap();
-        daemon.wait().unwrap();
-    }
-
-    fn host(&self, node: usize) -> PathBuf {
-        self.directory.join(name(node))
     }
 
     fn install(&self, script: &Script, node: usize) {
@@ -127,18 +74,18 @@ impl Lab {
         fs::create_dir(self.data_dir(node)).unwrap();
         fs::copy(
             &self.releases.old.path,
-            self.host(node).join("aegis-server"),
+            self.hosts.host(node).join("aegis-server"),
         )
         .unwrap();
         fs::write(
-            self.host(node).join("config.toml"),
+            self.hosts.host(node).join("config.toml"),
             self.config(script, node),
         )
         .unwrap();
     }
 
     fn config(&self, script: &Script, node: usize) -> String {
-        let (root, name) = (self.directory.display(), name(node));
+        let (root, name) = (self.hosts.directory.display(), name(node));
         let mut arguments = format!(
             "--host 127.0.0.1 --port {} --node-id {name} --data-dir {}",
             DATABASE_PORT + node,
@@ -161,27 +108,9 @@ impl Lab {
             Login::Configured => format!(r#"credentials_file = "{root}/credentials""#),
             Login::Disabled | Login::NotConfigured => String::new(),
         };
-        let [database, api, members, probes, agent_check] = [
-            DATABASE_PORT,
-            API_PORT,
-            MEMBER_PORT,
-            PROBE_PORT,
-            AGENT_CHECK_PORT,
-        ]
-        .map(|port| address(port, node));
+        let (common, database) = (self.hosts.config(node), database_address(node));
         format!(
-            r#"[node]
-name = "{name}"
-data_dir = "{root}/{name}/updater"
-control_socket = "{root}/{name}/control.sock"
-[cluster]
-url_allow = ["file://{root}/"]
-[listen]
-api = "{api}"
-members = "{members}"
-probes = "{probes}"
-agent_check = "{agent_check}"
-[database]
+            r#"{common}[database]
 address = "http://{database}"
 install_path = "{root}/{name}/aegis-server"
 log = "{root}/{name}/database.log"
@@ -191,54 +120,10 @@ environment = {{ {environment} }}
 "#
         )
     }
-
-    /// Creates the cluster on the first node, and joins it on the others.
-    async fn enroll(&self, node: usize) {
-        let mut command = self.cli();
-        if node == 0 {
-            command.args(["cluster", "init"]);
-        } else {
-            let token = wait_for(
-                WAIT_TIMEOUT,
-                "the cluster issues a join token",
-                async || {
-                    let output = self
-                        .cli()
-                        .args(["cluster", "join-token"])
-                        .output()
-                        .await
-                        .unwrap();
-                    output.status.success().then_some(output.stdout)
-                },
-            );
-            let file = self.host(node).join("join.token");
-            fs::write(&file, token.await).unwrap();
-            command
-                .args(["cluster", "join", "--join-token-file"])
-                .arg(file);
-        }
-        command
-            .arg("--config")
-            .arg(self.host(node).join("config.toml"));
-        let output = command.output().await.unwrap();
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
-    }
-}
-
-pub fn name(node: usize) -> String {
-    format!("n{}", node + 1)
 }
 
 pub fn database_address(node: usize) -> String {
     address(DATABASE_PORT, node)
-}
-
-fn address(first_port: usize, node: usize) -> String {
-    format!("127.0.0.1:{}", first_port + node)
 }
 
 /// Whether a load balancer would send requests to the node.
@@ -254,12 +139,4 @@ pub async fn version(node: usize) -> Option<String> {
     let response =
         http::request_with_timeout(PROBE_TIMEOUT, "GET", &address, "/health", None).await;
     Some(response.ok()?.json()["version"].as_str()?.to_owned())
-}
-
-pub fn run_tool(program: &str, arguments: &[&str]) {
-    let status = Command::new(program).args(arguments).status();
-    assert!(
-        status.is_ok_and(|status| status.success()),
-        "{program} {arguments:?} failed"
-    );
 }

@@ -10,8 +10,6 @@
 //! `ROUNDS=n FROM=seed JOBS=n` select a batch, and `UPDATER` the binary. `VERBOSE=1` also prints
 //! the commands of the rounds that pass.
 
-mod advice;
-mod batch;
 mod checker;
 mod cli;
 mod client;
@@ -26,8 +24,22 @@ mod round;
 mod script;
 mod workload;
 
+pub use self::cli::mentioned_models;
+pub use self::script::pick;
 use self::script::{Mode, Script};
-use super::env_number;
+use super::harness::batch::{self, Batch, seeds_from_environment};
+use crate::real_aegis::{NEW, OLD, prebuilt_server};
+
+const RANDOM: Batch = Batch {
+    suite: "data-rounds",
+    test: "rounds::data::isolated_round",
+    describe: |seed| Script::new(Mode::Random, seed).to_string(),
+};
+const GOOD: Batch = Batch {
+    suite: "good-rolls",
+    describe: |seed| Script::new(Mode::Good, seed).to_string(),
+    ..RANDOM
+};
 
 /// A rollback without credentials, a good release while documents change, and a
 /// release that damages a live node while the login changes and a daemon is killed.
@@ -35,31 +47,41 @@ const CI_SEEDS: [u64; 3] = [1, 3, 36];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fixed_seeds_do_no_harm() {
-    batch::run(Mode::Random, CI_SEEDS.to_vec()).await;
+    run(RANDOM, CI_SEEDS.to_vec()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes about a minute per round"]
 async fn random_rounds_do_no_harm() {
-    batch::run(Mode::Random, seeds_from_environment(60)).await;
+    run(RANDOM, seeds_from_environment(60)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "takes about half a minute per round"]
 async fn good_rolls_raise_no_false_alarm() {
-    batch::run(Mode::Good, seeds_from_environment(20)).await;
+    run(GOOD, seeds_from_environment(20)).await;
 }
 
 #[tokio::test]
 #[ignore = "a batch starts it once per round, in new namespaces"]
 async fn isolated_round() {
     if let Some(job) = batch::Job::from_environment() {
-        let script = Script::new(job.mode, job.seed);
+        let mode = if job.suite == GOOD.suite {
+            Mode::Good
+        } else {
+            Mode::Random
+        };
+        let script = Script::new(mode, job.seed);
         job.save(&round::run(script, &job.directory).await);
     }
 }
 
-fn seeds_from_environment(default_count: u64) -> Vec<u64> {
-    let from = env_number("FROM").unwrap_or(0);
-    (from..from + env_number("ROUNDS").unwrap_or(default_count)).collect()
+async fn run(batch: Batch, seeds: Vec<u64>) {
+    if prebuilt_server(OLD)
+        .and_then(|_| prebuilt_server(NEW))
+        .is_none()
+    {
+        return;
+    }
+    batch::run(batch, seeds).await;
 }

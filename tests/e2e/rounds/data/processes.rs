@@ -1,5 +1,6 @@
 //! Finds and signals processes. `/proc` shows only the round's own PID namespace.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
@@ -8,6 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 struct Process {
     pid: i32,
     parent: i32,
+    is_frozen: bool,
     arguments: Vec<String>,
 }
 
@@ -17,6 +19,7 @@ impl Process {
         let command_line = fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
         Some(Self {
             pid,
+            is_frozen: stat.rsplit_once(") ")?.1.starts_with('T'),
             parent: stat.rsplit_once(") ")?.1.split(' ').nth(1)?.parse().ok()?,
             arguments: command_line.split('\0').map(str::to_owned).collect(),
         })
@@ -49,6 +52,20 @@ pub fn database(data_dir: &Path) -> Option<i32> {
         .into_iter()
         .find(is_database)
         .map(|process| process.pid)
+}
+
+/// Returns the ID of each process that was started with `--name NAME` first, as etcd is, and whether
+/// a signal has frozen it.
+pub fn by_name() -> BTreeMap<String, (i32, bool)> {
+    let named = all()
+        .into_iter()
+        .filter_map(|process| match &process.arguments[..] {
+            [_, flag, name, ..] if flag == "--name" => {
+                Some((name.clone(), (process.pid, process.is_frozen)))
+            }
+            _ => None,
+        });
+    named.collect()
 }
 
 /// Returns the `data-helper` processes that are write listeners, or those that are not. A listener

@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 
 use super::client::Dataset;
-use super::lab::run_tool;
 use super::script::{Reach, Release};
 use crate::real_aegis::{NEW, OLD, server_path};
+use crate::rounds::harness::hosts::run_tool;
 
 /// The same as in `hook.c`.
 const HOOK_SIZE: usize = 1024;

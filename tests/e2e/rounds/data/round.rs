@@ -8,9 +8,9 @@ use std::time::Duration;
 use aegis_updates_testbed::stage::WAIT_TIMEOUT;
 use aegis_updates_testbed::support::wait::wait_for;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::batch::Outcome;
+use super::checker::Harms;
 use super::client::Dataset;
 use super::history::History;
 use super::lab::{self, Lab};
@@ -18,22 +18,13 @@ use super::script::{Moment, Release, Script};
 use super::workload::{self, Workload};
 use super::{checker, cli, faults, operator};
 use crate::real_aegis::OLD;
+use crate::rounds::harness::batch::Outcome;
+use crate::rounds::harness::timeline::{POLL_INTERVAL, Phase, Timeline};
 
-pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 /// How long the clients write between the roll and the operator's next command.
 const PAUSE_AFTER_ROLL: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(120);
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
-    Rolling,
-    /// The operator runs the script's commands.
-    Acting,
-    /// The faults heal, and then the operator follows advice.
-    Healing,
-    Ended,
-}
 
 /// The state that the round's tasks share.
 pub struct Round {
@@ -42,32 +33,12 @@ pub struct Round {
     /// One per node. Holding the lock pauses the node's clients.
     pub workloads: Vec<tokio::sync::Mutex<Workload>>,
     history: Mutex<History>,
-    phase: Mutex<Phase>,
-    started: Instant,
+    pub timeline: Timeline,
 }
 
 impl Round {
-    pub fn now(&self) -> Duration {
-        self.started.elapsed()
-    }
-
-    pub fn log(&self, text: String) {
-        let text = text.trim_end().replace('\n', "\n          | ");
-        println!("  [{:5.1}] {text}", self.now().as_secs_f32());
-    }
-
     pub fn history(&self) -> MutexGuard<'_, History> {
         self.history.lock().unwrap()
-    }
-
-    pub fn phase(&self) -> Phase {
-        *self.phase.lock().unwrap()
-    }
-
-    pub async fn reach_phase(&self, phase: Phase) {
-        while self.phase() < phase {
-            sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Waits for the moment, and returns the node that it concerns.
@@ -78,8 +49,8 @@ impl Round {
             Moment::RollEnded => (Phase::Acting, Phase::Acting),
             Moment::Recovery => (Phase::Acting, Phase::Healing),
         };
-        self.reach_phase(earliest).await;
-        while self.phase() < latest {
+        self.timeline.reach_phase(earliest).await;
+        while self.timeline.phase() < latest {
             let node = match moment {
                 Moment::Soak => self.updated_node().await,
                 _ => self.unready_node().await,
@@ -113,10 +84,6 @@ impl Round {
         }
         None
     }
-
-    fn enter(&self, phase: Phase) {
-        *self.phase.lock().unwrap() = phase;
-    }
 }
 
 pub async fn run(script: Script, directory: &Path) -> Outcome {
@@ -139,7 +106,7 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
         .map(|(moment, action)| tokio::spawn(operator::interrupt(round.clone(), moment, action)));
 
     operator::roll(&round).await;
-    round.enter(Phase::Acting);
+    round.timeline.enter(Phase::Acting);
     if let Some(interruption) = interruption {
         interruption.await.unwrap();
     }
@@ -147,26 +114,25 @@ pub async fn run(script: Script, directory: &Path) -> Outcome {
         sleep(PAUSE_AFTER_ROLL).await;
         operator::act(&round, *action).await;
     }
-    round.enter(Phase::Healing);
+    round.timeline.enter(Phase::Healing);
     disturbances.join_all().await;
     operator::recover(&round).await;
-    round.enter(Phase::Ended);
+    round.timeline.enter(Phase::Ended);
     observers.join_all().await;
 
     audit_finally(&round).await;
     let history = round.history();
-    Outcome::new(script, &history, checker::check(script, &history))
+    outcome(script, &history, checker::check(script, &history))
 }
 
 async fn set_up(script: Script, directory: &Path) -> Round {
     let workloads = (0..script.nodes).map(|node| Workload::new(&script, node).into());
     let round = Round {
-        started: Instant::now(),
+        timeline: Timeline::start(),
         workloads: workloads.collect(),
         lab: Lab::start(&script, directory).await,
         script,
         history: Mutex::default(),
-        phase: Mutex::new(Phase::Rolling),
     };
     loop {
         let status = cli::status(&round).await;
@@ -174,7 +140,7 @@ async fn set_up(script: Script, directory: &Path) -> Round {
             break;
         }
         assert!(
-            round.now() < START_TIMEOUT,
+            round.timeline.now() < START_TIMEOUT,
             "the cluster did not start: {}",
             status.describe()
         );
@@ -187,7 +153,7 @@ async fn set_up(script: Script, directory: &Path) -> Round {
 }
 
 async fn poll_status(round: Arc<Round>) {
-    while round.phase() < Phase::Ended {
+    while round.timeline.phase() < Phase::Ended {
         cli::status(&round).await;
         sleep(STATUS_INTERVAL).await;
     }
@@ -231,5 +197,29 @@ async fn audit_finally(round: &Round) {
         if missing > 0 {
             round.history().missing_replicas.insert(node, missing);
         }
+    }
+}
+
+fn outcome(script: &Script, history: &History, harms: Harms) -> Outcome {
+    let release = format!("{:?}", script.release);
+    let mut covered = vec![release.split('(').next().unwrap().to_owned()];
+    if history
+        .commands
+        .iter()
+        .any(|run| !run.accepted_models().is_empty())
+    {
+        covered.push("AcceptedLoss".to_owned());
+    }
+    if !history.reported_losses.is_empty() {
+        covered.push("ReportedLoss".to_owned());
+    }
+    let faults = history.injected.iter().cloned().collect();
+    Outcome {
+        harms: harms
+            .into_iter()
+            .map(|(harm, example)| (format!("{harm:?}"), example))
+            .collect(),
+        faults,
+        covered,
     }
 }

@@ -4,11 +4,10 @@ use std::fmt;
 use std::time::Duration;
 
 use aegis_updates_testbed::simulation::random::Random;
-use serde::{Deserialize, Serialize};
 
 use super::client::Dataset;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
     Random,
     /// A good release is rolled and rolled back under deletes and direct clients, without faults.

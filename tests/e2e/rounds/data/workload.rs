@@ -9,10 +9,12 @@ use tokio::time::sleep;
 
 use super::client::{Client, Dataset, Write};
 use super::history::Audit;
-use super::lab::{self, name};
+use super::lab;
 use super::ledger::Ledger;
-use super::round::{Phase, Round};
+use super::round::Round;
 use super::script::{Script, pick};
+use crate::rounds::harness::hosts::name;
+use crate::rounds::harness::timeline::Phase;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(120);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,7 +86,7 @@ impl Workload {
 
     /// Reads every dataset and adds the result to the history, unless the node did not respond.
     pub async fn audit(&mut self, round: &Round) -> Option<Audit> {
-        let (node, started) = (self.node, round.now());
+        let (node, started) = (self.node, round.timeline.now());
         let was_ready = lab::is_ready(node).await;
         let version = lab::version(node).await?;
         let mut discrepancies = BTreeMap::new();
@@ -95,13 +97,13 @@ impl Workload {
         let audit = Audit {
             is_ready: was_ready && lab::is_ready(node).await,
             started,
-            ended: round.now(),
+            ended: round.timeline.now(),
             node,
             version,
             discrepancies,
         };
         if self.last_audit.as_ref().map(summarize) != Some(summarize(&audit)) {
-            round.log(summarize(&audit));
+            round.timeline.log(summarize(&audit));
         }
         round.history().audits.push(audit.clone());
         self.last_audit = Some(audit.clone());
@@ -112,7 +114,7 @@ impl Workload {
         let is_ready = lab::is_ready(self.node).await;
         // Audit a node as soon as it is back in rotation, before a write can hide a loss.
         let is_audit_due = self.last_audit.as_ref().is_none_or(|last| {
-            round.now() > last.ended + AUDIT_INTERVAL || (is_ready && !last.is_ready)
+            round.timeline.now() > last.ended + AUDIT_INTERVAL || (is_ready && !last.is_ready)
         });
         if is_audit_due && self.audit(round).await.is_some() {
             return;
@@ -131,10 +133,10 @@ impl Workload {
             return;
         }
         if dataset.model() == "sql" && round.script.nodes > 1 {
-            if round.now() < self.last_sql_write + REPLICATED_WRITE_INTERVAL {
+            if round.timeline.now() < self.last_sql_write + REPLICATED_WRITE_INTERVAL {
                 return;
             }
-            self.last_sql_write = round.now();
+            self.last_sql_write = round.timeline.now();
         }
         self.counter += 1;
         let ids = self.ledgers[&dataset].writable_ids();
@@ -185,7 +187,7 @@ impl Workload {
 
 /// Runs the node's clients until the round ends.
 pub async fn run(round: Arc<Round>, node: usize) {
-    while round.phase() < Phase::Ended {
+    while round.timeline.phase() < Phase::Ended {
         round.workloads[node].lock().await.take_turn(&round).await;
         sleep(WRITE_INTERVAL).await;
     }

@@ -1,7 +1,7 @@
 //! Extracts the commands that the product suggests from its output.
 
-use super::cli::{Status, mentioned_models};
-use super::history::CommandRun;
+use super::cli::{CommandRun, Status};
+use crate::rounds::data::mentioned_models;
 
 const PROGRAM: &str = "aegis-updates ";
 /// The subcommands that the operator is willing to run, most preferred first. Others only display

@@ -1,0 +1,171 @@
+//! Runs rounds side by side and summarizes the harm that they found.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::isolation;
+use crate::rounds::env_number;
+
+const JOB_VARIABLE: &str = "ROUND_JOB";
+const DEFAULT_JOBS: u64 = 3;
+const ROUND_TIMEOUT: Duration = Duration::from_secs(840);
+
+/// A kind of round.
+#[derive(Clone, Copy)]
+pub struct Batch {
+    /// The name in `cargo xtask suites`.
+    pub suite: &'static str,
+    /// The test that runs one [`Job`].
+    pub test: &'static str,
+    /// Describes the choices of a seed.
+    pub describe: fn(u64) -> String,
+}
+
+/// The instructions for one round's process.
+#[derive(Serialize, Deserialize)]
+pub struct Job {
+    pub suite: String,
+    pub seed: u64,
+    pub directory: PathBuf,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub struct Outcome {
+    /// The first example of each kind of harm.
+    pub harms: BTreeMap<String, String>,
+    /// The faults that took effect.
+    pub faults: Vec<String>,
+    pub covered: Vec<String>,
+}
+
+impl Job {
+    pub fn from_environment() -> Option<Self> {
+        let job = std::env::var(JOB_VARIABLE).ok()?;
+        isolation::enter();
+        Some(serde_json::from_str(&job).unwrap())
+    }
+
+    pub fn save(&self, outcome: &Outcome) {
+        fs::write(
+            self.directory.join("outcome.json"),
+            serde_json::to_vec(outcome).unwrap(),
+        )
+        .unwrap();
+    }
+
+    async fn execute(&self, test: &str) -> Outcome {
+        let mut command = isolation::command(test, &self.directory);
+        command.env(JOB_VARIABLE, serde_json::to_string(self).unwrap());
+        let exit = timeout(ROUND_TIMEOUT, command.status()).await;
+        match fs::read(self.directory.join("outcome.json")) {
+            Ok(outcome) => serde_json::from_slice(&outcome).unwrap(),
+            Err(_) => Outcome {
+                harms: BTreeMap::from([("RoundFailed".to_owned(), format!("{exit:?}"))]),
+                ..Outcome::default()
+            },
+        }
+    }
+}
+
+/// Runs the rounds, and panics if any found harm.
+pub async fn run(batch: Batch, seeds: Vec<u64>) {
+    let started = Instant::now();
+    let slots = Arc::new(Semaphore::new(
+        env_number("JOBS").unwrap_or(DEFAULT_JOBS) as usize
+    ));
+    let mut rounds = JoinSet::new();
+    for seed in seeds {
+        let slot = slots.clone().acquire_owned().await.unwrap();
+        rounds.spawn(async move {
+            let outcome = run_and_print(batch, seed).await;
+            drop(slot);
+            (seed, outcome)
+        });
+    }
+    let outcomes = BTreeMap::from_iter(rounds.join_all().await);
+    let failed = outcomes
+        .values()
+        .filter(|outcome| !outcome.harms.is_empty())
+        .count();
+    let mut seeds_by_harm = BTreeMap::<&String, Vec<u64>>::new();
+    for (seed, outcome) in &outcomes {
+        for harm in outcome.harms.keys() {
+            seeds_by_harm.entry(harm).or_default().push(*seed);
+        }
+    }
+    for (harm, seeds) in seeds_by_harm {
+        println!("{harm}: seeds {seeds:?}");
+    }
+    // `cargo xtask suites` parses this line.
+    println!(
+        "net {}: runs={} violations={failed} seconds={} faults: {} covered: {}",
+        batch.suite,
+        outcomes.len(),
+        started.elapsed().as_secs(),
+        tally(outcomes.values().flat_map(|outcome| &outcome.faults)),
+        tally(outcomes.values().flat_map(|outcome| &outcome.covered))
+    );
+    assert_eq!(failed, 0, "rounds found harm");
+}
+
+async fn run_and_print(batch: Batch, seed: u64) -> Outcome {
+    let directory = isolation::directory(&format!("round{seed}-"));
+    let job = Job {
+        suite: batch.suite.to_owned(),
+        seed,
+        directory: directory.path().to_owned(),
+    };
+    let started = Instant::now();
+    let outcome = job.execute(batch.test).await;
+
+    let has_failed = !outcome.harms.is_empty();
+    let verdict = if has_failed { "FAILED" } else { "passed" };
+    let seconds = started.elapsed().as_secs();
+    let mut text = format!(
+        "seed {seed} {verdict} in {seconds} s: {}\n",
+        (batch.describe)(seed)
+    );
+    if has_failed || std::env::var_os("VERBOSE").is_some() {
+        let log = fs::read_to_string(job.directory.join("round.log")).unwrap();
+        let is_from_libtest =
+            |line: &str| matches!(line, "" | "." | "running 1 test") || line.starts_with("test ");
+        text.extend(
+            log.lines()
+                .filter(|line| !is_from_libtest(line))
+                .flat_map(|line| [line, "\n"]),
+        );
+    }
+    for (harm, example) in &outcome.harms {
+        text += &format!("  {harm}: {example}\n");
+    }
+    if has_failed {
+        let (kept, suite) = (isolation::keep(directory).await, batch.suite);
+        text += &format!(
+            "  files kept in: {}\n  to reproduce: cargo xtask suites --from {seed} --rounds 1 {suite}\n",
+            kept.display()
+        );
+    }
+    print!("{text}");
+    outcome
+}
+
+fn tally<'a>(names: impl Iterator<Item = &'a String>) -> String {
+    let mut counts = BTreeMap::<&str, usize>::new();
+    for name in names {
+        *counts.entry(name).or_default() += 1;
+    }
+    Vec::from_iter(counts.iter().map(|(name, count)| format!("{name}={count}"))).join(" ")
+}
+
+pub fn seeds_from_environment(default_count: u64) -> Vec<u64> {
+    let from = env_number("FROM").unwrap_or(0);
+    (from..from + env_number("ROUNDS").unwrap_or(default_count)).collect()
+}

@@ -1,0 +1,132 @@
+//! The choices that a seed makes for one round.
+
+use std::time::Duration;
+
+use aegis_updates_testbed::simulation::random::Random;
+
+use crate::profiles::etcd::{OLD, OLD_MINOR};
+use crate::profiles::lab::NODES;
+use crate::rounds::data::pick;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    Current,
+    /// It reads neither members nor alarms, and an alarm fails its health probe.
+    Released,
+}
+
+/// A point in the roll. If the roll skips it, the end of the roll counts.
+#[derive(Debug, Clone, Copy)]
+pub enum Moment {
+    RollStarted,
+    /// This many members have been stopped.
+    Stopped(usize),
+    /// The last of them responds again.
+    Returned(usize),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FaultKind {
+    Alarm,
+    Partition,
+    SlowStarts,
+    AbsentVoter,
+    KilledDaemon,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Fault {
+    pub kind: FaultKind,
+    pub moment: Moment,
+    pub node: usize,
+    pub duration: Duration,
+}
+
+#[derive(Debug)]
+pub struct Script {
+    pub profile: Profile,
+    pub old_version: &'static str,
+    pub reports_wrong_version: bool,
+    pub on_node_failure: &'static str,
+    pub faults: Vec<Fault>,
+    /// A command that the operator runs during the roll.
+    pub interruption: Option<(Moment, &'static str)>,
+    /// A command that the operator runs after the roll.
+    pub action: Option<&'static str>,
+}
+
+impl Script {
+    pub fn new(seed: u64) -> Self {
+        let random = &mut Random::new(seed);
+        let profile = pick(random, &[Profile::Current, Profile::Released]);
+        let reports_wrong_version = random.percent(25);
+        // A bad release does not get past the first member.
+        let stops = if reports_wrong_version { 1 } else { 3 };
+        let interruption = (
+            Moment::Returned(pick(random, &[1, 2])),
+            pick(random, &["rollback", "plan cancel"]),
+        );
+        let action = pick(
+            random,
+            &[
+                "rollback",
+                "rollback",
+                "node retry",
+                "restart",
+                "plan cancel",
+            ],
+        );
+        Self {
+            profile: match std::env::var("QUORUM_PROFILE").as_deref() {
+                Ok("current") => Profile::Current,
+                Ok("released") => Profile::Released,
+                Ok(other) => panic!("QUORUM_PROFILE must be current or released, not {other}"),
+                Err(_) => profile,
+            },
+            old_version: pick(random, &[OLD, OLD_MINOR]),
+            reports_wrong_version,
+            on_node_failure: pick(random, &["rollback-node", "rollback-all", "pause"]),
+            faults: choose_faults(random, stops),
+            interruption: random.percent(25).then_some(interruption),
+            action: random.percent(55).then_some(action),
+        }
+    }
+}
+
+fn choose_faults(random: &mut Random, stops: usize) -> Vec<Fault> {
+    let mut kinds = vec![
+        FaultKind::Alarm,
+        FaultKind::Alarm,
+        FaultKind::Partition,
+        FaultKind::SlowStarts,
+        FaultKind::AbsentVoter,
+        FaultKind::KilledDaemon,
+    ];
+    let mut faults = Vec::new();
+    for _ in 0..random.between(1, 2) {
+        let kind = pick(random, &kinds);
+        kinds.retain(|other| *other != kind);
+        let count = stops.min(pick(random, &[1, 2, 2, 3]));
+        let moment = match kind {
+            // These matter only if another stop follows.
+            FaultKind::SlowStarts | FaultKind::AbsentVoter => {
+                pick(random, &[Moment::RollStarted, Moment::Returned(1)])
+            }
+            _ if random.percent(10) => Moment::RollStarted,
+            _ => pick(random, &[Moment::Stopped(count), Moment::Returned(count)]),
+        };
+        let seconds = match kind {
+            FaultKind::KilledDaemon => random.between(2, 7),
+            FaultKind::Partition => random.between(6, 13),
+            // Longer than the grace periods for health and for quorum loss.
+            _ => random.between(13, 18),
+        };
+        faults.push(Fault {
+            kind,
+            moment,
+            node: pick(random, &NODES),
+            duration: Duration::from_secs(seconds),
+        });
+    }
+    faults
+}
