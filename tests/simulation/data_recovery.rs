@@ -74,3 +74,14 @@ fn release_that_harms_data_at_its_start_is_rolled_back_without_an_operator() {
         }
     }
 }
+
+/// In this seed, one node holds a slot with missing data while the other two keep crashing.
+#[test]
+fn advice_repairs_nodes_that_block_each_other() {
+    let world = simulate(18_128, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

@@ -186,3 +186,37 @@ fn advice_restarts_a_cluster_whose_members_have_all_failed() {
         assert_recovers(&mut world);
     }
 }
+
+#[test]
+fn member_that_is_down_is_not_rolled_back_after_the_version_has_risen() {
+    let quorum = QuorumConfig {
+        has_group_probes: true,
+        ..QuorumConfig::default()
+    };
+    let mut world = roll_until(3, quorum);
+    world.settle();
+    // The version rises just after the rollback has started, while one member hangs.
+    world.members[1]
+        .host
+        .process
+        .as_mut()
+        .unwrap()
+        .unhealthy_until_ms = u64::MAX;
+    world.run_until(3_000, |_| false);
+    world.schedule(world.now, Event::RollBack(PLAN));
+    assert!(world.run_until(10_000, |world| {
+        world
+            .oracle
+            .state
+            .active_plan()
+            .is_some_and(|it| it.all_staged())
+    }));
+    world.quorum.is_version_raised = true;
+    for id in world.member_ids() {
+        world.send_sample(id);
+    }
+    let starts = start_counts(&world);
+    world.run_until(60_000, |_| false);
+    assert!(world.oracle.state.active_plan().is_none());
+    assert_eq!(start_counts(&world), starts);
+}

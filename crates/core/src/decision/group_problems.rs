@@ -83,7 +83,9 @@ fn several_leaders(view: &ClusterView, at_least: Millis) -> Option<String> {
 
 fn alarm(view: &ClusterView) -> Option<String> {
     let alarm = view.groups().find_map(|(_, group)| group.alarm.as_ref())?;
-    Some(format!("the database has raised an alarm: {alarm}"))
+    Some(format!(
+        "the database has raised an alarm: {alarm}; remove its cause, and clear it with the database's own tools"
+    ))
 }
 
 /// Reports voters that are down and have no daemon. They can be told from the nodes only while every

@@ -12,8 +12,8 @@ use crate::base::duration::{Millis, format_duration};
 use crate::base::failure::Class;
 use crate::base::limits::{ISOLATED_AFTER, PERMIT_WAIT, RECONNECT_GRACE};
 use crate::base::shared::sorted_lookup;
-use crate::decision::{quorum, recovery};
-use crate::fleet::intent::Goal;
+use crate::decision::{no_return, quorum, recovery};
+use crate::fleet::intent::{Goal, PermitKind};
 use crate::fleet::node::Node;
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::plan::{Plan, Status};
@@ -99,6 +99,7 @@ pub fn failure_due(state: &State, view: &ClusterView, plan: &Plan) -> Option<Com
             }
             fail_if_unhealthy(state, view, plan, node, host, progress)
                 .or_else(|| fail_if_process_not_found(state, plan, node, host, progress))
+                .or_else(|| fail_if_past_no_return(view, plan, node))
                 .or_else(|| fail_if_overdue(state, plan, node, host, progress))
                 .or_else(|| give_up_if_unreachable(plan, node, host, progress))
         })
@@ -155,6 +156,15 @@ fn fail_if_process_not_found(
     let is_lasting = state.run_ms().saturating_sub(progress.since_run_ms) > RECONNECT_GRACE.0;
     (plan.is_advancing() && is_staging && is_lasting)
         .then(|| fail(plan, node, Class::StagingFailed, problem))
+}
+
+/// Fails a rollback that can never get its permit.
+fn fail_if_past_no_return(view: &ClusterView, plan: &Plan, node: &Node) -> Option<Command> {
+    let intent = node.intent.as_ref().filter(|_| node.result.is_none())?;
+    let blocked = no_return::check_rollback(view, node).err()?;
+    let is_waiting =
+        is_in_progress(plan, node, &intent.goal) && node.open_permit(PermitKind::Restart).is_none();
+    is_waiting.then(|| fail(plan, node, Class::ApplyFailed, blocked.detail))
 }
 
 /// Fails a node whose host is reachable but has not finished a step well after the host's own

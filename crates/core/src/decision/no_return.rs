@@ -1,7 +1,11 @@
 //! Detects the point of no return that a database reports, such as a rise of etcd's cluster version.
 
 use crate::base::version::Cluster;
+use crate::fleet::group::check_version;
+use crate::fleet::intent::Goal;
+use crate::fleet::node::Node;
 use crate::fleet::view::ClusterView;
+use crate::plans::gates::{BlockedGate, Gate};
 use crate::plans::plan::Plan;
 use crate::plans::version::{is_below, is_older};
 use crate::state_machine::commands::{Command, RecordNoReturn};
@@ -35,4 +39,21 @@ pub fn next(state: &State, view: &ClusterView) -> Option<Command> {
             .into(),
         )
     })
+}
+
+/// Blocks a rollback to a version that any member reports as too old. The host checks this too, but
+/// cannot while its own database is down.
+pub fn check_rollback(view: &ClusterView, node: &Node) -> Result<(), BlockedGate> {
+    let intent = node
+        .intent
+        .as_ref()
+        .filter(|it| it.backup_to_restore.is_none());
+    let Some(Goal::Rollback { target, .. }) = intent.map(|it| &it.goal) else {
+        return Ok(());
+    };
+    let mut limits = view
+        .groups()
+        .filter_map(|(_, group)| group.min_version.as_ref()?.as_ref().ok());
+    let result = limits.try_for_each(|min_version| check_version(&target.version, min_version));
+    result.map_err(|detail| BlockedGate::new(Gate::SafeToStop, detail))
 }

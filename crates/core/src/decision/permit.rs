@@ -7,7 +7,7 @@
 
 use crate::base::ids::NodeName;
 use crate::base::limits::CACHE_BARRIER_MAX;
-use crate::decision::{gates, order, recovery};
+use crate::decision::{gates, no_return, order, recovery};
 use crate::fleet::intent::{Goal, Permit};
 use crate::fleet::view::{ClusterView, Host};
 use crate::plans::gates::{BlockedGate, Gate};
@@ -41,6 +41,7 @@ pub fn check_permit(
     let plan = state.plan(intent.plan)?;
     let to_refusal = |blocked| Refusal::GateShut { blocked };
     gates::quorum_acknowledged(view).map_err(to_refusal)?;
+    no_return::check_rollback(view, node).map_err(to_refusal)?;
     let other_databases = || gates::other_databases(state, view, plan, node).map_err(to_refusal);
     match intent.goal {
         Goal::Update { .. } if recovery::repairs(state, view, plan, node) => {}

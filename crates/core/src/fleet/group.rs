@@ -3,6 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::plans::version::is_below;
+
 /// One member's view of its group. A field is `None` if the adapter has no probe for it, and `Err`
 /// if that probe gave no result.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,4 +32,14 @@ pub struct GroupMember {
     pub is_voter: bool,
     /// This host probed the member and found it caught up. It probes only members without a daemon.
     pub is_caught_up: bool,
+}
+
+/// Returns the reason if `version` cannot run in a group with this minimum version.
+pub fn check_version(version: &str, min_version: &str) -> Result<(), String> {
+    if is_below(version, min_version) {
+        return Err(format!(
+            "the database is past its point of no return: it requires at least version {min_version}, so {version} would not start"
+        ));
+    }
+    Ok(())
 }

@@ -11,6 +11,7 @@ use super::{data_checks, restore, work};
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
 use crate::base::failure::Class;
+use crate::fleet::group::check_version;
 use crate::fleet::observation::IntentResult;
 use crate::plans::progress::Step;
 use crate::plans::spec::Binary;
@@ -35,16 +36,14 @@ pub(super) fn refuse_old_version(
     let version = &target.version;
     let running = probe.database.version.as_deref();
     let detail = match probe.replication.as_ref()?.group.min_version.as_ref()? {
-        Ok(min_version) if is_below(version, min_version) => format!(
-            "the database is past its point of no return: it requires at least version {min_version}, so {version} would not start"
-        ),
+        Ok(min_version) => check_version(version, min_version).err()?,
         Err(why) if running.map_or(work.is_rollback(), |running| is_below(version, running)) => {
             if context.elapsed(work.since_ms) < MIN_VERSION_TIMEOUT.0 {
                 return Some(Flow::Wait);
             }
             format!("cannot tell whether the database still accepts {version}: {why}")
         }
-        Ok(_) | Err(_) => return None,
+        Err(_) => return None,
     };
     let class = if step == Step::Staging {
         Class::StagingFailed
