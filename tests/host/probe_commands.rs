@@ -137,7 +137,10 @@ async fn only_voters_without_a_daemon_are_probed() {
     let members = group.members.unwrap().unwrap();
     let caught_up: Vec<bool> = members.iter().map(|it| it.is_caught_up).collect();
     assert_eq!(caught_up, [false, false, true, false, false, false]);
-    assert_eq!(members[5].name, u64::MAX.to_string());
+    assert_eq!(
+        members[5].name,
+        "18446744073709551615 (hex ffffffffffffffff)"
+    );
     let calls = read(&directory, "calls");
     assert_eq!(calls.lines().count(), 3, "{calls}");
 }

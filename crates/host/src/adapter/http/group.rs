@@ -48,8 +48,12 @@ impl MemberPointers {
         let address = text(&self.address).map(|url| host_and_port(&url).to_owned());
         let address = address.filter(|it| is_plain_address(it));
         let name = self.name.as_deref().and_then(text);
+        // etcd's API has decimal IDs, but its tools print and expect hexadecimal ones.
+        let label = id
+            .parse()
+            .map_or_else(|_| id.clone(), |it: u64| format!("{it} (hex {it:x})"));
         let member = GroupMember {
-            name: quote(name.as_ref().or(address.as_ref()).unwrap_or(&id), &[]),
+            name: quote(name.as_ref().or(address.as_ref()).unwrap_or(&label), &[]),
             id,
             is_voter: !is_true(entry, self.learner.as_deref()),
             is_caught_up: false,
