@@ -54,19 +54,14 @@ fn rank<'a>(
     );
     // A node that is marked down or holds a slot is already out of rotation, so updating it costs no
     // capacity.
-    let is_in_service = (node.slot.is_none(), node.marked_down.is_none());
+    let sample = host.and_then(Host::fresh_sample);
+    let is_in_service = (
+        node.slot.is_none() || sample.is_none(),
+        node.marked_down.is_none(),
+    );
     // A database that responds has to wait for those that do not.
-    let responds = host
-        .and_then(Host::fresh_sample)
-        .is_none_or(Sample::responds);
-    (
-        !is_unhealthy,
-        responds,
-        zone,
-        is_in_service,
-        is_leader,
-        &node.name,
-    )
+    let health = (!is_unhealthy, sample.is_none_or(Sample::responds));
+    (health, zone, is_in_service, is_leader, &node.name)
 }
 
 /// Returns the named nodes in rollback order: unhealthy nodes first, the leader's node last, and

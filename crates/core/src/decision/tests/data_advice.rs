@@ -250,11 +250,14 @@ fn refused_rollback_can_be_repeated_while_every_node_is_down() {
             refuse_rollback(&mut fixture, number, "sql");
         }
         let down = wait(&fixture, "database_down");
-        let mut expected = vec!["doctor", "rollback p-1 --accept-loss sql"];
-        if nodes == 1 {
-            expected.insert(1, "roll VERSION --allow-downtime");
-        }
-        assert_eq!(commands(&down), expected);
+        let roll = match nodes {
+            1 => "roll VERSION --allow-downtime",
+            _ => "roll VERSION --min-available 0 --allow-downtime --max-unavailable 3",
+        };
+        assert_eq!(
+            commands(&down),
+            ["doctor", roll, "rollback p-1 --accept-loss sql"]
+        );
         fixture.commit(rollback());
         assert!(first_granted(&mut fixture).is_some());
     }
@@ -271,7 +274,7 @@ fn roll_gets_the_flags_that_the_cluster_needs() {
     fixture.set_unhealthy(1, 60_000);
     fixture.set_unhealthy(2, 60_000);
     set_running(&mut fixture, 3, "new");
-    let expected = "roll 1.1.0 --min-available 1 --allow-downtime";
+    let expected = "roll 1.1.0 --min-available 1 --allow-downtime --max-unavailable 2";
     assert!(commands(&wait(&fixture, "database_down")).contains(&expected));
 }
 
