@@ -220,3 +220,14 @@ fn member_that_is_down_is_not_rolled_back_after_the_version_has_risen() {
     assert!(world.oracle.state.active_plan().is_none());
     assert_eq!(start_counts(&world), starts);
 }
+
+/// In this seed, an alarm ends while a node without a slot is still out of rotation.
+#[test]
+fn update_waits_for_a_recovered_node_to_return() {
+    let world = simulate(716, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

@@ -32,6 +32,7 @@ pub fn for_update(state: &State, view: &ClusterView, plan: &Plan, node: &Node) -
     blocked.extend(safe_to_stop(view, node).err());
     blocked.extend(replication::check_candidate(view, node).err());
     blocked.extend(group_problems::check(view, plan, node).err());
+    blocked.extend(others_in_rotation(state, view, plan, node).err());
     // The checks above already name a member that is down.
     if blocked.is_empty() {
         blocked.extend(other_databases(state, view, plan, node).err());
@@ -164,6 +165,33 @@ fn membership(
         return Err(BlockedGate::new(Gate::Membership, detail));
     }
     Ok(())
+}
+
+/// Waits for a node that has recovered after a failed plan to return to rotation. It may have no slot
+/// any more, and would count as available. A node that reports a problem will not return unaided.
+fn others_in_rotation(
+    state: &State,
+    view: &ClusterView,
+    plan: &Plan,
+    node: &Node,
+) -> Result<(), BlockedGate> {
+    let is_returning = |other: &&Node| {
+        other.database.drained
+            && !replication::is_excluded(plan, other)
+            && view
+                .fresh_sample(&other.name)
+                .is_some_and(|it| it.healthy && !it.ready && it.remarks.problem.is_none())
+    };
+    match state
+        .other_nodes_without_slot(&node.name)
+        .find(is_returning)
+    {
+        Some(other) if !plan.strategy.allow_downtime && !node.database.drained => {
+            let detail = format!("{} is still returning to rotation", other.name);
+            Err(BlockedGate::new(Gate::Outsiders, detail))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Checks that the node's host recently reported that its database can be stopped.
