@@ -248,7 +248,20 @@ fn add_log_hint(context: &StepContext, class: Class, detail: String) -> String {
         .filter(|_| class == Class::HealthGateFailed);
     let hint =
         (!manager.log_hint.is_empty()).then(|| format!("database log: {}", manager.log_hint));
-    let parts: Vec<String> = [Some(detail), cause, hint].into_iter().flatten().collect();
+    let is_down = context
+        .memory
+        .probe
+        .as_ref()
+        .is_some_and(|it| !it.responds());
+    let has_fallback = context
+        .work()
+        .is_some_and(|it| it.past_commit_point && it.working_binary.is_some());
+    let fallback = (is_down && has_fallback)
+        .then(|| "the host will try to reinstall the binary that worked".to_owned());
+    let parts: Vec<String> = [Some(detail), fallback, cause, hint]
+        .into_iter()
+        .flatten()
+        .collect();
     parts.join("; ")
 }
 

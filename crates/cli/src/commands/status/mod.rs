@@ -281,7 +281,10 @@ fn last_update_lines(update: &NewestUpdate, is_idle: bool) -> Vec<String> {
         (_, Some(plan)) if update.back.is_empty() => {
             format!("{to} was rolled back by {plan}, {ago}")
         }
-        (_, Some(plan)) => format!("{to} was partially rolled back by {plan}, {ago}"),
+        (_, Some(plan)) => format!(
+            "{to} is still on {} after the rollback {plan}, {ago}; see `aegis-updates plan show {plan}`",
+            format_names(&update.back.iter().map(|it| it.as_str()).collect::<Vec<_>>())
+        ),
         (PlanStatus::Cancelled, _) if update.back.is_empty() => {
             format!("{to} was cancelled {ago}, and no node runs it")
         }
