@@ -85,3 +85,14 @@ fn advice_repairs_nodes_that_block_each_other() {
         world.oracle.violation()
     );
 }
+
+/// In this seed, an older release is suggested while every node is between two crashes.
+#[test]
+fn advice_allows_a_downgrade_of_nodes_that_are_down() {
+    let world = simulate(8_537, false);
+    assert!(
+        !world.oracle.has_violation(),
+        "{:?}",
+        world.oracle.violation()
+    );
+}

@@ -18,6 +18,7 @@ use crate::plans::version::{is_older, is_same};
 use crate::releases::quarantine::Quarantine;
 use crate::state_machine::commands::plan::roll_back_plan::{failed_rollback_target, targets};
 use crate::state_machine::no_return;
+use crate::state_machine::restart::version_of;
 use crate::state_machine::state::State;
 
 /// The most remedies to suggest. A longer list does not help during an incident.
@@ -184,8 +185,10 @@ fn roll_forward_remedy(
         _ => RemedyRank::RollForward,
     };
     let runs_newer_version = |node: &Node| {
-        let running = node.database.version.as_deref().unwrap_or_default();
-        is_older(version, running)
+        // A database that keeps crashing reports its version again before the command is typed.
+        let installed = || version_of(state, node.database.installed?);
+        let running = node.database.version.clone().or_else(installed);
+        running.is_some_and(|running| is_older(version, &running))
     };
     // The installed file differs from the running binary after an interrupted swap or an external
     // change. The running binary is then the rollback target.
