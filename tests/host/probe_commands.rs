@@ -1,5 +1,5 @@
-//! Tests the `http` adapter with endpoints that are commands. Shell scripts stand in for a
-//! database's client, and files for its members.
+//! Tests the `http` adapter with endpoints that are commands. Shell scripts simulate the
+//! database's client, and files hold the state of its members.
 
 use std::fs;
 use std::time::Duration;

@@ -22,7 +22,7 @@ use crate::process::{active_clients, recent_senders};
 /// Connections are polled, because the kernel sends no notification when one closes.
 const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A connection from a peer's host that still sends this long after the drain is taken for a replica,
-/// which acknowledges for ever. A balancer on that host only waits for its last responses by then.
+/// which sends acknowledgements continuously. By then, a balancer on that host has stopped sending.
 const REPLICA_AFTER: Duration = Duration::from_secs(2);
 
 impl Executor {
