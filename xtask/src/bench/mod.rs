@@ -34,11 +34,12 @@ pub fn execute(arguments: &[String]) -> Result<(), Failure> {
     }
     packages::install_missing(&[("etcd", "etcd-server"), ("etcdctl", "etcd-client")])?;
     let suite = Benchmarks::build(&setup::build_env()?)?;
-    let mut rows = rotation_rows(&suite)?;
-    rows.extend(conversion_rows(&suite)?);
-    rows.push(etcd_roll_row(&suite)?);
+    let mut rows = vec![etcd_roll_row(&suite)?];
     rows.extend(failover_rows(&suite)?);
     rows.extend(cost_rows(&suite)?);
+    // These write gigabytes, after which a virtual disk can stall any sync for over 100 ms.
+    rows.extend(conversion_rows(&suite)?);
+    rows.extend(rotation_rows(&suite)?);
     print!("{}", format_table(&rows));
     // This fails if there is an election.
     suite.run_daemon_benchmark(
@@ -93,7 +94,7 @@ fn conversion_rows(suite: &Benchmarks) -> Result<Vec<Row>, Failure> {
 }
 
 fn etcd_roll_row(suite: &Benchmarks) -> Result<Row, Failure> {
-    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[])?;
+    let etcd = suite.run_daemon_benchmark("measure::etcd_roll::etcd_roll", &[("N", "11")])?;
     Ok(Row {
         label: "Longest write pause in an etcd roll".to_owned(),
         ours: find_value(&etcd, "rolled_us")? / 1_000.0,
