@@ -232,3 +232,17 @@ fn refused_rollback_names_the_login_first() {
         assert!(text.ends_with("To proceed anyway, add --accept-loss vault"));
     });
 }
+
+#[test]
+fn refused_login_reports_the_settings_that_were_not_exported() {
+    with_host(DataConfig::default(), |host| {
+        let rollback = DataTask::recovery(running(host));
+        run(host, &update_to("new"));
+        host.host.data.login_refused_until_ms = u64::MAX;
+        let findings = complete(procedure::protect(host, &rollback))
+            .unwrap()
+            .findings;
+        let is_reported = |it: &Finding| matches!(it, Finding::SettingsNotExported(_));
+        assert!(findings.iter().any(is_reported), "{findings:?}");
+    });
+}

@@ -41,7 +41,11 @@ pub(super) async fn export(
     }
     match &mut facts.live {
         Live::Stopped => return Ok(None),
-        Live::Uncounted { why, .. } if why.is_login() => return Ok(None),
+        Live::Uncounted { why, .. } if why.is_login() => {
+            // The rehearsal has reported a missing login, but a password can change after it.
+            let is_refused = *why == Unknown::LoginRefused;
+            return Ok(is_refused.then(|| Finding::SettingsNotExported(why.clone())));
+        }
         Live::Uncounted { in_use, .. } if carry.is_export_current(memory) => {
             in_use.clear();
             return Ok(None);
