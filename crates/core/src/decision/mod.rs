@@ -17,6 +17,7 @@ pub mod ca_rotation;
 pub mod data_advice;
 pub mod decide;
 mod degraded;
+mod disk_faults;
 pub mod down_hosts;
 pub mod gates;
 mod group_problems;

@@ -9,6 +9,7 @@
 //! This module makes no decisions. `decision` and `state_machine` do.
 
 pub mod ca_rotation;
+pub mod disk;
 pub mod group;
 pub mod intent;
 pub mod label;

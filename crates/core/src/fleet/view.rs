@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::ca_rotation;
+use super::disk::DiskFault;
 use super::group::Group;
 use crate::base::digest::Digest;
 use crate::base::duration::Millis;
@@ -133,6 +134,8 @@ pub struct Host {
     pub probe_result: Option<bool>,
     /// The time since such a probe last found the database serving.
     pub since_last_serving: Option<Millis>,
+    /// The fault in the host's last disk report. It does not expire, because it can stop the daemon.
+    pub disk_fault: Option<Arc<DiskFault>>,
     /// The CA rotation step that the host has completed, according to its newest sample.
     pub ca_rotation_step: Option<ca_rotation::Step>,
     /// The log index that the host's member had applied at that sample. Older daemons do not report

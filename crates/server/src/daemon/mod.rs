@@ -12,6 +12,7 @@ pub mod bootstrap;
 mod clone_check;
 mod data_directory;
 pub mod data_helper;
+mod disk_monitor;
 pub mod doctor;
 mod error;
 pub mod host;

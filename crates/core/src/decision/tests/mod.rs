@@ -11,6 +11,7 @@ mod data_advice;
 mod gates;
 
 mod deadlines;
+mod disk_faults;
 
 mod order;
 

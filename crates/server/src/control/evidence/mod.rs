@@ -20,6 +20,7 @@ use aegis_updates_core::base::limits::{HEALTH_AGE_MAX, QUORUM_ACK_AGE_MAX};
 use aegis_updates_core::base::shared::sorted_lookup;
 use aegis_updates_core::base::version;
 use aegis_updates_core::fleet::ca_rotation::Step;
+use aegis_updates_core::fleet::disk::DiskFault;
 use aegis_updates_core::fleet::view::{ClusterView, Host, Liveness, Sample, Voter};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::view::{ConsensusView, Replication, Role};
@@ -36,6 +37,8 @@ const LAG_MAX: u64 = 128;
 pub struct SampleStore {
     samples: Mutex<Option<TermSamples>>,
     arrived: Notify,
+    /// Every voter stores these across terms, because the daemon that a fault stops may be the leader.
+    disk_faults: Mutex<BTreeMap<NodeName, Arc<DiskFault>>>,
     /// The previous view, kept only to reuse its allocation. With a thousand hosts, allocating a
     /// view costs more than making a decision.
     previous_view: Mutex<Arc<ClusterView>>,
@@ -139,6 +142,33 @@ impl SampleStore {
         }
     }
 
+    /// Records a member's disk report. `None` clears its fault.
+    pub fn record_disk(&self, state: &State, from: MemberId, fault: Option<DiskFault>) {
+        let Some(node) = state.nodes.values().find(|node| node.member == from) else {
+            return;
+        };
+        let mut faults = self
+            .disk_faults
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        match fault {
+            Some(fault) => faults.insert(node.name.clone(), Arc::new(fault)),
+            None => faults.remove(&node.name),
+        };
+    }
+
+    fn add_disk_faults(&self, hosts: &mut BTreeMap<NodeName, Host>) {
+        let faults = self
+            .disk_faults
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        for (name, fault) in faults.iter() {
+            if let Some(host) = hosts.get_mut(name) {
+                host.disk_fault = Some(fault.clone());
+            }
+        }
+    }
+
     /// Waits for the next sample. Each sample wakes one waiter.
     pub async fn wait_for_sample(&self) {
         self.arrived.notified().await;
@@ -174,6 +204,7 @@ impl SampleStore {
         } else {
             hosts.clear()
         }
+        self.add_disk_faults(&mut hosts);
         *cached_view = Arc::new(ClusterView {
             local_member: Some(MemberId(consensus.id)),
             is_leader: leading && term.number == consensus.term && term.opened,
@@ -275,6 +306,7 @@ impl TermSamples {
                 .map(|at| Millis(millis(since(at)))),
             ca_rotation_step: record.rotation_step,
             applied: record.applied,
+            disk_fault: None,
         }
     }
 }

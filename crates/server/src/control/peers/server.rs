@@ -97,6 +97,14 @@ async fn dispatch(
             })
             .await
         }
+        wire::DISK => {
+            handle(&body, async |fault| {
+                let replica = member_service.replica();
+                let state = replica.state();
+                replica.evidence().record_disk(&state, from, fault);
+            })
+            .await
+        }
         wire::EXPLAIN => handle(&body, async |()| member_service.handle_explain()).await,
         wire::HOSTS => handle(&body, async |()| member_service.handle_hosts()).await,
         wire::OWN_HOST => handle(&body, async |()| member_service.local_status()).await,

@@ -28,6 +28,8 @@ use crate::control::service::{MembershipAction, WriteError};
 pub const SUBMIT: &str = "/peer/submit";
 pub const PERMIT: &str = "/peer/permit";
 pub const SAMPLE: &str = "/peer/sample";
+/// Reports the sender's disk fault to a voter, or that it has none. Older daemons lack this path.
+pub const DISK: &str = "/peer/disk";
 /// Returns what the cluster is waiting for, as the leader sees it.
 pub const EXPLAIN: &str = "/peer/explain";
 pub const HOSTS: &str = "/peer/hosts";

@@ -234,6 +234,7 @@ impl LeaderState {
             .as_ref()
             .map_or(self.since_ms, |(time_ms, _)| *time_ms);
         HostView {
+            disk_fault: None,
             liveness: host_liveness,
             unreachable_for: age_of(last_sample_ms),
             unhealthy_for: record.unhealthy_since_ms.map(age_of),
