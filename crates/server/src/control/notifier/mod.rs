@@ -9,6 +9,7 @@
 
 pub mod message;
 mod receiver;
+mod transport;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -5,17 +5,14 @@ use std::time::Duration;
 
 use aegis_updates_host::binary::FetchConfig;
 use aegis_updates_host::subprocess;
-use aegis_updates_http_client::{builder, root_cause};
 use aws_lc_rs::hmac;
-use reqwest::StatusCode;
 use serde::{Deserialize, Serialize};
 
 use super::message::Message;
+use super::transport::post;
 
 /// The time limit for one request, or for the command.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// The header with the timestamp and the signature, a hex-encoded HMAC-SHA256 of `TIME.BODY`.
-const SIGNATURE_HEADER: &str = "x-aegis-updates-signature";
+pub(super) const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The `[notify]` section of the configuration. It must be the same on every host, because any host
 /// can become the leader. It involves secrets, so it is not replicated through the log.
@@ -168,41 +165,6 @@ impl Receiver<'_> {
             }
         }
     }
-}
-
-async fn post(
-    network: &FetchConfig,
-    url: &str,
-    body: String,
-    signature: Option<String>,
-) -> Result<(), DeliveryError> {
-    let client = builder(network.trust().map_err(|error| error.to_string())?);
-    let client = client
-        .redirect(reqwest::redirect::Policy::none())
-        .timeout(DELIVERY_TIMEOUT);
-    let client = network
-        .proxies(|name| std::env::var(name).ok())
-        .apply(client);
-    let client = client.map_err(|error| error.to_string())?.build();
-    let client = client.map_err(|error| root_cause(&error))?;
-    let mut request = client.post(url).header("content-type", "application/json");
-    if let Some(signature) = signature {
-        request = request.header(SIGNATURE_HEADER, signature);
-    }
-    // The URL can contain a secret, so it is removed from errors.
-    let response = request.body(body).send().await;
-    let status = response
-        .map_err(|error| root_cause(&error.without_url()))?
-        .status();
-    if status.is_success() {
-        return Ok(());
-    }
-    let is_retryable =
-        [StatusCode::REQUEST_TIMEOUT, StatusCode::TOO_MANY_REQUESTS].contains(&status);
-    Err(DeliveryError {
-        why: format!("it returned {status}"),
-        is_permanent: status.is_client_error() && !is_retryable,
-    })
 }
 
 /// Returns the value of the signature header for `body`.
