@@ -35,6 +35,7 @@ pub mod serve;
 mod stored_format;
 mod supervisor_commands;
 pub mod systemd_unit;
+mod unit_environment;
 mod worker;
 
 pub use self::bootstrap::{Error as FormError, Formed, init, join};

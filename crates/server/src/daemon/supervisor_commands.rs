@@ -5,11 +5,15 @@
 //! group, PM2 kills its process tree, or the kernel runs out of memory.
 
 use std::ffi::OsString;
+use std::io;
 use std::path::Path;
+use std::sync::OnceLock;
 
 use aegis_updates_host::files;
 use aegis_updates_host::files::io_context;
 use aegis_updates_host::process::proc;
+
+use super::unit_environment;
 
 /// Returns the commands to try in order: a transient systemd unit if possible, then a detached
 /// process.
@@ -45,22 +49,32 @@ fn can_create_unit() -> bool {
 /// unless the daemon is a systemd service that runs as root. It creates a service unit, because a
 /// scope unit would inherit the sandbox.
 pub fn transient_unit() -> Option<Vec<OsString>> {
+    static PREFIX: OnceLock<io::Result<Vec<OsString>>> = OnceLock::new();
     if !can_create_unit() {
         return None;
     }
+    match PREFIX.get_or_init(|| unit_prefix(std::env::vars())) {
+        Ok(prefix) => Some(prefix.clone()),
+        Err(error) => {
+            tracing::error!(%error, "failed to store the environment for transient units");
+            None
+        }
+    }
+}
+
+/// Builds a `systemd-run` prefix that passes on the daemon's configuration variables.
+fn unit_prefix(variables: impl Iterator<Item = (String, String)>) -> io::Result<Vec<OsString>> {
     let mut args = ["systemd-run", "--quiet", "--collect"]
         .map(OsString::from)
         .to_vec();
-    // Only names are passed, so that no value appears in the process list.
-    let variables = std::env::vars_os().map(|(name, _)| name);
-    let daemon_variables =
-        variables.filter(|name| name.to_string_lossy().starts_with("AEGIS_UPDATES_"));
-    args.extend(daemon_variables.map(|name| {
-        let mut arg = OsString::from("--setenv=");
-        arg.push(name);
-        arg
-    }));
-    Some(args)
+    let variables: Vec<_> = variables
+        .filter(|(name, _)| name.starts_with("AEGIS_UPDATES_"))
+        .collect();
+    if !variables.is_empty() {
+        let setting = unit_environment::file_setting(&variables)?;
+        args.push(format!("--property={setting}").into());
+    }
+    Ok(args)
 }
 
 /// Completes the `systemd-run` command for the supervisor. With `KillMode=process`, stopping the
@@ -78,4 +92,21 @@ fn unit_command(mut args: Vec<OsString>, supervisor_command: &[OsString]) -> Vec
     args.extend(properties.map(|property| format!("--property={property}").into()));
     args.extend_from_slice(supervisor_command);
     args
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn transient_unit_gets_variables_only_through_a_file() {
+        let variables =
+            ["AEGIS_UPDATES_TOKEN", "OTHER"].map(|name| (name.to_owned(), "horse".to_owned()));
+        let args = unit_prefix(variables.into_iter()).unwrap();
+        assert_eq!(args.len(), 4, "{args:?}");
+        let property = args[3].to_str().unwrap();
+        let path = property.strip_prefix("--property=EnvironmentFile=");
+        let text = std::fs::read_to_string(path.unwrap()).unwrap();
+        assert_eq!(text, "AEGIS_UPDATES_TOKEN=\"horse\"\n");
+    }
 }

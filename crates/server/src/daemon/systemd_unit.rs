@@ -117,18 +117,18 @@ impl DaemonUnit {
 
     /// Returns a `systemd-run` command that waits for a program with this unit's sandbox and
     /// environment. The caller appends the program and its arguments.
-    pub fn sandboxed_command(&self) -> Command {
+    pub fn sandboxed_command(&self) -> std::io::Result<Command> {
         let mut command = Command::new("systemd-run");
         command.args(["--quiet", "--collect", "--pipe", "--wait"]);
         let definition = self
             .definition
             .replace("%i", self.instance.as_deref().unwrap_or_default());
         command.args(
-            sandbox_settings(&definition)
+            super::unit_environment::conceal(sandbox_settings(&definition))?
                 .iter()
                 .map(|setting| format!("--property={setting}")),
         );
-        command
+        Ok(command)
     }
 }
 
