@@ -2,6 +2,16 @@
 //!
 //! Heartbeats and votes must be handled within milliseconds. They must not wait behind API
 //! requests, plans or database probes, or behind other processes on a busy host.
+//!
+//! # Raft's safety requires exactly one worker thread
+//!
+//! In openraft 0.10.0-alpha.37, a replication task checks that its leader is still current, and then
+//! reads the commit index (`StreamState::next_request`). If Raft's core runs between those reads,
+//! the request combines an old term's entries with a later term's commit index, and a follower can
+//! apply an entry that was never committed. There is no `.await` between the reads, so this cannot
+//! happen while both tasks share one thread. For the same reason, do not drive Raft with `block_on`.
+//!
+//! openraft 0.10.2 fixes this: <https://github.com/databendlabs/openraft/issues/2245>.
 
 use std::io;
 
@@ -17,8 +27,8 @@ pub struct RaftRuntime(Option<Runtime>);
 
 impl RaftRuntime {
     pub fn start() -> io::Result<Self> {
-        // One thread is enough. Its tasks take microseconds, less than it costs to wake a second
-        // thread.
+        // A second worker would be unsafe: see the module documentation. An explicit count also
+        // overrides `TOKIO_WORKER_THREADS`.
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("consensus")
@@ -54,5 +64,28 @@ fn raise_priority() {
     // On Linux this affects only the calling thread, not the whole process.
     if let Err(error) = setpriority_process(None, PRIORITY) {
         tracing::debug!(%error, "failed to raise the priority of the Raft thread");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use tokio::runtime::Handle;
+
+    use super::RaftRuntime;
+
+    #[tokio::test]
+    async fn raft_tasks_share_one_worker_thread() {
+        let runtime = RaftRuntime::start().unwrap();
+        let observed = runtime.run(async {
+            let spawned_on = tokio::spawn(async { thread::current().id() }).await;
+            let workers = Handle::current().metrics().num_workers();
+            (workers, thread::current().id(), spawned_on.unwrap())
+        });
+        let (workers, started_on, spawned_on) = observed.await.unwrap();
+        assert_eq!(workers, 1, "openraft is only safe on one worker thread");
+        assert_eq!(started_on, spawned_on);
+        assert_ne!(started_on, thread::current().id());
     }
 }
