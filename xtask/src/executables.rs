@@ -73,6 +73,21 @@ pub fn build_test(build_env: &BuildEnv, name: &str, mode: Build) -> Result<PathB
     build_and_locate(&mut build, name)
 }
 
+/// Builds the test binary `name` without openraft's debug assertions. They stop a member on a
+/// contradictory log that a packaged build would accept.
+pub fn build_without_raft_assertions(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {
+    let mut build = build_env.cargo();
+    build
+        .args(["test", "--workspace", "--no-run", "--test", name])
+        .args(["--message-format", "json-render-diagnostics"])
+        .args(FEATURES)
+        .arg("--config=profile.dev.package.openraft.debug-assertions=false")
+        .arg("--config=profile.dev.package.openraft.overflow-checks=false")
+        // openraft checks the invariants of its state through this crate.
+        .arg("--config=profile.dev.package.validit.debug-assertions=false");
+    build_and_locate(&mut build, name)
+}
+
 /// Builds only the test binary `name`. Use it in an empty target directory, for a test that spawns
 /// no other binary. The core and the test harness are optimized, because they run many seeds.
 pub fn build_test_only(build_env: &BuildEnv, name: &str) -> Result<PathBuf, Failure> {

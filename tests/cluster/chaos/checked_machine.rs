@@ -11,7 +11,7 @@
 //! - I22: a quorum loss is recorded only after a real outage.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{Generation, MemberId, NodeName};
@@ -30,6 +30,7 @@ use aegis_updates_testbed::rules;
 use aegis_updates_testbed::rules::journal_state::JournalState;
 use aegis_updates_testbed::rules::{at_most_once, plan_outcome, state_digest};
 
+use super::checks::lineage::{Lineage, Point};
 use super::checks::quorum_loss::CommitGaps;
 use super::coverage::Coverage;
 use super::history::History;
@@ -58,6 +59,8 @@ pub struct LogChecker {
     coverage: Arc<Coverage>,
     /// The member, log index and time of every applied entry.
     trace: Mutex<Vec<(MemberId, u64, u64)>>,
+    /// Set if histories may fork. It then replaces the checks that assume a single log.
+    lineage: Option<Mutex<Lineage>>,
 }
 
 #[derive(Default)]
@@ -76,6 +79,16 @@ struct CheckerState {
 impl Application for CheckedMachine {
     fn apply(&mut self, entry: &EntryContext, payload: &[u8]) -> Applied {
         let applied = self.inner.apply(entry, payload);
+        if let Some(mut lineage) = self.checker.lineage() {
+            let point = Point::of(&self.published.state());
+            // After a fatal error, the state machine skips entries.
+            if point.0 == entry.index
+                && let Err(violation) = lineage.apply(self.me, payload, point)
+            {
+                self.checker.report_violation(violation);
+            }
+            return applied;
+        }
         let rows = applied.rows.iter();
         let facts = rows.filter(|row| row.column == Column::Journal);
         let facts: Vec<Record> = facts
@@ -101,7 +114,13 @@ impl Application for CheckedMachine {
             self.checker.coverage.count("image");
         }
         let state = self.published.state();
-        self.checker.compare(self.me, &state);
+        if let Some(mut lineage) = self.checker.lineage() {
+            if let Err(violation) = lineage.load(self.me, Point::of(&state)) {
+                self.checker.report_violation(violation);
+            }
+        } else {
+            self.checker.compare(self.me, &state);
+        }
         Ok(())
     }
 }
@@ -117,7 +136,16 @@ impl LogChecker {
             fleet,
             coverage,
             trace: Mutex::default(),
+            lineage: None,
         }
+    }
+
+    pub fn allow_forks(&mut self) {
+        self.lineage = Some(Mutex::default());
+    }
+
+    pub fn lineage(&self) -> Option<MutexGuard<'_, Lineage>> {
+        self.lineage.as_ref().map(|lineage| lineage.lock().unwrap())
     }
 
     pub fn report_violation(&self, violation: String) {

@@ -11,6 +11,7 @@ use aegis_updates_core::base::digest::Digest;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
 use aegis_updates_core::state_machine::state::State;
 use aegis_updates_raft::pki::Authority;
+use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::member_service::MemberService;
 use aegis_updates_server::control::reconciler::Probe;
 use aegis_updates_server::control::service::StatusService as _;
@@ -40,7 +41,7 @@ pub struct ChaosCluster {
     pub coverage: Arc<Coverage>,
     pub history: History,
     pub members: Mutex<BTreeMap<NodeName, MemberEntry>>,
-    /// Daemons that exited because their disk stalled. `faults::supervise` restarts them.
+    /// Daemons that exited for an expected reason, such as a stalled disk, and need a restart.
     pub stalled: Mutex<Vec<NodeName>>,
     random: Mutex<Random>,
     /// The cluster's certificate authority.
@@ -77,7 +78,11 @@ impl ChaosCluster {
             initial_digest,
             max_unavailable_nodes,
         ));
-        let log_checker = LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
+        let mut log_checker =
+            LogChecker::new(config.strategy.clone(), fleet.clone(), coverage.clone());
+        if config.may_fork {
+            log_checker.allow_forks();
+        }
         let cluster = Arc::new(Self {
             network: Arc::new(FaultyNetwork::new(random.split(), coverage.clone())),
             checker: Arc::new(log_checker),
@@ -176,6 +181,13 @@ impl ChaosCluster {
             Some((entry.host.id, daemon.published.state()))
         });
         member_states.collect()
+    }
+
+    /// Returns whether a member takes part in Raft, or `None` if its daemon is dead.
+    pub fn participation(&self, name: &NodeName) -> Option<Participation> {
+        let entries = self.members.lock().unwrap();
+        let service = &entries.get(name)?.daemon.as_ref()?.member_service;
+        Some(*service.replica().member().participation().borrow())
     }
 
     /// Formats each member's view of the Raft group for a failure message.

@@ -20,6 +20,14 @@ impl Coverage {
         self.0.lock().unwrap().get(name).copied().unwrap_or(0)
     }
 
+    /// Formats every count as `NAME=COUNT`.
+    #[cfg(not(feature = "replay"))]
+    pub fn format_counts(&self) -> String {
+        let counts = self.0.lock().unwrap();
+        let pairs = counts.iter().map(|(name, times)| format!("{name}={times}"));
+        pairs.collect::<Vec<_>>().join(" ")
+    }
+
     /// Formats the minimum fault counts for this many rounds, for the results table of `cargo xtask
     /// suites`.
     #[cfg(not(feature = "replay"))]

@@ -27,7 +27,7 @@ use aegis_updates_server::control::machine::{PublishedState, StateMachine};
 use aegis_updates_server::control::member_service::{Keys, MemberService};
 use aegis_updates_server::control::peers::server::{ServiceCell, handler};
 use aegis_updates_server::control::replica::{Replica, Timeouts};
-use aegis_updates_server::control::{member_service, reconciler, term};
+use aegis_updates_server::control::{member_service, reconciler, snapshots, term};
 use tempfile::TempDir;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -61,6 +61,8 @@ const SNAPSHOT_POLICY: RaftSnapshotPolicy = RaftSnapshotPolicy {
 /// The start of the fatal error for a stalled disk. A busy test machine can cause it, so it is not
 /// a violation.
 const DISK_STALL_ERROR: &str = "a Raft store operation has been blocked";
+/// The start of the fatal error with which a restored leader gives up its leadership.
+const OUTDATED_LEADER_ERROR: &str = "this member became the leader, but";
 const REOPEN_DELAY: Duration = Duration::from_millis(20);
 
 /// Starts the daemon's consensus and driver tasks on the current runtime. The database is a model.
@@ -81,6 +83,10 @@ pub async fn open(
                 .lock()
                 .unwrap()
                 .push(hook_host.name.clone());
+        } else if hook_cluster.config.may_fork && reason.starts_with(OUTDATED_LEADER_ERROR) {
+            hook_cluster.coverage.count("outdated_leader_exited");
+            let mut exited = hook_cluster.stalled.lock().unwrap();
+            exited.push(hook_host.name.clone());
         } else {
             let member_id = hook_host.id;
             hook_cluster
@@ -134,6 +140,13 @@ pub async fn open(
         member_service.clone(),
         stopped.clone(),
     ));
+    // Only restore rounds take state snapshots, which they need to prune the journal.
+    if world.config.may_fork {
+        tokio::spawn(snapshots::run_approvals(
+            member_service.clone(),
+            stopped.clone(),
+        ));
+    }
     let driver = driver(&member_host, &world, member_service.clone());
     tokio::spawn(async move {
         let result = driver.run(stopped).await;

@@ -29,6 +29,8 @@ pub mod network;
 mod platform;
 #[cfg(not(feature = "replay"))]
 mod real_time;
+#[cfg(not(feature = "replay"))]
+mod restores;
 pub mod round;
 pub mod round_config;
 

@@ -23,9 +23,9 @@ const COVERAGE_ROUNDS_MIN: u64 = 200;
 /// members.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(600);
 /// Rounds spend most of their time waiting, so several run concurrently.
-const CONCURRENCY_DEFAULT: u64 = 6;
+pub const CONCURRENCY_DEFAULT: u64 = 6;
 
-fn env_number(variable: &str, default: u64) -> u64 {
+pub fn env_number(variable: &str, default: u64) -> u64 {
     let value = std::env::var(variable).ok();
     value.and_then(|text| text.parse().ok()).unwrap_or(default)
 }

@@ -11,10 +11,12 @@ use std::time::Duration;
 
 use aegis_updates_api::member::Consistency;
 use aegis_updates_core::base::digest::Digest;
+use aegis_updates_core::base::ids::NodeName;
 use aegis_updates_core::plans::plan::Status;
 use aegis_updates_core::state_machine::commands::{Command, ResumePlan};
 use aegis_updates_core::state_machine::persistence;
 use aegis_updates_core::state_machine::state::{Reply, State};
+use aegis_updates_raft::view::Participation;
 use aegis_updates_server::control::service::{PlanningService as _, StateService as _, WriteError};
 use aegis_updates_testbed::simulation::random::Random;
 use tokio::sync::watch;
@@ -189,6 +191,9 @@ async fn resume_paused_plan(cluster: &Arc<ChaosCluster>) {
 async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
     let (started_at, mut next_report) = (Instant::now(), REPORT_INTERVAL);
     loop {
+        if let Some(name) = find_diverged(cluster) {
+            return Err(format!("false alarm: {name} reports that histories differ"));
+        }
         let Some(unsettled_reason) = unsettled_reason(cluster).await else {
             return Ok(());
         };
@@ -202,6 +207,16 @@ async fn wait_until_settled(cluster: &Arc<ChaosCluster>) -> Result<(), String> {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns a member that reports a fork. No fault in these rounds can cause one.
+fn find_diverged(cluster: &ChaosCluster) -> Option<NodeName> {
+    let members = cluster.members.lock().unwrap();
+    let names: Vec<NodeName> = members.keys().cloned().collect();
+    drop(members);
+    names
+        .into_iter()
+        .find(|name| cluster.participation(name) == Some(Participation::Diverged))
 }
 
 /// Returns the reason why the cluster has not settled, if any. Also kills the daemons of removed
@@ -321,7 +336,7 @@ async fn collect_violations(cluster: &Arc<ChaosCluster>) -> Vec<String> {
     violations
 }
 
-async fn stop_members(cluster: &Arc<ChaosCluster>) {
+pub async fn stop_members(cluster: &Arc<ChaosCluster>) {
     let members = std::mem::take(&mut *cluster.members.lock().unwrap());
     for daemon in members.into_values().filter_map(|entry| entry.daemon) {
         daemon.end().await;

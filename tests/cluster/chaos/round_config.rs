@@ -25,6 +25,8 @@ pub struct RoundConfig {
     pub grace_ms: u64,
     /// Disables faults, to show that a round without them is an ordinary rolling update.
     pub calm: bool,
+    /// Whether the round restores enough members that their histories can differ.
+    pub may_fork: bool,
     pub fault_phase_ms: u64,
     pub clients: u64,
     /// The minimum and maximum delay between two requests of a client, in milliseconds.
@@ -39,6 +41,7 @@ impl RoundConfig {
             strategy: strategy(random, members),
             grace_ms: 5_000,
             calm: false,
+            may_fork: false,
             fault_phase_ms: 12_000,
             clients: 5,
             pause_ms: (10, 80),

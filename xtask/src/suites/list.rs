@@ -23,6 +23,8 @@ pub enum BuildKind {
     WithDatabases,
     /// Separately, with the flags for deterministic replay.
     Replay,
+    /// Without openraft's debug assertions, like a packaged build. Ignores `--release`.
+    WithoutRaftAssertions,
 }
 
 /// Crash at every fail point (a labelled place in the code) instead of a sample.
@@ -47,6 +49,15 @@ pub const SUITES: &[Suite] = &[
         ..suite("replay", "replay", "replay::seeds", &[("SEEDS", "500")])
     },
     suite("cluster-chaos", "cluster", "chaos::real_time::rounds", &[]),
+    Suite {
+        build_kind: BuildKind::WithoutRaftAssertions,
+        ..suite(
+            "cluster-restores",
+            "cluster",
+            "chaos::restores::rounds",
+            &[],
+        )
+    },
     suite("e2e", "e2e", "rounds::rounds", &[]),
     Suite {
         build_kind: BuildKind::WithAegis,

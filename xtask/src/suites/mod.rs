@@ -16,7 +16,9 @@ use std::time::Instant;
 use list::{BuildKind, SUITES, Suite};
 use table::Row;
 
-use crate::executables::{Build, SeedCount, build_replay, build_test};
+use crate::executables::{
+    Build, SeedCount, build_replay, build_test, build_without_raft_assertions,
+};
 use crate::setup::{self, BuildEnv};
 use crate::shell::{Failure, error_at, log};
 use crate::{databases, real_aegis};
@@ -104,6 +106,9 @@ fn run_suite(
             build_test(build_env, suite.executable, build)?
         }
         BuildKind::Replay => build_replay(build_env, SeedCount::Many)?,
+        BuildKind::WithoutRaftAssertions => {
+            build_without_raft_assertions(build_env, suite.executable)?
+        }
     };
     // Merge stdout and stderr, because a suite may print its summary to either.
     let (reader, writer) = std::io::pipe().map_err(error_at("a pipe"))?;
