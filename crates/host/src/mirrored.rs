@@ -46,10 +46,13 @@ impl MirroredFile {
         primary
     }
 
-    /// Reads the primary file, or the mirror if the primary is damaged. Returns `None` if the
-    /// primary is missing, because removing it is taken to mean removing both.
+    /// Reads the primary file, or the mirror if the primary is damaged or missing. Returns `None`
+    /// if both are missing.
     pub fn read<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let [primary, mirror] = &self.paths;
+        if matches!(primary.try_exists(), Ok(false)) {
+            return read(mirror);
+        }
         read(primary).or_else(|primary_error| {
             if json_file::is_too_new(&primary_error) {
                 return Err(primary_error);
@@ -199,5 +202,14 @@ mod tests {
         }
         fs::write(file.path(), r#"{"text":"b"}"#).unwrap();
         assert_eq!(file.read().unwrap(), Some(document("b", 1)));
+    }
+
+    #[test]
+    fn deleted_primary_falls_back_to_the_mirror() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut file = MirroredFile::new(directory.path().join("note"));
+        file.write(&document("a", 1)).unwrap();
+        fs::remove_file(file.path()).unwrap();
+        assert_eq!(file.read().unwrap(), Some(document("a", 1)));
     }
 }
