@@ -25,8 +25,9 @@ use hyper::body::Bytes;
 
 use super::data_directory::DataDirectory;
 use super::identity::{self, Identity, PendingJoin};
-use super::rejoin::FormerMember;
-use super::{random, rejoin};
+pub use super::join_checks::is_address_error;
+use super::rejoin::{FormerMember, KeptLedger};
+use super::{damage, join_checks, random, rejoin};
 use crate::config::Config;
 use crate::config::check::host_is_local;
 use crate::control::peers::wire::{self, Admitted, JoinRequest, JoinResponse};
@@ -83,11 +84,15 @@ pub fn init(config: &Config, imported_ca: Option<Authority>) -> Result<Formed, E
     Origins::parse(&config.cluster.url_allow).map_err(|error| Error::Origins(error.to_string()))?;
     dirs.create().map_err(Error::Directories)?;
     check_not_member(config)?;
+    damage::check_leftovers(config).map_err(Error::Directories)?;
     if let Ok(Some(owner)) = marker::owner(config.database.install().swap_path()) {
         return Err(Error::Owned {
             cluster: owner,
             marker: marker::path(config.database.install().swap_path()),
         });
+    }
+    if let Some(ledger) = KeptLedger::find(config, &dirs).map_err(Error::Former)? {
+        ledger.reset().map_err(Error::Former)?;
     }
     // Create or import the CA, and use it to issue this member's certificate.
     let cluster = new_cluster_id(&config.cluster.name);
@@ -185,8 +190,14 @@ fn form_command(config: &Config, cluster: String, token: &Secret, key: Digest) -
 pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Error> {
     let dirs = DataDirectory::of(config);
     dirs.create().map_err(Error::Directories)?;
+    damage::check_leftovers(config).map_err(Error::Directories)?;
     // A host that was a member before keeps its old state until the cluster has admitted it again.
     let former_member = FormerMember::find(config, ticket, &dirs)?;
+    let kept_ledger = match former_member {
+        Some(_) => None,
+        None => KeptLedger::find(config, &dirs).map_err(Error::Former)?,
+    };
+    join_checks::check(config, &dirs).map_err(Error::Directories)?;
     let pending_join = pending_join(&dirs.data_dir)?;
     let join_request = JoinRequest {
         joiner: JoinCluster {
@@ -217,6 +228,9 @@ pub async fn join(config: &Config, ticket: &JoinTicket) -> Result<Identity, Erro
     if let Some(former_member) = former_member {
         let cleared = former_member.clear_state(admitted.member, &dirs);
         cleared.map_err(Error::Former)?;
+    }
+    if let Some(ledger) = kept_ledger {
+        ledger.reset().map_err(Error::Former)?;
     }
     // Save the result. The identity follows the credentials, because it marks the join as complete.
     let credentials = Credentials {

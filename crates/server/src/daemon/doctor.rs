@@ -35,7 +35,7 @@ use rustix::fs::StatVfsMountFlags;
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use super::systemd_unit::DaemonUnit;
-use super::{clone_check, host, login};
+use super::{clone_check, damage, host, login};
 use crate::config::check::{check, host_is_local};
 use crate::config::database::{Adapter, Manager};
 use crate::config::load::load;
@@ -116,6 +116,19 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     // A marker file next to the binary names the cluster that manages the database. It must be
     // ours.
     let identity = Identity::load(&config.node.data_dir, &config.node.name);
+    let mut unusable: Vec<String> = damage::find_all(config)
+        .iter()
+        .map(ToString::to_string)
+        .collect();
+    // Without its identity, this host's own marker would look like that of another cluster.
+    let is_cluster_known = unusable.is_empty() || matches!(identity, Ok(Some(_)));
+    if let Err(error @ super::identity::Error::Foreign { .. }) = &identity {
+        unusable.push(error.to_string());
+    }
+    report(
+        "stored files",
+        (!unusable.is_empty()).then(|| unusable.join("; ")),
+    );
     let identity = identity.ok().flatten();
     let cluster = identity.as_ref().map(|identity| identity.cluster.clone());
     let installed = config.database.install();
@@ -127,6 +140,9 @@ pub async fn run_checks(config: &Config, path: &Path) -> Vec<Finding> {
     report(
         "ownership",
         owner.map(|owner| {
+            if !is_cluster_known {
+                return "cannot be checked until the stored files are repaired".to_owned();
+            }
             let marker = marker::path(installed.swap_path());
             let marker = marker.display();
             format!(

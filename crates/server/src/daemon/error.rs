@@ -135,7 +135,7 @@ impl fmt::Display for Error {
             Self::Clock(error) => write!(f, "failed to read the system clocks: {error}"),
             Self::Files(error) => write!(f, "{error}: {}", error.source),
             Self::Format(error) => error.fmt(f),
-            Self::Fatal(reason) => write!(f, "the daemon stopped after a fatal error: {reason}"),
+            Self::Fatal(reason) => write!(f, "the daemon stopped after a fatal error: {reason}. Run `aegis-updates doctor` to check the disk and the stored files"),
         }
     }
 }

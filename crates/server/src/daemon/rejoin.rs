@@ -9,6 +9,7 @@ use std::{fmt, fs, io};
 
 use aegis_updates_core::access::secret::JoinTicket;
 use aegis_updates_core::base::ids::{MemberId, NodeName};
+use aegis_updates_core::host_machine::Ledger;
 use aegis_updates_host::files::io_context;
 use aegis_updates_host::ledger_file::LedgerFile;
 use aegis_updates_host::lock::ExecutorLock;
@@ -18,6 +19,7 @@ use aegis_updates_raft::view::Participation;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::damage::RUNBOOK;
 use super::data_directory::DataDirectory;
 use super::identity::Identity;
 use super::{bootstrap, stored_format};
@@ -98,6 +100,40 @@ impl FormerMember {
     }
 }
 
+/// The ledger of a host whose identity and Raft store were set aside. It must be reset, or the host
+/// would reject the instructions for its new membership as outdated.
+pub struct KeptLedger {
+    file: LedgerFile,
+    ledger: Ledger,
+    /// Keeps a daemon from running on this host.
+    _lock: ExecutorLock,
+}
+
+impl KeptLedger {
+    /// Returns `None` if there is nothing to reset.
+    pub fn find(config: &Config, dirs: &DataDirectory) -> Result<Option<Self>, Error> {
+        stored_format::prepare(config).map_err(Error::Format)?;
+        let file = LedgerFile::new(&dirs.ledger, &dirs.supervisor);
+        let ledger = file.load(&config.node.name).map_err(Error::Ledger)?;
+        if ledger == Ledger::new(config.node.name.clone()) {
+            return Ok(None);
+        }
+        let lock =
+            ExecutorLock::try_acquire(&dirs.executor_lock()).map_err(Error::DaemonRunning)?;
+        Ok(Some(Self {
+            file,
+            ledger,
+            _lock: lock,
+        }))
+    }
+
+    pub fn reset(self) -> Result<(), Error> {
+        self.file
+            .save(&self.ledger.reset_for_new_member())
+            .map_err(Error::Store)
+    }
+}
+
 /// Periodically logs how to rejoin while this member's store is outdated. Meanwhile, the host agent
 /// behaves as it does without a quorum.
 pub async fn log_rejoin_instructions(
@@ -110,7 +146,8 @@ pub async fn log_rejoin_instructions(
             "this member was restored from an older copy and no longer takes part in Raft; the other \
              members have the missing entries. To rejoin, run `aegis-updates cluster remove {node}` \
              and `aegis-updates cluster join-token` on another member. Then stop this daemon, run \
-             `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again"
+             `aegis-updates cluster join --join-token-file FILE` here, and start the daemon again. If \
+             nothing was restored, raft/db/*.log in node.data_dir was truncated: see {RUNBOOK}"
         );
         sleep(LOG_INTERVAL).await;
     }

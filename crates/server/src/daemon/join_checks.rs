@@ -1,0 +1,65 @@
+//! Checks that a daemon could start on this host before the host asks to join. Otherwise the join
+//! would use up the token and leave the cluster with a member that never responds.
+
+use std::io::{self, ErrorKind};
+use std::net::TcpListener;
+use std::path::Path;
+
+use aegis_updates_host::binary::{require_space, require_writable};
+use aegis_updates_host::files::{self, io_context};
+
+use super::data_directory::DataDirectory;
+use super::doctor::is_daemon_running;
+use crate::config::Config;
+
+/// Enough for the credentials and a new Raft store.
+const FREE_BYTES_MIN: u64 = 8 << 20;
+const FREE_INODES_MIN: u64 = 32;
+
+/// Checks the directories, the listen addresses and the control socket. Blocking.
+pub fn check(config: &Config, dirs: &DataDirectory) -> Result<(), files::Error> {
+    for directory in [
+        &dirs.data_dir,
+        &dirs.raft,
+        &dirs.ledger,
+        &dirs.tls,
+        &dirs.trust,
+        &dirs.supervisor,
+    ] {
+        require_writable(directory)
+            .and_then(|()| require_space(directory, FREE_BYTES_MIN, FREE_INODES_MIN))
+            .map_err(|error| io_context("use", directory)(io::Error::other(error.to_string())))?;
+    }
+    if is_daemon_running(config) {
+        let why = "a daemon is listening on it. Stop that daemon, or change node.control_socket";
+        let error = io::Error::new(ErrorKind::AddrInUse, why);
+        return Err(io_context("listen on", &config.node.control_socket)(error));
+    }
+    for (key, address) in [
+        ("listen.api", config.listen.api),
+        ("listen.members", config.listen.members),
+        ("listen.probes", config.listen.probes),
+        ("listen.agent_check", config.listen.agent_check),
+    ] {
+        if let Err(error) = TcpListener::bind(address)
+            && is_address_error(&error)
+        {
+            let why =
+                format!("{error}. Make the address available or change {key}, then join again");
+            let error = io::Error::new(error.kind(), why);
+            return Err(io_context("listen on", Path::new(&address.to_string()))(
+                error,
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether an address is unusable for any user. The daemon may have more privileges than
+/// this command.
+pub fn is_address_error(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::AddrInUse | ErrorKind::AddrNotAvailable
+    )
+}
