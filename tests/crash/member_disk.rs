@@ -13,7 +13,7 @@ use std::process::Command;
 use aegis_updates_testbed::cluster::Cluster;
 use aegis_updates_testbed::cluster::cleanup::kill_processes_under;
 use aegis_updates_testbed::cluster::host::Host;
-use aegis_updates_testbed::stage::WAIT_TIMEOUT;
+use aegis_updates_testbed::stage::{WAIT_TIMEOUT, run_cli};
 use aegis_updates_testbed::support::wait::{wait_for, wait_until};
 use serde_json::json;
 use tokio::time::{Duration, timeout};
@@ -56,6 +56,46 @@ async fn full_disk_stops_member_without_losing_writes() {
         }
     }
     tally.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn full_disk_of_exited_leader_is_named_until_space_returns() {
+    if !can_mount() {
+        println!("skipped: needs root and permission to mount");
+        return;
+    }
+    let mut cluster = control::cluster().await;
+    cluster.host_mut("n2").unwrap().kill().await.unwrap();
+    let disk = Disk::mount_under(&host(&cluster, "n2").directory, DiskFault::FileSystemFull);
+    cluster.start_daemon("n2").unwrap();
+    control::wait_until_members_agree(&cluster).await;
+    make_leader(&cluster, "n2").await;
+    disk.fill(0);
+    write_until_exit(&mut cluster, "n2").await.unwrap();
+    for (member, command) in [("n1", "status"), ("n3", "explain")] {
+        wait_for_output(&cluster, member, command, "n2 last reported that the disk").await;
+    }
+    disk.free_space().await;
+    cluster.start_daemon("n2").unwrap();
+    wait_for_output(&cluster, "n1", "status", "OK ").await;
+    kill_processes_under(cluster.directory());
+}
+
+fn can_mount() -> bool {
+    let arguments = ["--mount", "true"];
+    let output = Command::new("unshare").args(arguments).output();
+    output.is_ok_and(|output| output.status.success())
+}
+
+/// Runs a command on a member until it prints `expected`, however its lines are wrapped.
+async fn wait_for_output(cluster: &Cluster, member: &str, command: &str, expected: &str) {
+    wait_until(WAIT_TIMEOUT, expected, async || {
+        let output = run_cli(cluster, member, &[command]).await;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let words: Vec<_> = text.split_whitespace().collect();
+        words.join(" ").contains(expected)
+    })
+    .await;
 }
 
 async fn run_case(kind: DiskFault, is_leader: bool, free_bytes: u64) -> Result<String, String> {
