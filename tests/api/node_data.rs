@@ -112,6 +112,7 @@ async fn metrics_count_lost_and_missing_data() {
         waits: Vec::new(),
         wall_ms: 0,
         certificate_expiry_ms: None,
+        certificates: Default::default(),
         cache_hit_ratio: 0.0,
         failed_receivers: Vec::new(),
     };

@@ -1,6 +1,7 @@
 //! Certificate inspection: which CA signed a certificate, and when it is valid. Connections are
 //! authenticated separately, in `network::tls`.
 
+use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use rustls::RootCertStore;
@@ -9,6 +10,7 @@ use rustls::crypto::aws_lc_rs;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, UnixTime};
+use x509_parser::extensions::GeneralName;
 
 use super::{Authority, Credentials, Error, failed, fingerprint};
 
@@ -81,6 +83,34 @@ pub(super) fn validity(certificate_pem: &str) -> Result<(SystemTime, SystemTime)
 /// Returns the first certificate's expiry time, or `None` if it cannot be parsed.
 pub fn expiry(certificate_pem: &str) -> Option<SystemTime> {
     validity(certificate_pem).ok().map(|(_, until)| until)
+}
+
+/// Returns the earliest expiry time of the certificates in a chain or a list of CAs.
+pub fn earliest_expiry(pem: &str) -> Option<SystemTime> {
+    pem_blocks(pem)
+        .iter()
+        .filter_map(|block| expiry(block))
+        .min()
+}
+
+/// Returns whether the certificate lists this DNS name or IP address.
+pub fn names_host(certificate_pem: &str, host: &str) -> bool {
+    let Ok(der) = CertificateDer::from_pem_slice(certificate_pem.as_bytes()) else {
+        return false;
+    };
+    let Ok((_, certificate)) = x509_parser::parse_x509_certificate(&der) else {
+        return false;
+    };
+    let Ok(Some(names)) = certificate.subject_alternative_name() else {
+        return false;
+    };
+    let mut names = names.value.general_names.iter();
+    names.any(|name| match (name, host.parse::<IpAddr>()) {
+        (GeneralName::DNSName(name), Err(_)) => *name == host,
+        (GeneralName::IPAddress(bytes), Ok(IpAddr::V4(ip))) => **bytes == ip.octets(),
+        (GeneralName::IPAddress(bytes), Ok(IpAddr::V6(ip))) => **bytes == ip.octets(),
+        _ => false,
+    })
 }
 
 /// Splits `pem` into its blocks and discards any text between them.

@@ -28,7 +28,7 @@ use sha2::{Digest, Sha256};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-pub use self::chain::{expiry, is_signed_by, is_valid_at};
+pub use self::chain::{earliest_expiry, expiry, is_signed_by, is_valid_at, names_host};
 pub(crate) use self::identity::{CertIdentity, keys_match, parse_identity};
 
 /// Ten years. A cluster outlives the team that created it, so rotating the CA should be a
@@ -36,6 +36,8 @@ pub(crate) use self::identity::{CertIdentity, keys_match, parse_identity};
 const AUTHORITY_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// Certificates are backdated by this much to tolerate clock skew between hosts.
 const CLOCK_SKEW_ALLOWANCE: Duration = Duration::from_secs(3_600);
+/// The time that an operator has to replace an expired CA. See `Authority::reissue`.
+const GRACE_PERIOD: Duration = Duration::from_secs(7 * 86_400);
 
 /// The certificates of the CAs that this host trusts.
 const AUTHORITY_CERTIFICATE: &str = "ca.pem";
@@ -118,6 +120,10 @@ impl Authority {
                 "the key does not match the CA certificate".to_owned(),
             ));
         }
+        if expiry(certificate_pem).is_some_and(|until| until <= now) {
+            let until = certificate.validity().not_after;
+            return Err(Error(format!("the CA certificate expired on {until}")));
+        }
         let imported = Self {
             certificate_pem: certificate_pem.clone(),
             key_pem: key.serialize_pem(),
@@ -144,17 +150,43 @@ impl Authority {
         hosts: &[String],
         now: SystemTime,
     ) -> Result<String, Error> {
+        // Expire together with the CA. Access is revoked by removing the member, whose ID is never
+        // reused. An earlier expiry would only take the cluster down.
+        let (_, until) = chain::validity(&self.certificate_pem)?;
+        self.sign(csr_pem, subject(cluster, member, hosts)?, now, until)
+    }
+
+    /// Issues the replacement for an expired certificate. It is valid for at least seven days, even
+    /// if this CA has expired.
+    ///
+    /// Replacing the CA needs a quorum, and a quorum needs valid certificates. Members accept this
+    /// one because they trust the CA's key, and check only the dates of a member's certificate.
+    pub fn reissue(
+        &self,
+        csr_pem: &str,
+        cluster: &str,
+        member: u64,
+        hosts: &[String],
+        now: SystemTime,
+    ) -> Result<String, Error> {
+        let (_, until) = chain::validity(&self.certificate_pem)?;
+        let until = until.max(now + GRACE_PERIOD);
+        self.sign(csr_pem, subject(cluster, member, hosts)?, now, until)
+    }
+
+    fn sign(
+        &self,
+        csr_pem: &str,
+        mut params: CertificateParams,
+        now: SystemTime,
+        until: SystemTime,
+    ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(csr_pem)
             .map_err(failed("parse the signing request"))?;
         let key = KeyPair::from_pem(&self.key_pem).map_err(failed("parse the CA key"))?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, key)
             .map_err(failed("parse the CA certificate"))?;
 
-        let mut params = CertificateParams::default();
-        params
-            .distinguished_name
-            .push(DnType::CommonName, format!("member {member} of {cluster}"));
-        params.subject_alt_names = subject_names(cluster, member, hosts)?;
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![
@@ -163,10 +195,8 @@ impl Authority {
         ];
         // Start no later than the CA certificate. A host whose clock accepts the CA then also
         // accepts every certificate that it issued.
-        let (since, until) = chain::validity(&self.certificate_pem)?;
+        let (since, _) = chain::validity(&self.certificate_pem)?;
         params.not_before = since.min(now - CLOCK_SKEW_ALLOWANCE).into();
-        // Expire together with the CA. Access is revoked by removing the member, whose ID is never
-        // reused. An earlier expiry would only take the cluster down.
         params.not_after = until.into();
         params.use_authority_key_identifier_extension = true;
         let certificate = params
@@ -285,6 +315,15 @@ pub fn public_key_hash(csr_pem: &str) -> Result<[u8; 32], Error> {
 
 pub(crate) fn fingerprint_of(certificate: &CertificateDer<'_>) -> [u8; 32] {
     Sha256::digest(certificate.as_ref()).into()
+}
+
+fn subject(cluster: &str, member: u64, hosts: &[String]) -> Result<CertificateParams, Error> {
+    let mut params = CertificateParams::default();
+    params
+        .distinguished_name
+        .push(DnType::CommonName, format!("member {member} of {cluster}"));
+    params.subject_alt_names = subject_names(cluster, member, hosts)?;
+    Ok(params)
 }
 
 fn subject_names(cluster: &str, member: u64, hosts: &[String]) -> Result<Vec<SanType>, Error> {

@@ -11,8 +11,9 @@ use tempfile::TempDir;
 
 use super::chain::validity;
 use super::{
-    Authority, CertIdentity, Credentials, Request, fingerprint, is_signed_by, is_valid_at,
-    parse_identity, public_key_hash,
+    AUTHORITY_LIFETIME, Authority, CertIdentity, Credentials, GRACE_PERIOD, Request,
+    earliest_expiry, expiry, fingerprint, is_signed_by, is_valid_at, names_host, parse_identity,
+    public_key_hash,
 };
 
 fn fixed_time() -> SystemTime {
@@ -156,5 +157,36 @@ fn import_rejects_an_unusable_ca() {
         import(&two_certificates, key, fixed_time()),
     ] {
         assert!(result.is_err());
+    }
+}
+
+#[test]
+fn expired_ca_reissues_for_the_grace_period_and_cannot_be_imported() {
+    let ca = Authority::create("a", fixed_time()).unwrap();
+    let now = fixed_time() + AUTHORITY_LIFETIME * 2;
+    let csr = Request::create().unwrap().csr_pem;
+    let issued = ca.issue(&csr, "a", 1, &[], now).unwrap();
+    assert!(!is_signed_by(&issued, &ca.certificate_pem, now));
+    let reissued = ca.reissue(&csr, "a", 1, &[], now).unwrap();
+    assert!(is_signed_by(&reissued, &ca.certificate_pem, now));
+    assert!(!is_valid_at(&reissued, now + GRACE_PERIOD));
+    let chain = format!("{reissued}{}{}", ca.key_pem, ca.certificate_pem);
+    assert_eq!(earliest_expiry(&chain), expiry(&ca.certificate_pem));
+    let refused = Authority::import(&ca.certificate_pem, &ca.key_pem, now).unwrap_err();
+    assert!(refused.0.contains("expired on"), "{refused}");
+}
+
+#[test]
+fn certificate_names_only_its_hosts() {
+    let ca = Authority::create("a", fixed_time()).unwrap();
+    let csr = Request::create().unwrap().csr_pem;
+    let hosts = ["db1", "db2", "10.0.0.1", "10.0.0.2", "fd00::1", "fd00::2"];
+    for host in hosts {
+        let issued = ca
+            .issue(&csr, "a", 1, &[host.to_owned()], fixed_time())
+            .unwrap();
+        for other in hosts {
+            assert_eq!(names_host(&issued, other), host == other, "{host}, {other}");
+        }
     }
 }

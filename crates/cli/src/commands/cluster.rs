@@ -376,6 +376,11 @@ async fn rotate_ca(
     note!(
         "join tokens created before the rotation completes stop working; create new ones after it"
     );
+    note!(
+        "if the API uses the cluster's CA (an empty [tls] table), remote clients and metrics \
+         scrapers need the new CA: when the rotation completes, copy tls/ca.pem from a member's \
+         node.data_dir over the file that they pass to --ca-file"
+    );
     Ok(())
 }
 

@@ -17,6 +17,7 @@ pub mod watcher;
 
 pub mod agent_link;
 pub mod cache;
+pub mod certificate_expiry;
 pub mod clock;
 pub mod evidence;
 mod journal_buffer;

@@ -140,7 +140,7 @@ pub fn serve(
     readiness_switch: &ReadinessSwitch,
     stop: &CancellationToken,
 ) -> Result<(), Error> {
-    let service: Arc<dyn Service> = member_service;
+    let service: Arc<dyn Service> = member_service.clone();
     let Listeners {
         api,
         tls,
@@ -149,6 +149,7 @@ pub fn serve(
         agent_check,
         control,
     } = listeners;
+    member_service.set_api_expiry(tls.as_deref().and_then(Certificate::expiry));
     let api_state = ApiState::new(service, host_allowlist);
     let routes = router::router(&api_state);
     let acceptor = tls.as_ref().map(Certificate::acceptor);
@@ -161,7 +162,11 @@ pub fn serve(
             .merge(probes::api_metrics_router(api_state.clone(), tls.clone())),
         stop.clone(),
     ));
-    tasks.spawn(reload_certificate(tls.clone(), stop.clone()));
+    tasks.spawn(reload_certificate(
+        tls.clone(),
+        member_service,
+        stop.clone(),
+    ));
     tasks.spawn(listen::serve_unix(control, routes, stop.clone()));
     let probe_ip = probes.local_addr().map(|address| address.ip());
     let probe_ip = probe_ip.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
@@ -187,9 +192,13 @@ pub fn serve(
     Ok(())
 }
 
-/// Reloads the API certificate periodically and on SIGHUP. As with other daemons, SIGHUP does not
-/// stop the process.
-async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: CancellationToken) {
+/// Reloads the API certificate periodically, on SIGHUP, and when the member's certificate changes,
+/// which the API may be serving. As with other daemons, SIGHUP does not stop the process.
+async fn reload_certificate(
+    certificate: Option<Arc<Certificate>>,
+    member_service: Arc<MemberService>,
+    stop: CancellationToken,
+) {
     let Ok(mut hangup) = signal(SignalKind::hangup()) else {
         return stop.cancelled().await;
     };
@@ -199,13 +208,16 @@ async fn reload_certificate(certificate: Option<Arc<Certificate>>, stop: Cancell
         tokio::select! {
             () = stop.cancelled() => return,
             _ = hangup.recv() => tracing::info!("reloading the API certificate"),
+            () = member_service.keys_changed() => {}
             () = sleep(RELOAD_INTERVAL), if certificate.is_some() => {}
         }
         let Some(certificate) = certificate.clone() else {
             continue;
         };
-        match files::run_blocking(move || certificate.refresh()).await {
+        let reloading = Arc::clone(&certificate);
+        match files::run_blocking(move || reloading.refresh()).await {
             Ok(is_new) => {
+                member_service.set_api_expiry(certificate.expiry());
                 last_error = None;
                 if is_new {
                     tracing::info!("loaded a new API certificate");

@@ -26,9 +26,11 @@ use aegis_updates_raft::store;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::Notify;
 
 use super::MemberService;
 use super::membership::OPERATION_TIMEOUT;
+use crate::control::certificate_expiry::Expiries;
 use crate::control::clock::wall_ms;
 use crate::control::peers::client;
 use crate::control::peers::wire::{
@@ -47,7 +49,10 @@ pub struct Keys {
 }
 
 /// The keys that are in use. They always match the files on disk.
-pub(super) struct KeyStore(Mutex<Inner>);
+pub(super) struct KeyStore {
+    inner: Mutex<Inner>,
+    changed: Notify,
+}
 
 struct Inner {
     keys: Keys,
@@ -57,6 +62,8 @@ struct Inner {
     lasts_as_long_as_ca: bool,
     /// The last step of a CA rotation that this host has completed.
     completed_step: Option<Step>,
+    /// When the certificate that the API serves expires. `None` without TLS.
+    api_expiry: Option<SystemTime>,
 }
 
 impl Keys {
@@ -80,20 +87,30 @@ impl Keys {
 
 impl KeyStore {
     pub(super) fn new(keys: Keys) -> Self {
-        Self(Mutex::new(Inner {
+        let inner = Mutex::new(Inner {
             issuer: keys.issuer(),
             lasts_as_long_as_ca: keys.lasts_as_long_as_ca(),
             keys,
             completed_step: None,
-        }))
+            api_expiry: None,
+        });
+        Self {
+            inner,
+            changed: Notify::new(),
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn keys(&self) -> Keys {
         self.lock().keys.clone()
+    }
+
+    pub(super) fn expiries(&self) -> Expiries {
+        let store = self.lock();
+        Expiries::new(Some(&store.keys.credentials), store.api_expiry)
     }
 
     pub(super) fn issuer(&self) -> Option<Digest> {
@@ -102,14 +119,26 @@ impl KeyStore {
 }
 
 impl MemberService {
-    /// Returns the CA that currently signs member certificates, if this member has its key.
+    /// Waits until the key files have changed since the last call. Supports one waiting task.
+    pub async fn keys_changed(&self) {
+        self.key_store.changed.notified().await;
+    }
+
+    /// Records when the certificate that the API serves expires.
+    pub fn set_api_expiry(&self, expiry: Option<SystemTime>) {
+        self.key_store.lock().api_expiry = expiry;
+    }
+
+    /// Returns the CA that currently signs member certificates, if this member has its key and it
+    /// has not expired.
     pub(super) fn signer(&self) -> Option<Authority> {
         let step = step(&self.replica.state());
         // The new CA signs only after the `Trust` phase.
         let signing_step = step.filter(|step| step.phase != Phase::Trust);
         let store = self.key_store.lock();
         let signing_ca = signing_step.map(|step| step.ca_digest).or(store.issuer)?;
-        store.keys.authority(signing_ca).cloned()
+        let signer = store.keys.authority(signing_ca)?;
+        (self.wall_time() < pki::expiry(&signer.certificate_pem)?).then(|| signer.clone())
     }
 
     /// Returns the newest CA's certificate and key, but only to a voter.
@@ -168,7 +197,7 @@ impl MemberService {
         }
         if let Some(rotation) = &state.head.ca_rotation {
             self.apply_rotation_step(&mut keys, rotation).await?;
-        } else if keys == before && !self.key_store.lock().lasts_as_long_as_ca {
+        } else if keys == before && self.needs_renewal(&keys.credentials) {
             self.renew_certificate(&mut keys.credentials).await?;
         }
         if keys != before {
@@ -183,8 +212,20 @@ impl MemberService {
         Ok(())
     }
 
-    /// Replaces a certificate that expires before its CA. Builds of stored format 1 issued member
-    /// certificates for 90 days, and the cluster would stop when they expire.
+    /// Returns whether the certificate expires before its CA, or is for a previous address. Builds
+    /// of stored format 1 issued member certificates for 90 days.
+    fn needs_renewal(&self, credentials: &Credentials) -> bool {
+        let lasts = self.key_store.lock().lasts_as_long_as_ca;
+        !lasts || !self.names_own_address(&credentials.certificate_pem)
+    }
+
+    /// API clients check the address in the certificate, although members do not.
+    fn names_own_address(&self, certificate_pem: &str) -> bool {
+        let state = self.replica.state();
+        let node = state.node_of_member(self.replica.me());
+        node.is_none_or(|node| pki::names_host(certificate_pem, &host_of(&node.peer)))
+    }
+
     async fn renew_certificate(&self, credentials: &mut Credentials) -> Result<(), String> {
         let authority = self
             .key_store
@@ -193,6 +234,9 @@ impl MemberService {
         let issued = self.request_certificate(credentials, authority).await?;
         if !pki::is_signed_by(&issued, &credentials.authority_pem, self.wall_time()) {
             return Err("the renewed certificate is not valid for the cluster's CA".to_owned());
+        }
+        if !self.names_own_address(&issued) {
+            return Err("the signing voter has another address for this member".to_owned());
         }
         credentials.certificate_pem = issued;
         Ok(())
@@ -311,6 +355,7 @@ impl MemberService {
         store.issuer = keys.issuer();
         store.lasts_as_long_as_ca = keys.lasts_as_long_as_ca();
         store.keys = keys;
+        self.key_store.changed.notify_one();
         Ok(())
     }
 

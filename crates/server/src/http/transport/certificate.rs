@@ -50,6 +50,7 @@ impl Certificate {
         Ok(is_new)
     }
 
+    /// Returns the earliest expiry time in the chain that is being served.
     pub fn expiry(&self) -> Option<SystemTime> {
         self.current.read().ok()?.expires
     }
@@ -86,7 +87,7 @@ impl LoadedPair {
         Ok(Self {
             chain,
             certified_key: Arc::new(certified_key),
-            expires: pem.ok().and_then(|pem| pki::expiry(&pem)),
+            expires: pem.ok().and_then(|pem| pki::earliest_expiry(&pem)),
         })
     }
 }
